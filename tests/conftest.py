@@ -6,10 +6,10 @@ from collections.abc import Generator
 import pytest
 
 from embedded.botocore_files import read_once
-from tests.application import application, idle_application
 from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import pytest_collection_modifyitems
-from tests.stack_fixture import stack, stack_environment
+from tests.support.application import application, idle_application
+from tests.support.stack_fixture import stack, stack_environment
 
 __all__ = [
     "application",

@@ -6,9 +6,9 @@ Among the first are those that compare the whole world again and again, too: it 
 import pytest
 
 LONGEST = (
-    "matrix/test_processes.py",
-    "matrix/tools/test_tools_matrix.py",
-    "matrix/test_matrix.py",
+    "system/matrix/test_processes.py",
+    "system/matrix/tools/test_tools_matrix.py",
+    "system/matrix/test_matrix.py",
     "test_demo.py",
     "workflows/test_provision_environment.py",
     "test_plans.py",
@@ -16,11 +16,11 @@ LONGEST = (
     "rescind/worker/test_in_doubt.py",
     "test_exit.py",
     "test_starter.py",
-    "matrix/",
-    "plan_model/",
-    "storm/",
-    "model/",
-    "certificates/",
+    "system/matrix/",
+    "system/plan_model/",
+    "system/storm/",
+    "system/model/",
+    "system/certificates/",
 )
 """In this order, under tests/; the others come as they are. The demo and the certificates want the same engine."""
 

@@ -8,7 +8,7 @@ import pytest
 
 from embedded.scripted_model import Scripted, scripted_model
 from embedded.world import difference
-from tests.application import Application
+from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
 

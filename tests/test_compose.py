@@ -15,7 +15,7 @@ import yaml
 
 import activities
 from rescind import Tool
-from tests.compose_file import COMPOSE, ROOT, compose, services
+from tests.support.compose_file import COMPOSE, ROOT, compose, services
 
 TAG = re.compile(r"^[a-z0-9./-]+:v?\d+\.\d+(\.\d+)?$")
 

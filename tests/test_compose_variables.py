@@ -6,7 +6,7 @@ import pytest
 from temporalio.envconfig import ClientConfigProfile
 
 from activities.settings import Settings, settings
-from tests.compose_file import COMPOSE, INTERPOLATED, ROOT, services
+from tests.support.compose_file import COMPOSE, INTERPOLATED, ROOT, services
 
 
 def example_env() -> dict[str, str]:

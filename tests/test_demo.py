@@ -14,10 +14,10 @@ from botocore.config import Config
 
 from embedded import environment, isolated, running
 from embedded.world import snapshot
-from tests.containers import none_stays
 from tests.docs.pages import text
 from tests.forked import ROOT, killed_at_the_end, until
-from tests.stack_fixture import fresh_stack
+from tests.support.containers import none_stays
+from tests.support.stack_fixture import fresh_stack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from tests.application import Application
 from tests.forked import ROOT, Ran
+from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
 

@@ -21,9 +21,9 @@ from rescind import Outcome, SagaReport
 from rescind.plans import ExecutePlan, Plan, PlanOrder, ProvenGrade, certified, check, entries, preview
 from starter import CERTIFICATES
 from tests.activities.sandbox_world import new_address, sandbox_of
-from tests.application import Application
 from tests.forked import ROOT
 from tests.rescind.sagas import until
+from tests.support.application import Application
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 
 EXAMPLES = sorted((ROOT / "plans").glob("*.yaml"))

@@ -11,8 +11,8 @@ import yaml
 from embedded import Description, isolated
 from embedded.world import difference
 from rescind import SagaReport
-from tests.application import Application
 from tests.forked import until
+from tests.support.application import Application
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import yaml
 
 from rescind import SagaReport
 from tests.activities.sandbox_world import Sandbox, sandbox_of
-from tests.application import Application
 from tests.forked import Ran
+from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.application import Application
+from tests.support.application import Application
 
 
 @pytest.mark.slow

@@ -16,8 +16,8 @@ from playwright.sync_api import BrowserContext, FrameLocator, Locator, Page, exp
 
 from embedded import Description
 from rescind_dev.temporal import find_program
-from tests.application import Application
 from tests.forked import until
+from tests.support.application import Application
 
 CHROMIUM = shutil.which("chromium")
 OPTIONS = (

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from embedded import Description, isolated, running
-from tests.application import Application
 from tests.forked import until
+from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from typing import Any, cast
 import docker
 import pytest
 
-from tests.own_engine import own_engine, remove_containers, why_no_engine
+from tests.support.private_docker import own_engine, remove_containers, why_no_engine
 
 BUSYBOX = Path("/bin/busybox")
 IMAGE = "rescind-test:1"

@@ -28,9 +28,9 @@ from rescind.evidence import NOTHING, Conflict, NothingHappened, Refused, weigh
 from rescind.evidence.postgres import proves
 from tests.activities.attempts import Remembering
 from tests.activities.postgres_world import ALIAS, run, snapshot
-from tests.cases import one_quick
 from tests.faults import Fault
 from tests.faults.postgres import PostgresFaults
+from tests.support.cases import one_quick
 
 RENAME = RenameTable(database="app", table="orders", to="purchases")
 COLUMN = AddColumn(

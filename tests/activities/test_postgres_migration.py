@@ -13,7 +13,7 @@ from rescind import Absent, Applied, Call, Grade, Receipt
 from rescind.evidence import Conflict, NothingHappened, Refused
 from tests.activities.attempts import Remembering
 from tests.activities.postgres_world import run, snapshot
-from tests.cases import one_quick
+from tests.support.cases import one_quick
 
 UP = """
 CREATE TABLE bills (id int PRIMARY KEY, "order" int REFERENCES orders);

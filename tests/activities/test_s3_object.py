@@ -13,10 +13,10 @@ from rescind.evidence import NOTHING, REFUSED, UNKNOWN, Conflict, Evidence, Noth
 from tests.activities.attempts import Remembering
 from tests.activities.aws_answers import answering
 from tests.activities.s3_world import snapshot
-from tests.cases import one_quick
 from tests.faults import Fault
 from tests.faults.http_proxy import HttpFaults
 from tests.faults.providers import S3
+from tests.support.cases import one_quick
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client

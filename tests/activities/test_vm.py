@@ -26,7 +26,7 @@ from tests.activities.sandbox_world import call_of
 from tests.faults import Fault
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.http_wire import Answer
-from tests.machines import an_image
+from tests.support.machines import an_image
 
 if TYPE_CHECKING:
     from mypy_boto3_ec2.client import EC2Client

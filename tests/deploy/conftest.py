@@ -9,7 +9,7 @@ import pytest
 
 from embedded import Description, environment
 from rescind_dev.postgres import binaries
-from tests.stack_fixture import fresh_stack
+from tests.support.stack_fixture import fresh_stack
 
 DEPLOY = Path(__file__).parent.parent.parent / "deploy"
 

@@ -16,7 +16,7 @@ import pytest
 
 from rescind_dev.found import NAMED_BY
 from tests.docs.pages import ROOT, text
-from tests.oldest import oldest
+from tests.support.minimum_versions import oldest
 
 pytestmark = pytest.mark.slow
 

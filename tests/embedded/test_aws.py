@@ -13,7 +13,7 @@ from moto.moto_api._internal.models import moto_api_backend
 
 from embedded.aws import Remembering
 from tests.activities.aws_answers import serving
-from tests.machines import an_image
+from tests.support.machines import an_image
 
 pytestmark = pytest.mark.slow
 

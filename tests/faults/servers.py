@@ -17,7 +17,7 @@ import psycopg
 from moto.server import ThreadedMotoServer
 
 from tests.faults.one_call import IMAGE
-from tests.own_engine import own_engine
+from tests.support.private_docker import own_engine
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from tests.faults import Fault
 from tests.faults.http_proxy import HttpFaults
 from tests.faults.one_call import AWS, IMAGE
 from tests.faults.providers import DOCKER, EC2, ECS, S3
-from tests.machines import an_image
+from tests.support.machines import an_image
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from temporalio.exceptions import ApplicationError
 
 from embedded.world import difference
 from rescind_dev.temporal import find_program
-from tests.application import Application
+from tests.support.application import Application
 
 WORKFLOWS = ("ProvisionEnvironment", "FulfilOrder", "BookTrip")
 BAD: dict[str, list[Any]] = {

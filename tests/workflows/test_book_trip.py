@@ -9,7 +9,7 @@ from activities.flights import BookFlight
 from activities.hotels import BookRoom
 from rescind import Outcome
 from tests.activities.sandbox_world import new_address
-from tests.cases import one_quick
+from tests.support.cases import one_quick
 from tests.workflows.conftest import Business, report_of, states
 from workflows.book_trip import Booked, BookTrip, Trip
 

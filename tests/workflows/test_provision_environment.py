@@ -13,8 +13,8 @@ from temporalio.exceptions import ApplicationError
 
 from embedded.world import difference
 from rescind import Outcome, SagaReport
-from tests.application import Application
 from tests.rescind.sagas import until
+from tests.support.application import Application
 from workflows.provision_environment import Environment, Provisioned, ProvisionEnvironment
 
 OTHERS = "somebody-elses"

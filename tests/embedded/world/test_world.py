@@ -17,7 +17,7 @@ from embedded import NotLoopbackError, Stack, StandInError, environment
 from embedded.environment import SOCKET_VARIABLE, only
 from embedded.git import git
 from embedded.world import difference, listing, snapshot
-from tests.machines import an_image
+from tests.support.machines import an_image
 
 pytestmark = pytest.mark.slow
 

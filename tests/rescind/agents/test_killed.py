@@ -12,11 +12,11 @@ import pytest
 
 from embedded.scripted_model import Held, Scripted, calls
 from rescind.agents import AgentDone, RunAgent
-from tests.model.far_worlds import served
 from tests.rescind.agents.situations import make
 from tests.rescind.agents.test_run_agent import FINISH, order
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import WORLDS, Behaviour, World
+from tests.system.model.far_worlds import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 

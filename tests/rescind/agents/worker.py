@@ -10,9 +10,9 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind.agents import RunAgent
 from rescind.planner import planner_activities
-from tests.model.far_worlds import FarWorlds
 from tests.rescind import toy_world
 from tests.rescind.toy_world import TOOLS
+from tests.system.model.far_worlds import FarWorlds
 
 
 async def work(queue: str) -> None:

@@ -13,11 +13,11 @@ from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, 
 from rescind import SagaState
 from rescind.approvals._orders import ASK
 from rescind.records._shown import STATE
-from tests.cases import one_quick
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("worker")
 NOTHING_LEFT: dict[str, str] = {}

@@ -20,11 +20,11 @@ from rescind.ledger._report import report_of
 from rescind.records._operations import OPERATIONS_QUEUE, UndoSagaOrder
 from rescind.recovery._preview import PREVIEW_UNDO, Preview, PreviewOrder
 from rescind.recovery._undo_saga import start_undo
-from tests.cases import one_quick
 from tests.rescind.existing import providers
 from tests.rescind.existing.congress import Guest, InviteByHand, charge, refund
 from tests.rescind.existing.converted import GreetAndLeave, Invite, PayAtTheBank
 from tests.rescind.sagas import Sagas, eventually
+from tests.support.cases import one_quick
 
 ALL = ["seat", "payment", "room", "badge", "mail"]
 

@@ -14,10 +14,10 @@ from temporalio.worker import Worker
 from embedded.scripted_model import HANG, KEY, Http, Raw, Scripted, Words
 from rescind import RescindPlugin, Tool
 from rescind.planner import Ask, ModelFailed, NotReady, ProposePlan, planner_activities, propose
-from tests.cases import one_quick
 from tests.rescind.planner.conftest import ALLOWED, Propose, make
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, TOOLS, WORLDS
+from tests.support.cases import one_quick
 
 GOOD = {"steps": [make("a"), make("b", "a")]}
 

@@ -18,11 +18,11 @@ from rescind import Outcome, SagaReport
 from rescind.planner import Ask, answering
 from rescind.plans import Continuing, Plan, PlanDone, PlanOrder
 from rescind.plans._go_on import GoOn
-from tests.cases import one_quick
 from tests.rescind.approvals.conftest import People
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import Handle, eventually
 from tests.rescind.toy_world import TOOLS
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("plan_worker")
 

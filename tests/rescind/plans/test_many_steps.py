@@ -10,8 +10,8 @@ import pytest
 
 from rescind.plans import check
 from rescind.plans._plan import MAX_STEPS
-from tests.cases import one_quick
 from tests.rescind.plans.yard import TOOLS, step
+from tests.support.cases import one_quick
 
 
 def side_by_side(count: int) -> list[dict[str, Any]]:

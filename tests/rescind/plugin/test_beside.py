@@ -20,8 +20,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from tests.cases import one_quick
 from tests.rescind.plugin.shop_without_sagas import Bill, Locate, Shop, bill, price, refuse, where
+from tests.support.cases import one_quick
 
 
 class _Address(JSONTypeConverter):

@@ -39,10 +39,10 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import CannotCompose, RescindPlugin, Saga, SagaState
 from rescind.ledger import Ledger, LedgerError
-from tests.cases import one_quick
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_THING, TOOLS, MakeThing, World
+from tests.support.cases import one_quick
 
 
 class ReversingCodec(PayloadCodec):

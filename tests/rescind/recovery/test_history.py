@@ -13,7 +13,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import DataConverter, PayloadCodec
 
 from rescind.recovery._history import steps_in_history
-from tests.histories import FOLDER
+from tests.compat.histories import FOLDER
 
 
 class Recorded:

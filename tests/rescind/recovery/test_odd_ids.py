@@ -5,11 +5,11 @@ import pytest
 from rescind import Outcome, SagaState
 from rescind.ledger._report import report_of
 from rescind.records._operations import undo_id
-from tests.cases import one_quick
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("toy_worker")
 

@@ -7,12 +7,12 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 
 from rescind import Call, Retries, Risk, Saga, Tool
-from tests.cases import one_quick
 from tests.rescind.conftest import NewWorker
 from tests.rescind.recovery.conftest import Look
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

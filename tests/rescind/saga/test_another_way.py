@@ -10,10 +10,10 @@ from temporalio import workflow
 from temporalio.worker import Worker
 
 from rescind import Saga, SagaState, StepFailed
-from tests.cases import one_quick
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

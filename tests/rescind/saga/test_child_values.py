@@ -7,11 +7,11 @@ from pydantic import BaseModel
 from temporalio import workflow
 
 from rescind import Saga
-from tests.cases import one_quick
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

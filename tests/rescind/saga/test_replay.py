@@ -15,7 +15,7 @@ from rescind.agents import RunAgent
 from rescind.plans import ExecutePlan
 from rescind.reconciliation._workflow import Reconcile
 from rescind.recovery._undo_saga import UndoSaga
-from tests.histories import NAMES, OTHERS, recorded
+from tests.compat.histories import NAMES, OTHERS, recorded
 from tests.rescind.approvals.gated_workflows import AskPeople
 from tests.rescind.child_workflows import MakeFamily
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -13,10 +13,10 @@ import pytest
 from temporalio.client import Client, WorkflowHandle
 
 from rescind.testing import Fault, Found, SagaNotTried, SagaNotWhole, check_saga
-from tests.cases import one_quick
 from tests.rescind.testing.orders import by_hand, vendor
 from tests.rescind.testing.small_sagas import AddOne, BookOnce, BookOne, BookTogether, add, use_up
 from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, stands
+from tests.support.cases import one_quick
 
 FAILS = [Fault.FAILS]
 LEFT = {

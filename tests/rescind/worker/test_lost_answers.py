@@ -8,11 +8,11 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor
 
-from tests.cases import one_quick
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
+from tests.support.cases import one_quick
 
 LAST = [False, True]
 """Whether the activity is tried again after its answer was lost, or was the last attempt."""

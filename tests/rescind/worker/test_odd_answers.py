@@ -3,10 +3,10 @@
 import pytest
 
 from rescind import Outcome
-from tests.cases import one_quick
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import ODD, World
+from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("toy_worker")
 

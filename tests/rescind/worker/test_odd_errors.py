@@ -15,10 +15,10 @@ from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refuse
 from rescind.evidence.aws import proves
 from rescind.records._orders import ForwardOrder
 from rescind.worker._call import checked_call
-from tests.cases import one_quick
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World
+from tests.support.cases import one_quick
 
 STUMBLES: dict[Behaviour, str] = {
     "exit": "it was ended by SystemExit: usage: make THING",

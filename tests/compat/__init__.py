@@ -1,0 +1,1 @@
+"""Compatibility with released versions: public API, stored names, histories and ledgers."""

@@ -1,0 +1,34 @@
+"""This machine's Docker engine, for one test file at a time, and without the containers that a test has left there."""
+
+import os
+from collections.abc import Generator
+from contextlib import AbstractContextManager, closing, contextmanager
+
+import docker
+
+from embedded.engine import sockets
+from tests.support.machine_lock import alone
+
+
+def engine_alone() -> AbstractContextManager[None]:
+    """Wait until no other test uses the engine: what compares the world sees every container of ours there."""
+    return alone("engine")
+
+
+@contextmanager
+def none_stays(services: str) -> Generator[None]:
+    """Have the engine alone, and remove the containers of services whose names begin like this, whatever happens."""
+    with engine_alone():
+        try:
+            yield
+        finally:
+            _remove(services)
+
+
+def _remove(services: str) -> None:
+    for socket in sockets(os.environ):
+        with closing(docker.DockerClient(base_url=f"unix://{socket}")) as engine:
+            ours = engine.containers.list(all=True, filters={"label": "rescind.service"}, ignore_removed=True)
+            for container in ours:
+                if container.labels["rescind.service"].startswith(services):
+                    container.remove(force=True, v=True)

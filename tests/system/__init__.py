@@ -1,0 +1,1 @@
+"""Whole-system tests: fault matrices, model-based tests, load and conformance reports."""
