@@ -50,7 +50,7 @@ class Provider(StrEnum):
 COMMAND = "python starter.py"
 DIRECTORY = Path(os.environ.get("RESCIND_DIRECTORY", ".rescind"))
 GATED = "chat.notify"
-CERTIFICATES = Path(__file__).parent / "docs" / "certificates"
+CERTIFICATES = Path(__file__).parent / "reports" / "conformance"
 
 
 @cache

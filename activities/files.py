@@ -10,7 +10,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._folder import Place, Seen, opened
+from activities._safe_file import Place, Seen, opened
 from rescind import (
     Absent,
     Applied,

@@ -7,7 +7,7 @@ import iso4217
 from pydantic import Field
 
 from rescind import WhenNew
-from rescind.reading import nearest
+from rescind.parsing import nearest
 
 _DECIMALS = {
     each.code.lower(): each.exponent

@@ -19,7 +19,7 @@ from pydantic_settings import (
 
 from activities.mailbox import on_the_wire
 from rescind.evidence import Refused
-from rescind.reading import Unreadable, document, said_of
+from rescind.parsing import Unreadable, document, said_of
 
 T = TypeVar("T")
 

@@ -13,8 +13,8 @@ from datetime import timedelta
 
 import psycopg
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, install
 from rescind.testing import own_database
 

@@ -8,18 +8,7 @@ if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():
         "it one: Client.connect(..., plugins=[RescindPlugin(...)])"
     )
 
-from rescind.contract._calls import (
-    Absent,
-    Applied,
-    Call,
-    Grade,
-    Receipt,
-    Repeat,
-    Request,
-    Restoration,
-    Result,
-    Unknown,
-)
+from rescind.adapters._undoable import idempotency_key, saga_part, undoable
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
     RescindError,
@@ -31,19 +20,30 @@ from rescind.contract._errors import (
     ToolRefused,
     UndoIncomplete,
 )
-from rescind.contract._new import NEW, WhenNew
+from rescind.contract._input_validators import NEW, WhenNew
+from rescind.contract._models import (
+    Absent,
+    Applied,
+    Call,
+    Grade,
+    Receipt,
+    Repeat,
+    Request,
+    Restoration,
+    Result,
+    Unknown,
+)
+from rescind.contract._set_fields import SetFields
 from rescind.contract._tool import Retries, Risk, Tool
-from rescind.existing._undoable import idempotency_key, saga_part, undoable
 from rescind.plugin._plugin import CannotCompose, RescindPlugin
-from rescind.records._record import Record
-from rescind.records._report import Compensation, Outcome, SagaReport, StepReport
-from rescind.records._states import RecordState, SagaState
-from rescind.records._words import visible
-from rescind.saga._ending import FailureNotice
+from rescind.protocol._formatting import visible
+from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
+from rescind.protocol._states import RecordState, SagaState
+from rescind.protocol._step_record import Record
+from rescind.saga._exit import FailureNotice
 from rescind.saga._saga import Saga
-from rescind.saga._undoing import Savepoint
+from rescind.saga._unwind import Savepoint
 from rescind.worker._attempt import remember, remember_blocking, remembered, time_left
-from rescind.worker._fields import SetFields
 
 __all__ = [
     "NEW",

@@ -1,5 +1,5 @@
 """`python -m rescind` is the command `rescind`."""
 
-from rescind.cli._rescind import main
+from rescind.cli._main import main
 
 main()

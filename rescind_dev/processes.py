@@ -16,7 +16,7 @@ import psutil
 from rescind_dev.errors import StandInFailedError
 from rescind_dev.state import Identity, Service
 
-LEASH = Path(__file__).with_name("_leash.py")
+LEASH = Path(__file__).with_name("_watchdog.py")
 START_LIMIT = 60.0  # seconds; a first start on a busy machine takes some five
 STOP_LIMIT = 15.0  # seconds; the leash itself kills after ten
 POLL = 0.02  # seconds

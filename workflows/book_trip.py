@@ -14,7 +14,7 @@ with workflow.unsafe.imports_passed_through():
     from activities.mail import SEND_EMAIL, SendEmail
     from activities.mailbox import Address
     from activities.operations import NOTICES
-    from workflows._given import Given
+    from workflows._input import Given
 
 
 class Trip(Given):

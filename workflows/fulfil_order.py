@@ -14,7 +14,7 @@ with workflow.unsafe.imports_passed_through():
     from activities.mailbox import Address
     from activities.money import Amount, Currency, in_words, with_currency
     from activities.operations import NOTICES
-    from workflows._given import Given
+    from workflows._input import Given
 
 
 class CustomerOrder(Given):

@@ -6,7 +6,7 @@ from pydantic import BaseModel, Field, ValidationError, model_validator
 from temporalio import workflow
 
 from rescind import Saga, WhenNew
-from rescind.reading import nearest
+from rescind.parsing import nearest
 
 with workflow.unsafe.imports_passed_through():
     from activities.chat import NOTIFY, Notify
@@ -16,7 +16,7 @@ with workflow.unsafe.imports_passed_through():
     from activities.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
     from activities.postgres.migration import MIGRATE, Migrate
     from activities.s3 import CREATE_BUCKET, CreateBucket
-    from workflows._given import Given
+    from workflows._input import Given
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")
 DEPLOYMENTS = ("container", "service")

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from activities._aws import enough_time
-from activities.ecs._look import KEY
+from activities.ecs._read import KEY
 from rescind.evidence import Refused
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from temporalio import activity
 
 from activities._aws import ecs_client, enough_time
 from activities._deployment import Before, Unhealthy, failed
-from activities.ecs._look import (
+from activities.ecs._read import (
     ATTEMPT_SECONDS,
     StillRollingOut,
     began,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from rescind.evidence import Refused
 
-_LEASH = Path(__file__).with_name("_leash.py")
+_LEASH = Path(__file__).with_name("_watchdog.py")
 _BACKSTOP = 3.0
 """Seconds after which a leash that did not end by itself is killed."""
 

@@ -8,7 +8,7 @@ from typing import LiteralString, TypeAlias
 
 from psycopg import sql
 
-from activities.postgres._catalogue import kind_and_oid
+from activities.postgres._introspection import kind_and_oid
 from activities.postgres._transaction import Cursor, one
 
 Values: TypeAlias = dict[tuple[str, str], tuple[int, bool]]

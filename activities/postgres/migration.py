@@ -8,14 +8,14 @@ from psycopg import errors, sql
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities.postgres._catalogue import Definition, changed_here, definitions
-from activities.postgres._inventory import Change, Thing, differences, things
+from activities.postgres._down_dry_run import Before, Found, look, run, tried
+from activities.postgres._introspection import Definition, changed_here, definitions
+from activities.postgres._later_writes import Own, deleted, others
+from activities.postgres._schema_snapshot import Change, Thing, differences, things
 from activities.postgres._sequences import hold_sequences
-from activities.postgres._since import Own, deleted, others
 from activities.postgres._sql import outside_transactions
 from activities.postgres._transaction import PATIENCE, Cursor, found, once, one, undone
-from activities.postgres._trial import Before, Found, look, run, tried
-from activities.postgres._written import written
+from activities.postgres._write_stats import written
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Risk, Tool, Unknown
 from rescind.evidence import Conflict, Refused
 from rescind.evidence.postgres import proves

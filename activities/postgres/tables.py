@@ -7,7 +7,7 @@ from psycopg import sql
 from pydantic import AfterValidator, Field
 from temporalio import activity
 
-from activities.postgres._catalogue import (
+from activities.postgres._introspection import (
     column,
     default_of,
     definitions,

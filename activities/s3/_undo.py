@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from activities._aws import enough_time
 from activities.s3._conditional import Versions, delete_if, put_if, versions_of
-from activities.s3._content import Overwritten, Seen, named
+from activities.s3._object_snapshot import Overwritten, Seen, named
 from rescind import Restoration
 from rescind.evidence import Conflict
 

@@ -21,7 +21,7 @@ from activities._aws import (
     s3_client,
     shown_within,
 )
-from activities.s3._look import KeepsNoTags, created_at, first_content_of, tags_of
+from activities.s3._bucket_read import KeepsNoTags, created_at, first_content_of, tags_of
 from rescind import (
     Absent,
     Applied,

@@ -11,7 +11,7 @@ from pydantic import Field
 from temporalio import activity
 
 from activities._aws import code_of, headers_of, s3_client
-from activities.s3._look import KeepsNoTags, no_bucket, tags_of
+from activities.s3._bucket_read import KeepsNoTags, no_bucket, tags_of
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
 from rescind.evidence.aws import proves

@@ -9,8 +9,9 @@ from pydantic import AfterValidator, Field
 from temporalio import activity
 
 from activities._aws import enough_time, s3_client
+from activities.s3._bucket_read import ExistingBucket
 from activities.s3._conditional import has_versions, put_if, versions_of
-from activities.s3._content import (
+from activities.s3._object_snapshot import (
     ADDED_BY_THE_BUCKET,
     KEY_METADATA,
     LARGEST,
@@ -21,7 +22,6 @@ from activities.s3._content import (
     see,
     with_all,
 )
-from activities.s3._look import ExistingBucket
 from activities.s3._undo import put_back, remove_version
 from rescind import (
     Absent,

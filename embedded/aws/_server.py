@@ -26,8 +26,8 @@ from werkzeug.serving import run_simple
 from werkzeug.test import run_wsgi_app
 from werkzeug.wsgi import get_input_stream
 
-from embedded.aws._lag import Lag
-from embedded.aws._manners import prepare_ec2, prepare_ecs, prepare_s3, tag_new_bucket
+from embedded.aws._moto_patches import prepare_ec2, prepare_ecs, prepare_s3, tag_new_bucket
+from embedded.aws._stale_reads import Lag
 
 Environ = dict[str, Any]
 StartResponse = Callable[..., Any]

@@ -8,9 +8,9 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.agents._orders import WITHOUT_SECRETS, Said
-from rescind.plans._order import cut, told_error
-from rescind.plans._secrets import without_secrets
+from rescind.agents._messages import WITHOUT_SECRETS, Said
+from rescind.plans._messages import cut, told_error
+from rescind.plans._redaction import without_secrets
 
 
 def agent_activities() -> list[Callable[..., Any]]:

@@ -15,8 +15,8 @@ from langgraph.pregel import Pregel
 from temporalio import workflow
 from temporalio.langgraph import graph as registered
 
-from rescind.agents._calls import AgentCalls, GivenUp, Limits, functions_of
-from rescind.agents._orders import Function, refused
+from rescind.agents._messages import Function, refused
+from rescind.agents._tool_calls import AgentCalls, GivenUp, Limits, functions_of
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 from rescind.saga._saga import saga_of_this_workflow

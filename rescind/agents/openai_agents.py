@@ -9,8 +9,8 @@ from typing import Any
 from agents import FunctionTool, Tool
 from agents.tool_context import ToolContext
 
-from rescind.agents._calls import AgentCalls, Limits
-from rescind.agents._orders import Function
+from rescind.agents._messages import Function
+from rescind.agents._tool_calls import AgentCalls, Limits
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 

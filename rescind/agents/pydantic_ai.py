@@ -12,7 +12,7 @@ from pydantic_ai.exceptions import ToolFailed
 from pydantic_ai.toolsets import AbstractToolset, ToolsetTool
 from pydantic_core import SchemaValidator, core_schema
 
-from rescind.agents._calls import AgentCalls, CallFailed, Limits
+from rescind.agents._tool_calls import AgentCalls, CallFailed, Limits
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 

@@ -1,17 +1,17 @@
 """What any application's command line needs: start, watch, show and list sagas, exit codes, and a clean end."""
 
-from rescind.cli._again import Again
 from rescind.cli._agent import agent_command
-from rescind.cli._commands import operators
+from rescind.cli._connection import Server, connect, place, profile
 from rescind.cli._exit import ExitCode, Stopped, leave, run
 from rescind.cli._input import checked, read_input, refuse_beside_file, short_name
 from rescind.cli._ledger import recorded
+from rescind.cli._operator_app import operators
 from rescind.cli._plan import plan_command
-from rescind.cli._serve import serve
-from rescind.cli._server import Server, connect, place, profile
+from rescind.cli._rerun import Again
+from rescind.cli._run_worker import serve
 from rescind.cli._start import Order, require_worker, start
 from rescind.cli._tools import tools_command
-from rescind.records._words import table_row
+from rescind.protocol._formatting import table_row
 
 __all__ = [
     "Again",

@@ -19,11 +19,11 @@ import typer
 from rich.console import Console
 from temporalio.service import RPCError
 
+from rescind.cli._agent_loop import run_steps
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._options import Connect
 from rescind.cli._plan import as_markdown, picture
 from rescind.cli._start import Order, require_worker, start
-from rescind.cli._steps import run_steps
 from rescind.cli._terminal import Text, command_line
 from rescind.cli._tools import Tools, chosen
 from rescind.contract._catalogue import AnyTool
@@ -39,7 +39,7 @@ from rescind.plans import (
     preview,
     unverified,
 )
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
 
 if TYPE_CHECKING:
     from rescind.plans import Ask, Proposal

@@ -14,17 +14,17 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.approvals import Verdict
-from rescind.approvals._words import heard
+from rescind.approvals._decisions import heard
+from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import opened
 from rescind.cli._options import AsJson, Connect, Note, Saga, Who, login
-from rescind.cli._people import refuse_unsendable
-from rescind.cli._server import Server
+from rescind.cli._reconciliation import refuse_unsendable
 from rescind.cli._terminal import Text, command_line
 from rescind.contract._errors import deepest
 from rescind.ledger import OpenGate
 from rescind.ledger._report import inner, workflow_of
-from rescind.records._words import in_people, in_words, is_short, visible
+from rescind.protocol._formatting import in_people, in_words, is_short, visible
 
 Step = Annotated[
     str | None, typer.Option(help="The step as `approvals` names it; needed where several of the saga wait.")

@@ -15,14 +15,14 @@ from temporalio.api.workflowservice.v1 import GetSystemInfoRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
+from rescind.cli._connection import RPC_LIMIT, Server, idle_queues
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import opened
-from rescind.cli._server import RPC_LIMIT, Server, idle_queues
 from rescind.cli._terminal import Text
 from rescind.ledger import LedgerUnavailable
-from rescind.ledger._login import Login, login_of
-from rescind.reconciliation._attributes import missing_attributes
-from rescind.records._operations import OPERATIONS_QUEUE
+from rescind.ledger._diagnostics import Login, login_of
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.reconciliation._search_attributes import missing_attributes
 from rescind.recovery import SWEEP_ID
 
 _APART = timedelta(seconds=5)

@@ -10,7 +10,7 @@ from rich.table import Table
 from rescind.cli._terminal import Text
 from rescind.ledger import JournalLine, SagaView
 from rescind.ledger._report import inner
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
 
 _SHOWN = (
     *(

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import typer
 
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
 
 
 class ExitCode(IntEnum):

@@ -14,7 +14,7 @@ from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.reading import (
+from rescind.parsing import (
     STANDARD_INPUT,
     Document,
     Unreadable,
@@ -24,7 +24,7 @@ from rescind.reading import (
     refuse_halves,
     said_of,
 )
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerError, SagaSummary, SagaView
 from rescind.ledger._report import inner, report_of, workflow_of
-from rescind.records._report import SagaReport
-from rescind.records._states import SagaState
+from rescind.protocol._report import SagaReport
+from rescind.protocol._states import SagaState
 
 _MANY = 10_000  # sagas of one workflow id that are looked through
 

@@ -6,8 +6,8 @@ from typing import Annotated, TypeAlias
 
 import typer
 
+from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._server import Server
 
 Connect: TypeAlias = Callable[[], Awaitable[Server]]
 """Connects to Temporal as the application does; raises `Stopped` when nobody answers."""

@@ -13,10 +13,10 @@ from pydantic import JsonValue
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
-from rescind.cli._again import Again
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._input import called, read_file, short_name
 from rescind.cli._options import Connect
+from rescind.cli._rerun import Again
 from rescind.cli._start import Order, start
 from rescind.cli._terminal import Text
 from rescind.cli._tools import Tools, require_known
@@ -33,7 +33,7 @@ from rescind.plans import (
     unverified,
 )
 from rescind.plans._preview import lines
-from rescind.records._words import table_row, visible
+from rescind.protocol._formatting import table_row, visible
 
 _SHOWN = 50
 """Problems that are printed for a person; --json has them all."""

@@ -8,13 +8,13 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.cli._again import agree_to_repeat
+from rescind.cli._connection import RPC_LIMIT, Server, queues_left_idle, server_of
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._server import RPC_LIMIT, Server, queues_left_idle, server_of
+from rescind.cli._rerun import agree_to_repeat
 from rescind.cli._terminal import Text, command_line
 from rescind.cli._watch import AWAY, follow
-from rescind.records._errand import short
-from rescind.records._words import in_markdown
+from rescind.protocol._activity_spec import short
+from rescind.protocol._formatting import in_markdown
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,12 +9,12 @@ from rich.table import Table
 from rescind.cli._ledger import needs_person
 from rescind.cli._terminal import Text
 from rescind.ledger import SagaSummary
-from rescind.records._operations import why_undone
-from rescind.records._report import Outcome, SagaReport, StepReport
-from rescind.records._shown import Shown
-from rescind.records._states import RecordState, SagaState
-from rescind.recovery._preview import Preview, UndoPreview
-from rescind.recovery._take_over import in_time
+from rescind.protocol._report import Outcome, SagaReport, StepReport
+from rescind.protocol._search_attributes import Shown
+from rescind.protocol._states import RecordState, SagaState
+from rescind.protocol._system_workflows import why_undone
+from rescind.recovery._claim_activity import in_time
+from rescind.recovery._preview_workflow import Preview, UndoPreview
 
 _STYLES = {"high": "yellow", "critical": "bold red"}
 

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from rich import text
 
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
 
 _PLAIN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
 """Words that a shell takes as they are; a number sign begins a comment only where a word begins."""

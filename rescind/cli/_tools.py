@@ -14,6 +14,7 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._terminal import Text
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import Risk
+from rescind.parsing import nearest
 from rescind.plans import (
     CatalogueEntry,
     GradeOf,
@@ -24,7 +25,6 @@ from rescind.plans import (
     openai_tools,
     unverified,
 )
-from rescind.reading import nearest
 
 Tools = Callable[[], Iterable[AnyTool]]
 """The application's tools, asked for when they are needed: their providers' clients take long to load."""

@@ -13,27 +13,27 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
-from rescind.cli._again import in_words, others_that_stand
+from rescind.cli._connection import Server, namespace_id, queues_left_idle
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import find, opened
 from rescind.cli._options import Connect, Saga, Who, login
-from rescind.cli._server import Server, namespace_id, queues_left_idle
+from rescind.cli._rerun import in_words, others_that_stand
 from rescind.cli._tables import already_undone, foreseen
 from rescind.cli._terminal import Text, command_line
 from rescind.cli._watch import Closed, follow
 from rescind.contract._errors import deepest
 from rescind.ledger import LedgerBehind, SagaSummary, SagaView
 from rescind.ledger._report import inner, of_workflow
-from rescind.records._keys import elsewhere
-from rescind.records._operations import OPERATIONS_QUEUE, UndoSagaOrder, undo_id
-from rescind.records._report import Outcome, SagaReport
-from rescind.records._said import NAME
-from rescind.records._states import RecordState
-from rescind.records._words import visible
+from rescind.protocol._formatting import visible
+from rescind.protocol._keys import elsewhere
+from rescind.protocol._operator_input import NAME
+from rescind.protocol._report import Outcome, SagaReport
+from rescind.protocol._states import RecordState
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaOrder, undo_id
 from rescind.recovery import mistrust_what_was_lost, remembered, start_undo
-from rescind.recovery._orders import UNDO_REFUSED
-from rescind.recovery._preview import PREVIEW_UNDO, Preview, PreviewOrder
-from rescind.worker._owner import owner_of
+from rescind.recovery._messages import UNDO_REFUSED
+from rescind.recovery._preview_workflow import PREVIEW_UNDO, Preview, PreviewOrder
+from rescind.worker._workflow_status import owner_of
 
 _FOUND = {
     RecordState.IN_DOUBT: "in doubt; it may have been called, and the ledger has lost what was known of it",

@@ -21,17 +21,17 @@ from temporalio.client import (
 from temporalio.exceptions import ApplicationError, CancelledError, FailureError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.agents._orders import AGENT_REFUSED
+from rescind.agents._messages import AGENT_REFUSED
+from rescind.cli._connection import RPC_LIMIT, Server, idle_queues, namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import opened
-from rescind.cli._server import RPC_LIMIT, Server, idle_queues, namespace_id
 from rescind.cli._tables import ending, line, note, steps_table
 from rescind.cli._terminal import Text, command_line
 from rescind.contract._errors import deepest
 from rescind.ledger._report import report_of
-from rescind.plans._order import PLAN_REFUSED
-from rescind.records._report import Compensation, Outcome, SagaReport, StepReport
-from rescind.records._states import STANDING, RecordState
+from rescind.plans._messages import PLAN_REFUSED
+from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
+from rescind.protocol._states import STANDING, RecordState
 from rescind.recovery._history import first_words, steps_in_history
 from rescind.saga._saga import QUERY
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pydantic_core import to_json
 from temporalio.exceptions import ActivityError, ApplicationError, FailureError, TemporalError
 
-from rescind.evidence._words import causes, said
+from rescind.evidence._exception_utils import causes, said
 
 
 class RescindError(Exception):

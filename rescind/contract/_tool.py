@@ -29,7 +29,8 @@ from pydantic.errors import PydanticInvalidForJsonSchema
 from temporalio.common import RetryPolicy
 from typing_extensions import Unpack
 
-from rescind.contract._calls import (
+from rescind.contract._errors import ToolRefused
+from rescind.contract._models import (
     Absent,
     Applied,
     Call,
@@ -42,8 +43,7 @@ from rescind.contract._calls import (
     Result,
     Unknown,
 )
-from rescind.contract._errors import ToolRefused
-from rescind.contract._plain import not_read_back
+from rescind.contract._serialization import not_read_back
 from rescind.evidence import Proves
 
 BLOCKING_PACKAGES = frozenset({"boto3", "botocore", "docker", "requests", "smtplib", "subprocess", "urllib3"})

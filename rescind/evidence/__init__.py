@@ -5,7 +5,7 @@ One module for each kind of client: `aws` (boto3), `docker`, `http` (httpx), `po
 A tool names the one that fits in `Tool(proves=...)`; what none of them knows proves nothing.
 """
 
-from rescind.evidence._core import (
+from rescind.evidence._classification import (
     NOTHING,
     REFUSED,
     UNKNOWN,

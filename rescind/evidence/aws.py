@@ -11,7 +11,7 @@ from typing import Any
 
 from botocore import exceptions
 
-from rescind.evidence._core import NOTHING, REFUSED, UNKNOWN, Evidence
+from rescind.evidence._classification import NOTHING, REFUSED, UNKNOWN, Evidence
 
 _THROTTLED = frozenset(
     {

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import requests
 from docker import errors
 
-from rescind.evidence._core import NOTHING, REFUSED, Evidence
-from rescind.evidence._status import proves_status
+from rescind.evidence._classification import NOTHING, REFUSED, Evidence
+from rescind.evidence._http_status import proves_status
 
 _NEVER_SENT = (
     errors.InvalidArgument,

@@ -6,8 +6,8 @@ codes); RFC 6585, 4 (429); RFC 8470, 5.2 (425: the server did not want to proces
 
 import httpx
 
-from rescind.evidence._core import NOTHING, REFUSED, Evidence
-from rescind.evidence._status import proves_status
+from rescind.evidence._classification import NOTHING, REFUSED, Evidence
+from rescind.evidence._http_status import proves_status
 
 __all__ = ["proves", "proves_status"]
 

@@ -6,7 +6,7 @@ COMMIT too, means that the transaction was rolled back; a lost connection means 
 
 import psycopg
 
-from rescind.evidence._core import NOTHING, REFUSED, Evidence
+from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 
 _MAY_SUCCEED_LATER = frozenset(
     {

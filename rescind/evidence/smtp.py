@@ -7,7 +7,7 @@ server may have the message although its reply was lost).
 
 import aiosmtplib
 
-from rescind.evidence._core import NOTHING, REFUSED, Evidence
+from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 
 _BEFORE_THE_MESSAGE = (
     aiosmtplib.SMTPConnectError,  # refused, no such name, no greeting, or one that says no

@@ -7,8 +7,8 @@ its `HTTPXClient`, which keeps httpx's error as the cause.
 
 import stripe
 
-from rescind.evidence._core import Evidence
-from rescind.evidence._status import proves_status
+from rescind.evidence._classification import Evidence
+from rescind.evidence._http_status import proves_status
 from rescind.evidence.http import proves as http_proves
 
 

@@ -1,6 +1,17 @@
 """The effect ledger: what every step did and whether it stands, outside Temporal, in PostgreSQL."""
 
-from rescind.ledger._answers import (
+from rescind.ledger._client import Ledger
+from rescind.ledger._errors import (
+    EffectFenced,
+    IllegalTransition,
+    LedgerBehind,
+    LedgerError,
+    LedgerNotInstalled,
+    LedgerUnavailable,
+    TakenOver,
+)
+from rescind.ledger._install import install
+from rescind.ledger._results import (
     Busy,
     Claimed,
     EffectAddress,
@@ -31,23 +42,12 @@ from rescind.ledger._answers import (
     Unfinished,
     Wait,
 )
-from rescind.ledger._answers import (
+from rescind.ledger._results import (
     LedgerRefusal as Refused,
 )
-from rescind.ledger._client import Ledger
-from rescind.ledger._errors import (
-    EffectFenced,
-    IllegalTransition,
-    LedgerBehind,
-    LedgerError,
-    LedgerNotInstalled,
-    LedgerUnavailable,
-    TakenOver,
-)
-from rescind.ledger._install import install
-from rescind.ledger._rebuild import Difference, Verified
-from rescind.records._keys import seal_digest
-from rescind.records._states import GateState
+from rescind.ledger._verify import Difference, Verified
+from rescind.protocol._keys import seal_digest
+from rescind.protocol._states import GateState
 
 __all__ = [
     "Busy",

@@ -8,7 +8,7 @@ import typer
 from rescind.ledger._client import Ledger
 from rescind.ledger._errors import LedgerError
 from rescind.ledger._install import install
-from rescind.ledger._rebuild import Verified
+from rescind.ledger._verify import Verified
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Look after the database of the ledger.")
 

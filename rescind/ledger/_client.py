@@ -8,9 +8,12 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, JsonValue
 from pydantic_core import to_json
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
-from rescind.ledger._answers import (
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
+from rescind.ledger._connection import LedgerConnection, Stored, encode, encode_optional, plain
+from rescind.ledger._decoders import Reads, one_of, only, whole
+from rescind.ledger._errors import LedgerBehind
+from rescind.ledger._results import (
     Busy,
     Claimed,
     EffectAddress,
@@ -36,11 +39,8 @@ from rescind.ledger._answers import (
     Unfinished,
     Wait,
 )
-from rescind.ledger._connection import LedgerConnection, Stored, encode, encode_optional, plain
-from rescind.ledger._errors import LedgerBehind
-from rescind.ledger._reading import Reads, one_of, only, whole
-from rescind.ledger._rebuild import OnRecord, Verified
-from rescind.records._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
+from rescind.ledger._verify import OnRecord, Verified
+from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
 
 _BEGUN: Reads[Go | Replay | Busy | LedgerRefusal] = one_of(
     go=Go, replay=Replay, busy=Busy, refused=LedgerRefusal

@@ -9,6 +9,7 @@ from typing import Annotated, LiteralString, Self, TypeAlias, TypeVar, cast
 
 from pydantic import AfterValidator, JsonValue
 
+from rescind.ledger._decoders import Reads, only, whole
 from rescind.ledger._errors import (
     EffectFenced,
     IllegalTransition,
@@ -18,8 +19,7 @@ from rescind.ledger._errors import (
     LedgerUnavailable,
     TakenOver,
 )
-from rescind.ledger._reading import Reads, only, whole
-from rescind.ledger._session import Sessions, Trouble
+from rescind.ledger._pool import Sessions, Trouble
 from rescind.ledger._version import VERSION
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from psycopg.errors import QueryCanceled
 
 from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind.ledger._version import VERSION
-from rescind.records._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
+from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 
 Scripts = dict[str, str]
 

@@ -2,11 +2,11 @@
 
 from pydantic import JsonValue, ValidationError
 
-from rescind.contract._calls import Grade, Restoration
+from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
-from rescind.records._report import Compensation, Outcome, SagaReport, StepReport
-from rescind.records._states import STANDING, RecordState, SagaState
-from rescind.records._words import in_words
+from rescind.protocol._formatting import in_words
+from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
+from rescind.protocol._states import STANDING, RecordState, SagaState
 
 _PEOPLE = (RecordState.STUCK, RecordState.IN_DOUBT)
 

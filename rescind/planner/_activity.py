@@ -11,8 +11,8 @@ from pydantic_core import to_json
 from temporalio import activity
 
 from rescind.contract._tool import Tool
-from rescind.planner._model import NoPlan, ask
-from rescind.planner._thinking import think
+from rescind.planner._agent_turn import think
+from rescind.planner._llm import NoPlan, ask
 from rescind.plans import (
     ASK_MODEL,
     Answer,
@@ -26,9 +26,9 @@ from rescind.plans import (
     check,
     entries,
 )
-from rescind.plans._order import PlanProgress
+from rescind.plans._messages import PlanProgress
 from rescind.plans._preview import check_rest
-from rescind.plans._secrets import without_secrets
+from rescind.plans._redaction import without_secrets
 from rescind.worker._heartbeats import beating
 
 

@@ -17,11 +17,11 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from rescind.contract._errors import RescindError
 from rescind.contract._tool import Tool
 from rescind.planner._activity import planner_activities
-from rescind.planner._model import NotReady
-from rescind.planner._order import NOT_READY
+from rescind.planner._constants import NOT_READY
+from rescind.planner._llm import NotReady
 from rescind.planner._workflow import ProposePlan
 from rescind.plans import ANSWERS, Ask, Proposal
-from rescind.records._words import in_markdown
+from rescind.protocol._formatting import in_markdown
 
 _RPC_LIMIT = timedelta(seconds=8)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pydantic import ValidationError
 from temporalio import workflow
 
-from rescind.planner._order import PROPOSE
+from rescind.planner._constants import PROPOSE
 from rescind.plans import Ask, Proposal, Question
-from rescind.plans._going_on import proposed
+from rescind.plans._replan import proposed
 
 
 @workflow.defn(name=PROPOSE, failure_exception_types=[ValidationError])

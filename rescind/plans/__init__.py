@@ -1,7 +1,6 @@
 """Plans: the catalogue for those who write them, the check before the run, and the workflow that runs them."""
 
-from rescind.plans._check import Checked, check
-from rescind.plans._entry import (
+from rescind.plans._catalogue_entry import (
     CatalogueEntry,
     GradeOf,
     ProvenGrade,
@@ -12,7 +11,6 @@ from rescind.plans._entry import (
     entry_of,
     unverified,
 )
-from rescind.plans._execute import ExecutePlan
 from rescind.plans._export import (
     anthropic_tools,
     called_arguments,
@@ -21,7 +19,7 @@ from rescind.plans._export import (
     mcp_tools,
     openai_tools,
 )
-from rescind.plans._order import (
+from rescind.plans._messages import (
     ANSWERS,
     ASK_MODEL,
     Ask,
@@ -33,11 +31,13 @@ from rescind.plans._order import (
     Question,
     StepDone,
 )
-from rescind.plans._order import (
+from rescind.plans._messages import (
     ModelAnswer as Answer,
 )
 from rescind.plans._plan import Fault, Plan, Problem, Retry, Skip, Step, Substitute
 from rescind.plans._preview import Left, StepPreview, preview
+from rescind.plans._validate import Checked, check
+from rescind.plans._workflow import ExecutePlan
 
 __all__ = [
     "ANSWERS",

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from pydantic import JsonValue
 
-from rescind.plans._entry import CatalogueEntry, ToolClass
+from rescind.plans._catalogue_entry import CatalogueEntry, ToolClass
 
 _LONGEST_NAME = 64
 """Characters of a function's name at OpenAI; Anthropic takes no fewer."""

@@ -12,12 +12,12 @@ from pydantic_core import to_json
 from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool, activity_names
 from rescind.contract._grade import CertifiedGrade
-from rescind.plans._check import Checked, check
-from rescind.plans._entry import GradeOf, ToolClass, class_of, is_final, unverified
-from rescind.plans._order import PlanProgress
+from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_final, unverified
+from rescind.plans._expressions import needed
+from rescind.plans._messages import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
-from rescind.plans._values import needed
-from rescind.records._words import visible
+from rescind.plans._validate import Checked, check
+from rescind.protocol._formatting import visible
 
 
 class Left(BaseModel):

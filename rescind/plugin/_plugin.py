@@ -15,25 +15,25 @@ from temporalio.plugin import SimplePlugin
 from temporalio.worker import ReplayerConfig, Worker, WorkerConfig, WorkflowRunner
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
+from rescind.adapters._undoable import among
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
-from rescind.existing._undoable import among
-from rescind.ledger._here import ledger_here
-from rescind.plans._go_on import GO_ON
-from rescind.plugin._companion import Companion, generic_activities
-from rescind.plugin._log import IN_ONE_LINE
-from rescind.plugin._payloads import beside_sagas, is_brought_later, reads_models
+from rescind.ledger._discovery import ledger_here
+from rescind.plans._replan_tool import GO_ON
+from rescind.plugin._log_filter import IN_ONE_LINE
+from rescind.plugin._payload_converter import beside_sagas, is_brought_later, reads_models
 from rescind.plugin._sandbox import with_passthrough, without_contexts
+from rescind.plugin._system_worker import Companion, generic_activities
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
 from rescind.reconciliation._alerts import Alerting
-from rescind.records._operations import OPERATIONS_QUEUE
-from rescind.recovery._sweep import Sweeping, remembered
+from rescind.recovery._sweep_workflow import Sweeping, remembered
 from rescind.saga._interceptor import QuickHere, SagaInterceptor
 from rescind.worker._forward import forward_activity, read_activity
 from rescind.worker._heartbeats import StepHeartbeats
-from rescind.worker._saga import saga_activities
+from rescind.worker._runtime import UNDO_PAGE, Toolbox
+from rescind.worker._saga_activities import saga_activities
 from rescind.worker._settle import generic_settle_activity, settle_activity
-from rescind.worker._toolbox import UNDO_PAGE, Toolbox
 from rescind.worker._undo import undo_activity
 
 _LOG = logging.getLogger(__name__)

@@ -12,22 +12,22 @@ from pydantic_core import to_json
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._calls import Absent, Applied, Unknown
 from rescind.contract._errors import fit
+from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectAddress, HowOpen, OpenEffect, Refused, Seen, TakenOver, Wait
 from rescind.ledger._report import report_of
+from rescind.protocol._keys import key_of
+from rescind.protocol._messages import SagaOrder, reversal_of
+from rescind.protocol._states import PersonsVerdict, RecordState, SagaState
 from rescind.reconciliation._alerts import Alerting
-from rescind.reconciliation._case import OpenStep, Verb, WhatIsOpen, WordOrder, WordTaken, not_taken
-from rescind.reconciliation._room import ALERT, CLOSE, LOOK, TAKE_WORD, AlertOrder
-from rescind.records._keys import key_of
-from rescind.records._orders import SagaOrder, reversal_of
-from rescind.records._states import PersonsVerdict, RecordState, SagaState
+from rescind.reconciliation._messages import OpenStep, Verb, WhatIsOpen, WordOrder, WordTaken, not_taken
+from rescind.reconciliation._reconciler import ALERT, CLOSE, LOOK, TAKE_WORD, AlertOrder
 from rescind.worker._attempt import Attempt, refuse_to_store
 from rescind.worker._call import call_of
 from rescind.worker._failures import words_of
 from rescind.worker._result import written
-from rescind.worker._shown import is_shown
-from rescind.worker._toolbox import Found, Toolbox, deadline, to_its_end
+from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
+from rescind.worker._search_attributes import is_shown
 
 _LONGEST = 600
 """Characters of an error that travel; all of it is in the ledger."""

@@ -9,7 +9,7 @@ from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rescind.records._operations import why_undone
+from rescind.protocol._system_workflows import why_undone
 
 MOST = 30
 """Effects or questions that one alert names; further ones are counted."""

@@ -7,9 +7,9 @@ from datetime import timedelta
 from pydantic import JsonValue
 from temporalio import workflow
 
-from rescind.reconciliation._case import Answer, Verb, WhatIsOpen, fitting, heard
-from rescind.reconciliation._room import Reconciliation
-from rescind.records._operations import LOOK_AGAIN, RECONCILE, Reconciled, ReconcileOrder
+from rescind.protocol._system_workflows import LOOK_AGAIN, RECONCILE, Reconciled, ReconcileOrder
+from rescind.reconciliation._messages import Answer, Verb, WhatIsOpen, fitting, heard
+from rescind.reconciliation._reconciler import Reconciliation
 
 OPEN = "rescind_open"
 """The query that answers with what is open."""

@@ -1,9 +1,9 @@
 """Takes back what no workflow takes back any more: undo after the fact, and the sweeper."""
 
-from rescind.records._operations import UndoSagaOrder, undo_id
-from rescind.recovery._restored import mistrust_what_was_lost
-from rescind.recovery._sweep import SWEEP_ID, Sweeping, keep_sweeping, remembered
-from rescind.recovery._undo_saga import start_undo
+from rescind.protocol._system_workflows import UndoSagaOrder, undo_id
+from rescind.recovery._ledger_restore import mistrust_what_was_lost
+from rescind.recovery._sweep_workflow import SWEEP_ID, Sweeping, keep_sweeping, remembered
+from rescind.recovery._undo_workflow import start_undo
 
 __all__ = [
     "SWEEP_ID",

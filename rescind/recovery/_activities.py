@@ -13,16 +13,16 @@ from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
+from rescind.protocol._system_workflows import UndoSagaOrder
 from rescind.reconciliation._alerts import Alerting
-from rescind.records._operations import UndoSagaOrder
-from rescind.recovery._foresee import Foresight
-from rescind.recovery._look import PageLook
-from rescind.recovery._orders import TAKE_OVER, TakenSaga
-from rescind.recovery._preview import PREVIEW, Preview, PreviewOrder
-from rescind.recovery._sweep import LOOK_AT_PAGE, PageOrder, QuietLook, Swept
-from rescind.recovery._take_over import TakeOver
-from rescind.worker._shown import is_shown
-from rescind.worker._toolbox import Toolbox, to_its_end
+from rescind.recovery._claim_activity import TakeOver
+from rescind.recovery._messages import TAKE_OVER, TakenSaga
+from rescind.recovery._preview_activity import Foresight
+from rescind.recovery._preview_workflow import PREVIEW, Preview, PreviewOrder
+from rescind.recovery._sweep_activity import PageLook
+from rescind.recovery._sweep_workflow import LOOK_AT_PAGE, PageOrder, QuietLook, Swept
+from rescind.worker._runtime import Toolbox, to_its_end
+from rescind.worker._search_attributes import is_shown
 
 _SOON = timedelta(seconds=5)
 

@@ -14,12 +14,12 @@ from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import WorkflowHandle
 from temporalio.converter import DataConverter
 
-from rescind.contract._calls import Restoration
+from rescind.contract._models import Restoration
 from rescind.contract._tool import QUICK, SLACK
-from rescind.records._orders import EffectOrder, FailedAttempt, ForwardOrder, StepAnswer, UndoOrder
-from rescind.records._report import StepReport
-from rescind.records._saga_errands import GIVE_UP
-from rescind.records._states import GONE, RecordState
+from rescind.protocol._messages import EffectOrder, FailedAttempt, ForwardOrder, StepAnswer, UndoOrder
+from rescind.protocol._report import StepReport
+from rescind.protocol._saga_activities import GIVE_UP
+from rescind.protocol._states import GONE, RecordState
 
 _QUICK = (QUICK + SLACK).total_seconds()
 """What an attempt of a quick step may take at most."""

@@ -22,20 +22,19 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowHandle
 
 from rescind.contract._errors import SagaTakenOver, StepFailed, deepest, type_of_failure
-from rescind.records._earlier import EarlierRuns, PlaceInRoot
-from rescind.records._errand import short
-from rescind.records._keys import shortened
-from rescind.records._names import TAKEN_OVER
-from rescind.records._orders import ChildOrder
-from rescind.records._record import Record
-from rescind.records._report import SagaReport
-from rescind.records._saga_errands import HAS_CLOSED
-from rescind.records._states import RecordState
-from rescind.records._words import in_markdown
-from rescind.saga._errand import SHORT_IDS, start_errand
-from rescind.saga._stack import Stack
+from rescind.protocol._activity_spec import short
+from rescind.protocol._checkpoint import EarlierRuns, PlaceInRoot
+from rescind.protocol._formatting import in_markdown
+from rescind.protocol._keys import shortened
+from rescind.protocol._messages import ChildOrder
+from rescind.protocol._report import SagaReport
+from rescind.protocol._saga_activities import HAS_CLOSED, TAKEN_OVER
+from rescind.protocol._states import RecordState
+from rescind.protocol._step_record import Record
+from rescind.saga._concurrency import shielded
+from rescind.saga._start_activity import SHORT_IDS, start_errand
+from rescind.saga._state import Stack
 from rescind.saga._step import raise_if_cancelled
-from rescind.saga._waiting import shielded
 
 Arg = TypeVar("Arg")
 

@@ -22,11 +22,11 @@ from temporalio.worker import (
 )
 
 from rescind.contract._catalogue import Catalogue
-from rescind.saga._closings import raise_where_awaited
-from rescind.saga._continuing import HandOn, entered_or_undone, has_saga
-from rescind.saga._details import LiveDetails, details_of_this_run
-from rescind.saga._quick import QUICK_HERE
-from rescind.saga._unchanged import UnchangedCalls
+from rescind.saga._local_activities import QUICK_HERE
+from rescind.saga._propagation import HandOn, entered_or_undone, has_saga
+from rescind.saga._sdk_patches import raise_where_awaited
+from rescind.saga._ui_details import LiveDetails, details_of_this_run
+from rescind.saga._undoable_interceptor import UnchangedCalls
 
 
 def misfit(name: str, run: Callable[..., Any], given: Sequence[Any]) -> str:

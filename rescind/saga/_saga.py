@@ -14,18 +14,30 @@ from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.exceptions import ActivityError, ChildWorkflowError
 
-from rescind.contract._calls import Req, Res
+from rescind.adapters._undoable import UNDOABLE, are_unchanged_calls
 from rescind.contract._errors import SagaRefused, StepFailed, fit
+from rescind.contract._models import Req, Res
 from rescind.contract._tool import Tool
-from rescind.existing._undoable import UNDOABLE, are_unchanged_calls
-from rescind.records._earlier import EarlierRuns
-from rescind.records._orders import ForwardOrder, reversal_of
-from rescind.records._report import Outcome, SagaReport
-from rescind.saga import _schedule
+from rescind.protocol._checkpoint import EarlierRuns
+from rescind.protocol._messages import ForwardOrder, reversal_of
+from rescind.protocol._report import Outcome, SagaReport
+from rescind.saga import _step_activities
+from rescind.saga._approvals import Gates, people_for
 from rescind.saga._child import Arg, Out, run_child
-from rescind.saga._ending import Ending, Tell, ending, is_end_of_agent, raise_alone, seal, tell_failure
-from rescind.saga._gates import Gates, people_for
-from rescind.saga._refusals import (
+from rescind.saga._concurrency import raise_if_evicted, undisturbed
+from rescind.saga._exit import Ending, Tell, ending, is_end_of_agent, raise_alone, seal, tell_failure
+from rescind.saga._state import Stack, handed_to_this_run
+from rescind.saga._step import in_words, last_part, raise_if_cancelled, take_effect
+from rescind.saga._unwind import (
+    Mark,
+    Savepoint,
+    raise_outcome,
+    take_back_to,
+    take_back_unclaimed,
+    unwind,
+    unwind_child,
+)
+from rescind.saga._validation import (
     accepted,
     refuse_early_commit,
     refuse_id,
@@ -36,18 +48,6 @@ from rescind.saga._refusals import (
     refuse_unfit_workflow,
     sendable,
 )
-from rescind.saga._stack import Stack, handed_to_this_run
-from rescind.saga._step import in_words, last_part, raise_if_cancelled, take_effect
-from rescind.saga._undoing import (
-    Mark,
-    Savepoint,
-    raise_outcome,
-    take_back_to,
-    take_back_unclaimed,
-    unwind,
-    unwind_child,
-)
-from rescind.saga._waiting import raise_if_evicted, undisturbed
 
 QUERY = "rescind_report"
 """The query that answers with the saga's report so far, while a worker lives."""
@@ -176,7 +176,7 @@ class Saga:
             self._has_read = True
             order = self._stack.order_of(name, tool.name)
             with self._stack.outbox.sent():
-                answer = await _schedule.read(
+                answer = await _step_activities.read(
                     tool, ForwardOrder(**order.model_dump(), request=plain), summary
                 )
             return tool.result_type.model_validate_json(to_json(answer.result))

@@ -8,16 +8,16 @@ from typing import Any, NoReturn
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 
-from rescind.contract._calls import Request
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import SagaTakenOver, StepFailed, deepest, type_of_failure
-from rescind.records._names import TAKEN_OVER
-from rescind.records._orders import NOBODYS, ForwardOrder, StepAnswer
-from rescind.records._record import Record
-from rescind.records._states import GONE, RecordState
-from rescind.records._words import is_short
-from rescind.saga import _schedule
-from rescind.saga._stack import Stack
+from rescind.contract._models import Request
+from rescind.protocol._formatting import is_short
+from rescind.protocol._messages import NOBODYS, ForwardOrder, StepAnswer
+from rescind.protocol._saga_activities import TAKEN_OVER
+from rescind.protocol._states import GONE, RecordState
+from rescind.protocol._step_record import Record
+from rescind.saga import _step_activities
+from rescind.saga._state import Stack
 
 
 def raise_if_cancelled() -> None:
@@ -46,7 +46,7 @@ async def take_effect(
         **stack.order(record).model_dump(), request=record.request, approval=approval, asked=asked
     )
     here = stack.quick.take(tool)
-    handle = _schedule.forward(tool, record, order, here=here)
+    handle = _step_activities.forward(tool, record, order, here=here)
     try:
         answer = await stack.quick.answer(
             stack.in_flight.answer(record.step, handle), name=tool.name, here=here
@@ -61,7 +61,7 @@ async def settle(stack: Stack, record: Record) -> StepAnswer:
     """Settle a record that is `intended`, and turn it by the answer."""
     record.settlings += 1
     reversal, order = record.reversal or NOBODYS, stack.order(record)
-    handle = _schedule.settle(record, reversal, order, record.settlings, stack.task_queue)
+    handle = _step_activities.settle(record, reversal, order, record.settlings, stack.task_queue)
     answer = await stack.in_flight.answer(f"{record.step}/settle", handle)
     stack.quick.has_ended()
     if answer.state is RecordState.APPLIED:

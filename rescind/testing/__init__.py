@@ -1,7 +1,8 @@
 """For people with tools of their own: the laws that a tool keeps, tried on it, and a certificate of what was seen."""
 
 from rescind.contract._grade import CertifiedGrade
-from rescind.testing._check import check_tool
+from rescind.testing._check_tool import check_tool
+from rescind.testing._harness import NoTestLedger
 from rescind.testing._laws import (
     Certificate,
     Law,
@@ -14,12 +15,11 @@ from rescind.testing._laws import (
     LawVerdict as Verdict,
 )
 from rescind.testing._postgres import own_database
-from rescind.testing._step import NoTestLedger
 from rescind.testing._temporal import own_temporal
 from rescind.testing._world import Described, Disturbed, Meaningful, Prepared, Removable, Resettable, World
-from rescind.testing.saga._check import check_saga
-from rescind.testing.saga._points import Found, Left, Point, SagaCheck, SagaNotTried, SagaNotWhole
-from rescind.testing.saga._trouble import Fault
+from rescind.testing.saga._check_saga import check_saga
+from rescind.testing.saga._faults import Fault
+from rescind.testing.saga._results import Found, Left, Point, SagaCheck, SagaNotTried, SagaNotWhole
 
 __all__ = [
     "Certificate",

@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict
 
 from rescind.contract._errors import RescindError
 from rescind.contract._grade import CertifiedGrade
-from rescind.records._words import in_markdown
+from rescind.protocol._formatting import in_markdown
 
 
 class Law(StrEnum):

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import quote
 
-from rescind.testing._step import NoTestLedger
+from rescind.testing._harness import NoTestLedger
 
 _DEBIAN = Path("/usr/lib/postgresql")
 

@@ -10,16 +10,16 @@ from typing import Any, Protocol
 
 import pytest
 
-from rescind.contract._calls import Req, Res
+from rescind.contract._models import Req, Res
 from rescind.contract._tool import Tool
 from rescind.ledger import install
-from rescind.testing._check import check_tool
+from rescind.testing._check_tool import check_tool
 from rescind.testing._laws import Certificate
 from rescind.testing._postgres import own_database
 from rescind.testing._temporal import own_temporal
 from rescind.testing._world import World
-from rescind.testing.saga._check import check_saga
-from rescind.testing.saga._points import SagaCheck
+from rescind.testing.saga._check_saga import check_saga
+from rescind.testing.saga._results import SagaCheck
 
 VARIABLE = "RESCIND_TEST_LEDGER_DSN"
 """Where the connection string of a database for tests may be given; otherwise a server is started."""

@@ -7,13 +7,22 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind.approvals._orders import APPROVAL, ASK, DECIDE, LOOK, WAITS_FOR, AskOrder, DecideOrder, Standing
+from rescind.approvals._messages import (
+    APPROVAL,
+    ASK,
+    DECIDE,
+    LOOK,
+    WAITS_FOR,
+    AskOrder,
+    DecideOrder,
+    Standing,
+)
 from rescind.ledger import GateAnswer, Refused, Said, TakenOver
-from rescind.records._keys import approval_digest
-from rescind.records._states import GateState
+from rescind.protocol._keys import approval_digest
+from rescind.protocol._states import GateState
 from rescind.worker._failures import refused_by_ledger, taken_over
-from rescind.worker._shown import can_search, is_shown
-from rescind.worker._toolbox import Toolbox
+from rescind.worker._runtime import Toolbox
+from rescind.worker._search_attributes import can_search, is_shown
 
 
 def approval_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:

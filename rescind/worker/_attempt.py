@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-from rescind.contract._calls import Before
-from rescind.contract._plain import written
+from rescind.contract._models import Before
+from rescind.contract._serialization import written
 
 
 @dataclass(slots=True)

@@ -10,14 +10,14 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
-from rescind.contract._calls import Call
 from rescind.contract._catalogue import AnyTool
+from rescind.contract._models import Call
 from rescind.evidence import NothingHappened, Refused, weigh
-from rescind.records._keys import provider_key, provider_undo_key
-from rescind.records._orders import ForwardOrder
+from rescind.protocol._keys import provider_key, provider_undo_key
+from rescind.protocol._messages import ForwardOrder
 from rescind.worker._attempt import Attempt
 from rescind.worker._failures import TooLate, contract_broken, words_of
-from rescind.worker._toolbox import Toolbox
+from rescind.worker._runtime import Toolbox
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -10,12 +10,12 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import fit
 from rescind.evidence import Evidence, NothingHappened
-from rescind.evidence._core import StatedEvidence
-from rescind.evidence._words import causes, said
+from rescind.evidence._classification import StatedEvidence
+from rescind.evidence._exception_utils import causes, said
 from rescind.ledger import IllegalTransition, Refusal, Refused, TakenOver
-from rescind.records._names import TAKEN_OVER
-from rescind.records._orders import FailedAttempt
-from rescind.records._states import RecordState
+from rescind.protocol._messages import FailedAttempt
+from rescind.protocol._saga_activities import TAKEN_OVER
+from rescind.protocol._states import RecordState
 
 _SOON = 0.05
 """Seconds added to a wait, so that the next attempt does not come a moment too early."""

@@ -12,12 +12,12 @@ import stamina
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.contract._calls import Absent, Applied, Call, Repeat, Result, Unknown
 from rescind.contract._catalogue import AnyTool, activity_names
 from rescind.contract._errors import cause_of
+from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
 from rescind.contract._tool import SLACK
 from rescind.evidence import REFUSED, Evidence, NothingHappened, Unproven, weigh
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
     EffectFenced,
@@ -29,9 +29,9 @@ from rescind.ledger import (
     Replay,
     TakenOver,
 )
-from rescind.records._keys import approval_digest, request_digest
-from rescind.records._orders import PAYLOAD_LIMIT, EffectOrder, ForwardOrder, StepAnswer, says_changed
-from rescind.records._states import RecordState
+from rescind.protocol._keys import approval_digest, request_digest
+from rescind.protocol._messages import PAYLOAD_LIMIT, EffectOrder, ForwardOrder, StepAnswer, says_changed
+from rescind.protocol._states import RecordState
 from rescind.worker._attempt import Attempt, refuse_to_store
 from rescind.worker._call import ask_before_the_call, checked_call
 from rescind.worker._failures import (
@@ -47,7 +47,7 @@ from rescind.worker._failures import (
 )
 from rescind.worker._heartbeats import count_for_no_try, try_number
 from rescind.worker._result import Written, written
-from rescind.worker._toolbox import (
+from rescind.worker._runtime import (
     Toolbox,
     deadline,
     disturbed,

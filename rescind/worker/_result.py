@@ -10,7 +10,7 @@ from pydantic_core import to_jsonable_python
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import fit
-from rescind.contract._plain import without_computed
+from rescind.contract._serialization import without_computed
 from rescind.worker._failures import words_of
 
 _SHOWN = 500

@@ -9,19 +9,19 @@ from typing import Any
 import stamina
 from temporalio import activity
 
-from rescind.contract._calls import Absent, Applied, Call, Unknown
 from rescind.contract._catalogue import AnyTool, activity_names
 from rescind.contract._errors import cause_of, fit
+from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.ledger import Fenced, Wait
-from rescind.records._keys import provider_key
-from rescind.records._names import GENERIC_SETTLE
-from rescind.records._orders import (
+from rescind.protocol._keys import provider_key
+from rescind.protocol._messages import (
+    GENERIC_SETTLE,
     PAYLOAD_LIMIT,
     EffectOrder,
     StepAnswer,
     says_changed,
 )
-from rescind.records._states import RecordState
+from rescind.protocol._states import RecordState
 from rescind.worker._attempt import Attempt, refuse_to_store
 from rescind.worker._call import call_of
 from rescind.worker._failures import (
@@ -31,7 +31,7 @@ from rescind.worker._failures import (
     words_of,
 )
 from rescind.worker._result import Written, written
-from rescind.worker._toolbox import Found, Toolbox, deadline, to_its_end
+from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
 
 LOOKUP_TRIES = 4
 """How often a lookup that fails is asked in one attempt."""

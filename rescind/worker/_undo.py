@@ -11,21 +11,21 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._calls import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration
 from rescind.contract._catalogue import AnyTool, activity_names
 from rescind.contract._errors import cause_of, fit
-from rescind.contract._plain import without_computed
+from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration
+from rescind.contract._serialization import without_computed
 from rescind.contract._tool import SLACK
 from rescind.evidence import Conflict, Refused, weigh
-from rescind.evidence._core import StatedEvidence
-from rescind.evidence._words import leaves
+from rescind.evidence._classification import StatedEvidence
+from rescind.evidence._exception_utils import leaves
 from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
-from rescind.records._orders import (
+from rescind.protocol._messages import (
     FailedAttempt,
     UndoOrder,
 )
-from rescind.records._states import RecordState, UndoOutcome
+from rescind.protocol._states import RecordState, UndoOutcome
 from rescind.worker._attempt import Attempt, refuse_to_store
 from rescind.worker._call import call_of, read_as
 from rescind.worker._failures import (
@@ -36,7 +36,7 @@ from rescind.worker._failures import (
     taken_over,
     words_of,
 )
-from rescind.worker._toolbox import Found, Toolbox, deadline, disturbed, to_its_end
+from rescind.worker._runtime import Found, Toolbox, deadline, disturbed, to_its_end
 
 STANDS = "its request says that it is to stand, and nothing was done about it"
 

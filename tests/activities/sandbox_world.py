@@ -14,7 +14,7 @@ import pytest
 import stripe
 
 from rescind import Call
-from rescind.contract._calls import Req
+from rescind.contract._models import Req
 
 Made = TypeVar("Made")
 

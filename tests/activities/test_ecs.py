@@ -21,7 +21,7 @@ from activities.ecs import (
     find_service,
     restore_service,
 )
-from activities.ecs._look import StillRollingOut
+from activities.ecs._read import StillRollingOut
 from embedded.aws import Remembering as RememberingAws
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused

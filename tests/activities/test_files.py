@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from activities._folder import LARGEST
+from activities._safe_file import LARGEST
 from activities.files import FileBefore, WriteFile, WrittenFile, find_file, put_file_back, write_file
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused

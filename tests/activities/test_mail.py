@@ -10,10 +10,10 @@ from activities.mail import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_
 from activities.settings import Settings
 from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
 from rescind.evidence import Refused, Unproven, weigh
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import install
-from rescind.records._orders import EffectOrder
-from rescind.testing._step import Point, TriedStep, stopping_bench
+from rescind.protocol._messages import EffectOrder
+from rescind.testing._harness import Point, TriedStep, stopping_bench
 from rescind.worker._settle import generic_settle_activity
 from tests.activities.sandbox_world import Sandbox, call_of, new_address
 

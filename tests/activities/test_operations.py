@@ -15,8 +15,8 @@ from activities.operations import (
     tell_operations_by_mail,
 )
 from rescind import FailureNotice, Grade, Outcome, RecordState, Restoration, SagaReport, StepReport
+from rescind.protocol._report import Compensation
 from rescind.reconciliation import Alert, Question, Severity
-from rescind.records._report import Compensation
 from tests.activities.sandbox_world import Sandbox, new_address
 
 NOTICE = FailureNotice(

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from activities.postgres._catalogue import Definition, definitions
+from activities.postgres._introspection import Definition, definitions
 from activities.postgres.migration import Migrate, Migration, find_migration, migrate, migrate_back
 from rescind import Absent, Applied, Call, Grade, Receipt
 from rescind.evidence import Conflict, NothingHappened, Refused

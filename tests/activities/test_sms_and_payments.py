@@ -20,7 +20,7 @@ from activities.payments import (
 from activities.sms import SEND_SMS, SendSms
 from rescind import Absent, Applied, Repeat, Risk, Tool
 from rescind.evidence import REFUSED, Refused, weigh
-from rescind.reading import made_to_start
+from rescind.parsing import made_to_start
 from tests.activities.sandbox_world import Sandbox, call_of
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rescind.existing._undoable import UNDOABLE
+from rescind.adapters._undoable import UNDOABLE
 from rescind.ledger import install
 from rescind.testing import Fault, own_database
 from tests.docs.pages import text, unaccounted, write_files

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from rescind.records._states import (
+from rescind.protocol._states import (
     RECORD_TRANSITIONS,
     SAGA_TRANSITIONS,
     STANDING,

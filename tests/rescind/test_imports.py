@@ -27,15 +27,15 @@ LIBRARIES = {"temporalio", "pydantic", "pydantic_core", "psycopg", "stamina", "t
 """What the wheel declares, by the names of the modules; `typing_extensions` comes with Pydantic."""
 
 EXTRAS = {
-    "rescind/evidence/_status.py": {"httpx"},
+    "rescind/evidence/_http_status.py": {"httpx"},
     "rescind/evidence/aws.py": {"botocore"},
     "rescind/evidence/docker.py": {"docker", "requests", "urllib3"},
     "rescind/evidence/http.py": {"httpx"},
     "rescind/evidence/smtp.py": {"aiosmtplib"},
     "rescind/evidence/stripe.py": {"stripe"},
-    "rescind/reading/_yaml.py": {"yaml"},
-    "rescind/planner/_model.py": {"pydantic_ai"},
-    "rescind/planner/_thinking.py": {"pydantic_ai"},
+    "rescind/parsing/_yaml.py": {"yaml"},
+    "rescind/planner/_llm.py": {"pydantic_ai"},
+    "rescind/planner/_agent_turn.py": {"pydantic_ai"},
     "rescind/agents/langgraph.py": {"langchain_core", "langgraph"},
     "rescind/agents/openai_agents.py": {"agents"},
     "rescind/agents/pydantic_ai.py": {"pydantic_ai"},
@@ -59,9 +59,9 @@ PROVIDERS = {
 INSIDE = (
     "evidence",
     "contract",
-    "existing",
-    "reading",
-    "records",
+    "adapters",
+    "parsing",
+    "protocol",
     "approvals",
     "ledger",
     "saga",
@@ -129,8 +129,8 @@ def test_imports_point_one_way() -> None:
 @pytest.mark.parametrize(
     ("path", "source", "found"),
     [
-        ("rescind/saga/_stack.py", "from activities import s3", "rescind/saga/_stack.py imports activities"),
-        ("rescind/saga/_stack.py", "def f():\n    import httpx", "rescind/saga/_stack.py imports httpx"),
+        ("rescind/saga/_state.py", "from activities import s3", "rescind/saga/_state.py imports activities"),
+        ("rescind/saga/_state.py", "def f():\n    import httpx", "rescind/saga/_state.py imports httpx"),
         ("rescind/evidence/aws.py", "import docker", "rescind/evidence/aws.py imports docker"),
         ("activities/s3.py", "import workflows.provision", "activities/s3.py imports workflows"),
         ("activities/s3.py", "if True:\n    from embedded import Stack", "activities/s3.py imports embedded"),
@@ -202,10 +202,10 @@ def test_each_room_knows_only_those_before_it() -> None:
 @pytest.mark.parametrize(
     ("path", "source", "found"),
     [
-        ("rescind/saga/_stack.py", "from rescind.ledger import Ledger", "rescind.ledger"),
-        ("rescind/saga/_stack.py", "def f():\n    from rescind.worker import _toolbox", "rescind.worker"),
+        ("rescind/saga/_state.py", "from rescind.ledger import Ledger", "rescind.ledger"),
+        ("rescind/saga/_state.py", "def f():\n    from rescind.worker import _toolbox", "rescind.worker"),
         ("rescind/worker/_forward.py", "from rescind.saga import Saga", "rescind.saga"),
-        ("rescind/records/_record.py", "from rescind import Saga", "rescind.Saga"),
+        ("rescind/protocol/_step_record.py", "from rescind import Saga", "rescind.Saga"),
         ("rescind/contract/_tool.py", "from rescind.cli import run", "rescind.cli"),
     ],
 )

@@ -3,7 +3,7 @@
 from rescind import Outcome, RecordState
 from rescind.plans import ExecutePlan, Plan, PlanOrder
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._case import WhatIsOpen
+from rescind.reconciliation._messages import WhatIsOpen
 from tests.activities.sandbox_world import new_address
 from tests.rescind.sagas import until
 from tests.workflows.conftest import Business, report_of

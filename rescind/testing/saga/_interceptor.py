@@ -24,8 +24,8 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.records._orders import ForwardOrder, UndoOrder
-from rescind.testing.saga._trouble import Run, Step, numbered
+from rescind.protocol._messages import ForwardOrder, UndoOrder
+from rescind.testing.saga._faults import Run, Step, numbered
 
 _HEADER = "rescind-testing-place"
 

@@ -11,8 +11,8 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
-from rescind.approvals._orders import ASK
-from rescind.records._shown import STATE
+from rescind.approvals._messages import ASK
+from rescind.protocol._search_attributes import STATE
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until

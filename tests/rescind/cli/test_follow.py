@@ -8,8 +8,8 @@ import time
 import pytest
 from temporalio.client import Client, WorkflowExecutionStatus
 
-from rescind.cli import _server
-from rescind.cli._server import idle_queues, queues_left_idle
+from rescind.cli import _connection
+from rescind.cli._connection import idle_queues, queues_left_idle
 from tests.forked import until
 from tests.rescind.cli.program import Program
 
@@ -69,7 +69,7 @@ async def test_worker_starts_just_now(
     unattended: Program, workflow_id: str, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is there before the server knows it, and is waited for for a moment."""
-    monkeypatch.setattr(_server, "_BETWEEN_LOOKS", 3)  # on a busy machine it takes more than a moment
+    monkeypatch.setattr(_connection, "_BETWEEN_LOOKS", 3)  # on a busy machine it takes more than a moment
     coming = Program(unattended.environment, f"coming-{workflow_id}")
     asked = asyncio.create_task(queues_left_idle(client, coming.task_queue))
     await asyncio.sleep(0.2)  # until the server has said that nobody polls

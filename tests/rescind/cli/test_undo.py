@@ -9,7 +9,7 @@ import pytest
 from temporalio.client import Client
 
 from rescind import Outcome, Repeat, SagaReport
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger
 from rescind.saga import QUERY
 from tests.rescind.cli.program import Program

@@ -12,8 +12,8 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import to_json
 
 from rescind import Request, Result
-from rescind.contract._plain import not_read_back, without_computed, written
-from rescind.records._keys import request_digest
+from rescind.contract._serialization import not_read_back, without_computed, written
+from rescind.protocol._keys import request_digest
 
 
 class Guests(RootModel[frozenset[str]]):

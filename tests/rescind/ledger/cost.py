@@ -8,7 +8,7 @@ from statistics import median
 
 import typer
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import go

@@ -2,10 +2,10 @@
 
 from pydantic import JsonValue
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
-from rescind.records._states import RecordState, UndoOutcome
+from rescind.protocol._states import RecordState, UndoOutcome
 
 EXACT: JsonValue = {"grade": "exact", "detail": None}
 NOTHING: JsonValue = {"grade": "nothing", "detail": None}

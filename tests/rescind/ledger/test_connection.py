@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import psycopg
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerUnavailable, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, go

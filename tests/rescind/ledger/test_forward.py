@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
     EffectAddress,
@@ -20,7 +20,7 @@ from rescind.ledger import (
     Replay,
     seal_digest,
 )
-from rescind.records._states import RecordState, SagaState, UndoOutcome
+from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, begin, go, in_doubt, state_of, undoing, undone
 
 At = Callable[..., EffectAddress]

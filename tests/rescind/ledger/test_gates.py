@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 from pydantic import JsonValue
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
     Claimed,
@@ -23,7 +23,7 @@ from rescind.ledger import (
     TakenOver,
     seal_digest,
 )
-from rescind.records._states import SagaState
+from rescind.protocol._states import SagaState
 from tests.rescind.ledger.steps import applied
 
 At = Callable[..., EffectAddress]

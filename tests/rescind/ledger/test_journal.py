@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from rescind.ledger import EffectAddress, Ledger
-from rescind.records._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
+from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 from tests.rescind.ledger.steps import applied, stuck, undone
 
 At = Callable[..., EffectAddress]

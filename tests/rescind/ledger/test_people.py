@@ -15,7 +15,7 @@ from rescind.ledger import (
     UndoDone,
     Wait,
 )
-from rescind.records._states import PersonsVerdict, RecordState, UndoOutcome
+from rescind.protocol._states import PersonsVerdict, RecordState, UndoOutcome
 from tests.rescind.ledger.steps import applied, in_doubt, state_of, stuck, undoing, undone
 
 At = Callable[..., EffectAddress]

@@ -16,7 +16,7 @@ from rescind.ledger import (
     Unfinished,
     seal_digest,
 )
-from rescind.records._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
+from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, begin, go, in_doubt, state_of, stuck, undone
 
 At = Callable[..., EffectAddress]

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from rescind import Outcome
 from rescind.ledger import EffectAddress, Ledger
 from rescind.ledger._report import report_of
-from rescind.records._states import UndoOutcome
+from rescind.protocol._states import UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, stuck, undoing
 
 

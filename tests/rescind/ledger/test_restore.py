@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Finished, Go, Ledger, LedgerBehind, Refusal, Refused
-from rescind.records._states import RecordState
+from rescind.protocol._states import RecordState
 from tests.rescind.ledger.steps import applied, begin, go, in_doubt, state_of, undoing
 
 At = Callable[..., EffectAddress]

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Claimed,
     EffectAddress,
@@ -18,7 +18,7 @@ from rescind.ledger import (
     TakenOver,
     seal_digest,
 )
-from rescind.records._states import RecordState, SagaState, UndoOutcome
+from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, begin, go, state_of, stuck, undoing, undone
 
 At = Callable[..., EffectAddress]

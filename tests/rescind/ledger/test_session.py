@@ -7,9 +7,9 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerUnavailable
-from rescind.ledger._session import Session
+from rescind.ledger._pool import Session
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, go
 

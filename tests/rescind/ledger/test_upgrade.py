@@ -7,7 +7,7 @@ from itertools import count
 import psycopg
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, LedgerNotInstalled, LedgerUnavailable, install
 from rescind.ledger import _install as installer
 from rescind.ledger._version import VERSION

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 import psycopg
 import pytest
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install
-from rescind.ledger._rebuild import Line, rebuild
-from rescind.records._states import RecordState, UndoOutcome
+from rescind.ledger._verify import Line, rebuild
+from rescind.protocol._states import RecordState, UndoOutcome
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, applied, go, in_doubt, stuck, undoing
 

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import psycopg
 
-from rescind.evidence._core import AttemptOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger
-from rescind.records._states import RecordState
+from rescind.protocol._states import RecordState
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, begin, go
 

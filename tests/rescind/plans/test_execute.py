@@ -9,7 +9,7 @@ from temporalio.client import WorkflowExecutionStatus
 
 from rescind import Outcome
 from rescind.plans import Plan, PlanOrder, Problem
-from rescind.records._operations import operation_id
+from rescind.protocol._system_workflows import operation_id
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import eventually
 

@@ -17,7 +17,7 @@ from embedded.scripted_model import HANG, KEY, Http, Scripted, Words, scripted_m
 from rescind import Outcome, SagaReport
 from rescind.planner import Ask, answering
 from rescind.plans import Continuing, Plan, PlanDone, PlanOrder
-from rescind.plans._go_on import GoOn
+from rescind.plans._replan_tool import GoOn
 from tests.rescind.approvals.conftest import People
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import Handle, eventually

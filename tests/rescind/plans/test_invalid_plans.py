@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 
 from rescind.plans import check
-from rescind.plans._order import EXECUTE
+from rescind.plans._messages import EXECUTE
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.plans.yard import ALL, CALLS, TOOLS
 

@@ -8,7 +8,7 @@ import pytest
 from pydantic import JsonValue
 
 from rescind.plans import Fault
-from rescind.plans._values import Unresolvable, resolve
+from rescind.plans._expressions import Unresolvable, resolve
 from tests.rescind.plans.yard import checked, step, told
 
 HUT = step("hut")

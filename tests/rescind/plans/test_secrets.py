@@ -3,7 +3,7 @@
 import pytest
 from pydantic import JsonValue
 
-from rescind.plans._secrets import without_secrets
+from rescind.plans._redaction import without_secrets
 
 
 def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:

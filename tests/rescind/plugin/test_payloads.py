@@ -33,8 +33,8 @@ from temporalio.converter import (
 from temporalio.plugin import SimplePlugin
 
 from rescind import RescindPlugin
-from rescind.plugin._payloads import beside_sagas
-from rescind.records._orders import FinalTable
+from rescind.plugin._payload_converter import beside_sagas
+from rescind.protocol._messages import FinalTable
 
 OURS = beside_sagas(None).payload_converter
 TEMPORALS = DataConverter.default.payload_converter

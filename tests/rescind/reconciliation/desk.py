@@ -10,7 +10,7 @@ from rescind import SagaReport
 from rescind.contract._errors import deepest
 from rescind.ledger._report import report_of
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from rescind.reconciliation._case import WhatIsOpen
+from rescind.reconciliation._messages import WhatIsOpen
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -9,9 +9,9 @@ from temporalio.worker import Worker
 
 from rescind import RecordState, SagaState
 from rescind.ledger import Claimed, EffectAddress, Ledger
+from rescind.protocol._states import PersonsVerdict
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, RECONCILE, ReconcileOrder
 from rescind.reconciliation import ensure_reconciliation, reconciliation_id
-from rescind.records._operations import OPERATIONS_QUEUE, RECONCILE, ReconcileOrder
-from rescind.records._states import PersonsVerdict
 from tests.rescind.reconciliation.desk import Desk
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, MakeTogether, Plan

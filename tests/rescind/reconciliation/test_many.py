@@ -2,9 +2,9 @@
 
 from pydantic_core import to_json
 
-from rescind.reconciliation._case import Verb, heard
-from rescind.records._operations import Progress
-from rescind.records._orders import PAYLOAD_LIMIT
+from rescind.protocol._messages import PAYLOAD_LIMIT
+from rescind.protocol._system_workflows import Progress
+from rescind.reconciliation._messages import Verb, heard
 
 
 def test_thousands_of_closed_steps() -> None:

@@ -7,8 +7,8 @@ from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import Outcome, RecordState, SagaState
 from rescind.contract._errors import deepest
+from rescind.protocol._search_attributes import STATE
 from rescind.reconciliation import Answer, Severity
-from rescind.records._shown import STATE
 from tests.rescind.reconciliation.desk import Desk
 from tests.rescind.toy_workflows import Plan
 from tests.rescind.toy_world import World

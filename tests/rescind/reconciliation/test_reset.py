@@ -3,7 +3,7 @@
 import pytest
 
 from rescind import Outcome, SagaState
-from rescind.records._states import RecordState
+from rescind.protocol._states import RecordState
 from tests.rescind.reconciliation.desk import Desk
 from tests.rescind.sagas import event_name
 from tests.rescind.toy_world import World

@@ -7,9 +7,9 @@ import pytest
 from temporalio.client import Client
 
 from rescind import RescindPlugin
-from rescind.records._operations import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.recovery import Sweeping, UndoSagaOrder, start_undo
-from rescind.recovery._sweep import SWEEP, Swept
+from rescind.recovery._sweep_workflow import SWEEP, Swept
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_world import TOOLS

@@ -6,8 +6,8 @@ import pytest
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind import SagaState
-from rescind.recovery import _look, _take_over
-from rescind.worker._owner import Owner, owner_of
+from rescind.recovery import _claim_activity, _sweep_activity
+from rescind.worker._workflow_status import Owner, owner_of
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -49,7 +49,7 @@ async def test_sweeper(
 ) -> None:
     """It makes the seal final, whatever stood when it read its page, and asks nobody."""
     handle = await started(sagas, world, changes=changes)
-    completes_meanwhile(monkeypatch, _look, handle)
+    completes_meanwhile(monkeypatch, _sweep_activity, handle)
     swept = await look()
     assert (await sagas.view(handle)).state is SagaState.COMMITTED
     assert await sagas.states(handle) == ["applied", "applied"]
@@ -63,7 +63,7 @@ async def test_undo_of_what_is_not_committed(
 ) -> None:
     """An undo that takes no committed saga takes none that was committed while it asked."""
     handle = await started(sagas, world, changes=True)
-    completes_meanwhile(monkeypatch, _take_over, handle)
+    completes_meanwhile(monkeypatch, _claim_activity, handle)
     with pytest.raises(WorkflowFailureError) as refused:
         await (await undo(handle, committed=False)).result()
     assert "committed" in str(refused.value.cause)

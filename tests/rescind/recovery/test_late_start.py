@@ -4,7 +4,7 @@ import pytest
 
 from rescind import SagaState
 from rescind.ledger import EffectAddress
-from rescind.records._states import PersonsVerdict
+from rescind.protocol._states import PersonsVerdict
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World

@@ -11,7 +11,7 @@ from temporalio.worker import Worker
 
 from rescind.ledger import Ledger
 from rescind.plugin._plugin import RescindPlugin
-from rescind.records._states import SagaState
+from rescind.protocol._states import SagaState
 from rescind.recovery import undo_id
 from rescind.saga import _child
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages

@@ -4,7 +4,7 @@ import pytest
 
 from rescind import Outcome, SagaState
 from rescind.ledger._report import report_of
-from rescind.records._operations import undo_id
+from rescind.protocol._system_workflows import undo_id
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan

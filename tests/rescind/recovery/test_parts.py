@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 from pydantic import JsonValue
 
-from rescind.recovery._foresee import with_dependents
+from rescind.recovery._preview_activity import with_dependents
 
 
 @dataclass(frozen=True)

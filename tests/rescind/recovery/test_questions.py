@@ -16,7 +16,7 @@ from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.reconciliation import Alert, AlertChannel, Pace, Question
 from rescind.recovery import Sweeping, remembered
-from rescind.recovery._sweep import Asking
+from rescind.recovery._sweep_workflow import Asking
 from tests.activities.sandbox_world import Sandbox, sandbox_of
 from tests.rescind.namespaces import new_namespace, swept
 from tests.rescind.reconciliation.receiver import Broken, Receiver, Webhook, receiver

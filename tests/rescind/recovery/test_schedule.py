@@ -12,7 +12,7 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.recovery import SWEEP_ID, Sweeping, keep_sweeping
-from rescind.recovery._sweep import Swept
+from rescind.recovery._sweep_workflow import Swept
 from tests.rescind.sagas import Sagas, until
 
 

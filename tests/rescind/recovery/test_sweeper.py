@@ -21,13 +21,13 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import Catalogue, SagaState
-from rescind.contract._calls import Repeat
+from rescind.contract._models import Repeat
 from rescind.ledger import EffectAddress, Ledger
 from rescind.reconciliation._alerts import Alerting
 from rescind.recovery import Sweeping
-from rescind.recovery._look import PageLook
-from rescind.recovery._sweep import PageOrder, Swept
-from rescind.worker._toolbox import Toolbox
+from rescind.recovery._sweep_activity import PageLook
+from rescind.recovery._sweep_workflow import PageOrder, Swept
+from rescind.worker._runtime import Toolbox
 from tests.rescind.recovery.conftest import Look as LookOnce
 from tests.rescind.recovery.conftest import Undo
 from tests.rescind.sagas import Handle, Sagas, eventually, until

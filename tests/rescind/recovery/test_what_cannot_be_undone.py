@@ -14,7 +14,7 @@ from temporalio.worker import Worker
 from rescind import Outcome, RecordState, RescindPlugin, SagaState
 from rescind.contract._catalogue import AnyTool
 from rescind.ledger._report import report_of
-from rescind.records._shown import STATE
+from rescind.protocol._search_attributes import STATE
 from rescind.recovery import UndoSagaOrder, start_undo
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan

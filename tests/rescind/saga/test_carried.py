@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rescind import Record, RecordState
-from rescind.records._earlier import EarlierRuns
+from rescind.protocol._checkpoint import EarlierRuns
 
 KINDS = {
     "stands": (RecordState.APPLIED, True),

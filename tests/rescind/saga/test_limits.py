@@ -16,8 +16,8 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
 from rescind.ledger import Ledger
+from rescind.protocol._activity_spec import short
 from rescind.reconciliation import reconciliation_id
-from rescind.records._errand import short
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
 from tests.rescind.conftest import NewWorker
@@ -129,7 +129,7 @@ async def test_many_side_by_side(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, steps: int, most: int
 ) -> None:
     """No more run at a time than Temporal takes; all others follow."""
-    monkeypatch.setattr("rescind.saga._waiting._AT_A_TIME", most)
+    monkeypatch.setattr("rescind.saga._concurrency._AT_A_TIME", most)
     wide = Wide(world=world.name, steps=[f"s{n}" for n in range(steps)], fail=False)
     handle = await sagas.start(MakeWide.run, wide)
     await handle.result()

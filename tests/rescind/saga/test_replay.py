@@ -14,7 +14,7 @@ from rescind import RescindPlugin, Saga
 from rescind.agents import RunAgent
 from rescind.plans import ExecutePlan
 from rescind.reconciliation._workflow import Reconcile
-from rescind.recovery._undo_saga import UndoSaga
+from rescind.recovery._undo_workflow import UndoSaga
 from tests.compat.histories import NAMES, OTHERS, recorded
 from tests.rescind.approvals.gated_workflows import AskPeople
 from tests.rescind.child_workflows import MakeFamily

@@ -10,10 +10,10 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import Call, Outcome, Request, Result, Tool
 from rescind.contract._errors import cause_of, deepest
-from rescind.contract._plain import written
+from rescind.contract._serialization import written
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, weigh
 from rescind.evidence.aws import proves
-from rescind.records._orders import ForwardOrder
+from rescind.protocol._messages import ForwardOrder
 from rescind.worker._call import checked_call
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -7,7 +7,7 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from tests.rescind.existing import converted
+from tests.rescind.adapters import converted
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from rescind.records._words import in_markdown
+from rescind.protocol._formatting import in_markdown
 from rescind.testing import Certificate, CertifiedGrade, read_certificates
 
 _BEGINNING = """# Certificates

@@ -21,7 +21,7 @@ from tests.system.certificates.cases import (
     settings_of,
 )
 
-FOLDER = Path(__file__).parents[3] / "docs" / "certificates"
+FOLDER = Path(__file__).parents[3] / "reports" / "conformance"
 AT_A_TIME = 3
 """Checks at a time; most of one is waiting for its provider."""
 

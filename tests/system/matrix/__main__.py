@@ -1,4 +1,4 @@
-"""Prints the failure matrix and writes docs/failure-matrix.md: `python -m tests.system.matrix [WORD ...]`.
+"""Prints the failure matrix and writes reports/failure-matrix.md: `python -m tests.system.matrix [WORD ...]`.
 
 With words only the cells whose names hold one of them are run, and nothing is written. RESCIND_SOAK=1 runs the
 full product.
@@ -36,7 +36,7 @@ def main(words: list[str]) -> int:
     lines = [text, *_lines(outcome), f"{time.monotonic() - began:.0f} s", summary(outcome)]
     sys.stdout.write("\n".join(lines) + "\n")
     if not words:
-        (ROOT / "docs" / "failure-matrix.md").write_text(text)
+        (ROOT / "reports" / "failure-matrix.md").write_text(text)
     return 1 if outcome.strays or any(verdict.problems for verdict in outcome.verdicts) else 0
 
 

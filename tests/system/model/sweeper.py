@@ -8,9 +8,9 @@ from unittest.mock import patch
 
 from temporalio.client import Client
 
-from rescind.recovery import _look
-from rescind.recovery._sweep import Sweeping
-from rescind.worker._owner import Owner, owner_of
+from rescind.recovery import _sweep_activity
+from rescind.recovery._sweep_workflow import Sweeping
+from rescind.worker._workflow_status import Owner, owner_of
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas
 
@@ -26,7 +26,7 @@ def slow_to_ask() -> Generator[None]:
         await asyncio.sleep(random.uniform(0, SLOW))
         return await owner_of(client, saga)
 
-    with patch.object(_look, "owner_of", slow):
+    with patch.object(_sweep_activity, "owner_of", slow):
         yield
 
 

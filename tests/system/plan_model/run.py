@@ -19,9 +19,9 @@ from embedded.world import World, snapshot
 from rescind import RescindPlugin
 from rescind.ledger import Ledger, SagaView, install
 from rescind.plans import ExecutePlan
-from rescind.plans._order import EXECUTE
+from rescind.plans._messages import EXECUTE
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._case import WhatIsOpen
+from rescind.reconciliation._messages import WhatIsOpen
 from tests.activities.sandbox_world import Sandbox, sandbox_of
 from tests.faults import FaultyProvider
 from tests.support.containers import none_stays

@@ -12,7 +12,7 @@ import httpx
 import stripe
 
 from embedded.world import World
-from embedded.world._difference import leaves
+from embedded.world._diff import leaves
 
 TOKEN = re.compile(r"p[0-9a-f]{6}n\d+s\d+t\d+x")
 """The name of one try: of a run, a plan in it, a step and a try."""

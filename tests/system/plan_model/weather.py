@@ -4,7 +4,7 @@ import json
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from rescind.records._keys import effect_key, provider_key, provider_undo_key
+from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
 from tests.activities.sandbox_world import Sandbox
 from tests.faults import Fault, FaultyProvider
 from tests.faults.git import GitFaults

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias, cast
 
 from rescind.ledger import EffectView, Ledger, LedgerError, SagaView
-from rescind.records._states import STANDING, RecordState, SagaState
+from rescind.protocol._states import STANDING, RecordState, SagaState
 from tests.rescind.ledger.fuzz.forward import Step
 from tests.rescind.ledger.fuzz.saga import FuzzedSaga
 from tests.rescind.ledger.fuzz.world import Kind

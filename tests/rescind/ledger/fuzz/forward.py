@@ -6,8 +6,8 @@ import time
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
     EffectAddress,
@@ -20,7 +20,7 @@ from rescind.ledger import (
     TakenOver,
     Wait,
 )
-from rescind.records._states import RecordState
+from rescind.protocol._states import RecordState
 from tests.rescind.ledger.fuzz.world import WANTED, Kind, World
 
 TTL = 0.3  # an attempt may act and land within this time, seconds

@@ -6,8 +6,8 @@ import time
 from dataclasses import dataclass, field
 from itertools import count
 
-from rescind.contract._calls import Repeat
-from rescind.evidence._core import AttemptOutcome
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     EffectAddress,
     EffectFenced,

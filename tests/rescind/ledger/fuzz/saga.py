@@ -17,7 +17,7 @@ from rescind.ledger import (
     Wait,
     seal_digest,
 )
-from rescind.records._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
+from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.fuzz.forward import LATE, TTL, Forward, Step, swallow
 from tests.rescind.ledger.fuzz.world import Kind
 

@@ -5,7 +5,7 @@ from enum import StrEnum
 
 from pydantic import JsonValue
 
-from rescind.contract._calls import Repeat
+from rescind.contract._models import Repeat
 
 WANTED = "wanted"
 

@@ -1,4 +1,4 @@
-"""Prints the matrix and writes docs/failure-matrix-tools.md: `python -m tests.system.matrix.tools [WORD ...]`.
+"""Prints the matrix and writes reports/failure-matrix-tools.md: `python -m tests.system.matrix.tools [WORD ...]`.
 
 With words only the cells whose names hold one of them are run, and nothing is written. RESCIND_SOAK=1 runs the
 full product.
@@ -41,7 +41,7 @@ def main(words: list[str]) -> int:
     lines = [text, *lines, *judged.problems, f"{judged.seconds:.0f} s", summary(judged)]
     sys.stdout.write("\n".join(lines) + "\n")
     if not words:
-        (ROOT / "docs" / "failure-matrix-tools.md").write_text(text)
+        (ROOT / "reports" / "failure-matrix-tools.md").write_text(text)
     return 1 if judged.problems else 0
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
-from rescind.records._keys import effect_key, provider_key, provider_undo_key
+from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
 from tests.activities.sandbox_world import Sandbox
 from tests.faults.one_call import AWS
 from tests.support.machines import an_image

@@ -1,0 +1,115 @@
+"""All that a migration can define, so that what `down` restores is compared and not believed."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import LiteralString
+
+from pydantic import BaseModel, ConfigDict
+
+from activities.postgres._introspection import named_in_full
+from activities.postgres._transaction import Cursor
+
+_THINGS: LiteralString = """
+WITH ours AS (
+  SELECT oid, nspname, nspowner, coalesce(nspacl, acldefault('n', nspowner)) AS acl FROM pg_namespace
+  WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'rescind_marks')
+), member AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
+SELECT name, oid, md5(definition) FROM (
+  SELECT c.oid::bigint, 'the table ' || c.oid::regclass, concat_ws(E'\\n', c.relkind, c.relowner,
+    coalesce(c.relacl, acldefault('r', c.relowner)), c.reloptions, c.relrowsecurity, c.relforcerowsecurity,
+    c.relreplident, c.relpersistence, c.reltablespace, pg_get_expr(c.relpartbound, c.oid),
+    obj_description(c.oid, 'pg_class'),
+    (SELECT string_agg(inhparent::regclass::text, ' ' ORDER BY inhseqno) FROM pg_inherits WHERE inhrelid = c.oid),
+    (SELECT string_agg(concat_ws(' ', a.attnum, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
+       a.attidentity, a.attgenerated, a.attacl, a.attcollation, a.attstorage, a.attstattarget, a.attoptions,
+       a.attfdwoptions, pg_get_expr(d.adbin, d.adrelid), col_description(c.oid, a.attnum)),
+       E'\\n' ORDER BY a.attnum)
+     FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped),
+    (SELECT string_agg(conname || ' ' || pg_get_constraintdef(oid), E'\\n' ORDER BY conname)
+     FROM pg_constraint WHERE conrelid = c.oid),
+    (SELECT string_agg(concat_ws(' ', pg_get_indexdef(indexrelid), indisclustered, indisreplident), E'\\n'
+       ORDER BY pg_get_indexdef(indexrelid)) FROM pg_index WHERE indrelid = c.oid),
+    (SELECT string_agg(concat_ws(' ', pg_get_triggerdef(oid), tgenabled), E'\\n' ORDER BY tgname)
+     FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal),
+    (SELECT string_agg(concat_ws(' ', pg_get_ruledef(oid), ev_enabled), E'\\n' ORDER BY rulename)
+     FROM pg_rewrite WHERE ev_class = c.oid AND rulename <> '_RETURN'),
+    (SELECT string_agg(concat_ws(' ', polname, polcmd, polroles::text, pg_get_expr(polqual, polrelid),
+       pg_get_expr(polwithcheck, polrelid)), E'\\n' ORDER BY polname) FROM pg_policy WHERE polrelid = c.oid),
+    CASE WHEN c.relkind IN ('v', 'm') THEN pg_get_viewdef(c.oid) END)
+  FROM pg_class c JOIN ours ON ours.oid = c.relnamespace
+  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND ('pg_class'::regclass, c.oid) NOT IN (TABLE member)
+  UNION ALL
+  SELECT NULL, 'the sequence ' || c.oid::regclass, concat_ws(' ', c.relowner,
+    coalesce(c.relacl, acldefault('s', c.relowner)), s.seqtypid, s.seqstart, s.seqincrement, s.seqmax, s.seqmin,
+    s.seqcache, s.seqcycle)
+  FROM pg_sequence s JOIN pg_class c ON c.oid = s.seqrelid JOIN ours ON ours.oid = c.relnamespace
+  UNION ALL
+  SELECT NULL, 'the type ' || t.oid::regtype, concat_ws(' ', t.typtype, t.typowner,
+    coalesce(t.typacl, acldefault('T', t.typowner)), t.typnotnull, t.typdefault, t.typbasetype::regtype,
+    (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid),
+    (SELECT string_agg(pg_get_constraintdef(oid), ' ' ORDER BY conname) FROM pg_constraint WHERE contypid = t.oid),
+    (SELECT string_agg(attname || ' ' || atttypid::regtype, ' ' ORDER BY attnum)
+     FROM pg_attribute WHERE attrelid = c.oid))
+  FROM pg_type t JOIN ours ON ours.oid = t.typnamespace LEFT JOIN pg_class c ON c.oid = t.typrelid
+  WHERE (t.typtype IN ('e', 'd', 'r') OR (t.typtype = 'c' AND c.relkind = 'c'))
+    AND ('pg_type'::regclass, t.oid) NOT IN (TABLE member)
+  UNION ALL
+  SELECT NULL, 'the function ' || p.oid::regprocedure, concat_ws(E'\\n', p.proowner,
+    coalesce(p.proacl, acldefault('f', p.proowner)),
+    CASE WHEN p.prokind <> 'a' THEN pg_get_functiondef(p.oid) END)
+  FROM pg_proc p JOIN ours ON ours.oid = p.pronamespace
+  WHERE ('pg_proc'::regclass, p.oid) NOT IN (TABLE member)
+  UNION ALL
+  SELECT NULL, 'the schema ' || nspname, concat_ws(' ', nspowner, acl) FROM ours
+  UNION ALL
+  SELECT NULL, 'the extension ' || extname, extversion FROM pg_extension
+) AS each (oid, name, definition)
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Thing:
+    """A hash of a definition, and the oid where it is a table or view."""
+
+    digest: str
+    oid: int | None
+
+
+class Change(BaseModel):
+    """What a migration did to one thing: hashes of its definition before and after; None is none."""
+
+    model_config = ConfigDict(frozen=True)
+
+    before: str | None
+    after: str | None
+
+
+async def things(cursor: Cursor) -> dict[str, Thing]:
+    """Everything that is defined in the database, by what people call it."""
+    async with named_in_full(cursor):
+        await cursor.execute(_THINGS)
+        return {name: Thing(digest, oid) for name, oid, digest in await cursor.fetchall()}
+
+
+def changes(before: dict[str, Thing], after: dict[str, Thing], ours: set[int]) -> dict[str, Change]:
+    """What differs; tables and views only where they are among `ours`, since others change theirs meanwhile."""
+    found: dict[str, Change] = {}
+    for name in before.keys() | after.keys():
+        then, now = before.get(name), after.get(name)
+        oids = {each.oid for each in (then, now) if each}
+        if then != now and (oids == {None} or oids & ours):
+            found[name] = Change(before=then and then.digest, after=now and now.digest)
+    return found
+
+
+def differences(made: dict[str, Change], now: dict[str, Thing]) -> list[str]:
+    """What of these is not as it was before, in words."""
+    words: list[str] = []
+    for name, change in sorted(made.items()):
+        is_now = now[name].digest if name in now else None
+        if is_now != change.before:
+            how = "is left" if change.before is None else "is gone" if is_now is None else "is not as it was"
+            words.append(f"{name} {how}")
+    return words

@@ -1,0 +1,124 @@
+"""The table of steps that the Temporal Web UI shows as the workflow's details, in Markdown."""
+
+from __future__ import annotations
+
+import contextvars
+from collections.abc import Callable, Sequence
+
+from pydantic_core import to_json
+from temporalio.api.sdk.v1 import WorkflowMetadata
+
+from rescind.protocol._formatting import code_block, fits_a_cell, in_markdown, in_people, table_row
+from rescind.protocol._states import RecordState
+from rescind.protocol._step_record import Counts, Record, Waiting, is_clean
+
+ROWS = 30
+"""Steps shown at most; the table is computed at every step, so its size is bounded (DESIGN 12)."""
+
+
+_MARK = {
+    RecordState.INTENDED: "…",
+    RecordState.APPLIED: "✓",
+    RecordState.ABSENT: "·",
+    RecordState.IN_DOUBT: "?",
+    RecordState.UNDOING: "↶",
+    RecordState.UNDONE: "↶",
+    RecordState.STUCK: "✗",
+    RecordState.RESOLVED: "✓",
+}
+
+
+def details(headline: str, records: Sequence[Record], beyond: Counts) -> list[str]:
+    """Render a headline and the newest steps, line by line; others are counted, also those without a record."""
+    shown = records[-ROWS:]
+    waiting = [record.step for record in shown if record.waits]
+    if waiting:
+        headline = f"waits for approval: {', '.join(waiting)}"
+    lines = [f"**{in_markdown(headline)}**", ""]
+    steps = beyond.steps + len(records)
+    if steps > len(shown):
+        standing = beyond.standing + sum(not is_clean(record) for record in records)
+        lines += [f"{steps} steps, {standing} standing; the newest {len(shown)}:", ""]
+    lines += ["| step | state | what |", "|---|---|---|"]
+    lines += [_row(record) for record in shown]
+    for record in shown:
+        if record.waits:
+            lines += _question(record, record.waits)
+    return lines
+
+
+def _question(record: Record, waits: Waiting) -> list[str]:
+    """What people are asked to approve, and how they answer."""
+    fields = record.request.items() if isinstance(record.request, dict) else [("request", record.request)]
+    told = [
+        (name, value if isinstance(value, str) else to_json(value).decode())
+        for name, value in list(fields)[:ROWS]
+    ]
+    undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
+    facts = [
+        ("tool", f"{record.tool} (risk {waits.risk}, {undo})"),
+        *(fact for fact in told if fits_a_cell(fact[1])),
+        ("approved by", f"{'; '.join(waits.given) or 'nobody'}; it takes {in_people(waits.people)}"),
+        ("until", f"{waits.until:%Y-%m-%d %H:%M:%S} UTC"),
+        ("digest", waits.digest),
+    ]
+    answer = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
+    return [
+        *("", f"**{in_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"),
+        *(table_row(fact) for fact in facts),
+        *(line for name, text in told if not fits_a_cell(text) for line in _whole(name, text)),
+        *("", f"Send the Update `approve` or `reject` with `{answer}`"),
+    ]
+
+
+def _whole(name: str, text: str) -> list[str]:
+    """A field that no cell can show: nobody approves what he can't see."""
+    return ["", f"{in_markdown(name)}:", *code_block(text)]
+
+
+def _row(record: Record) -> str:
+    state = record.state.value.replace("_", " ")
+    if record.restoration:
+        state = f"{state}: {record.restoration.grade.value}"
+    note = _note(record)
+    cells = (
+        f"{_MARK[record.state]} {record.step}",
+        state,
+        f"{record.summary}; {note}" if note else record.summary,
+    )
+    return table_row(cells)
+
+
+def _note(record: Record) -> str:
+    if record.waits:
+        return "waits for approval"
+    if record.error and record.state is not RecordState.APPLIED:
+        return record.error
+    if record.restoration and record.restoration.detail:
+        return record.restoration.detail
+    if not record.changed and not record.is_saga:
+        return "changed nothing"
+    return "recovered by lookup" if record.recovered else ""
+
+
+class LiveDetails:
+    """What a run shows of its saga; a table made at every step would mostly be read by nobody.
+
+    Attributes:
+        make: Makes the Markdown of now; None while there is nothing to show.
+    """
+
+    def __init__(self) -> None:
+        self.make: Callable[[], str] | None = None
+
+    def add_to(self, told: WorkflowMetadata) -> None:
+        """Put them below those that the workflow has set itself."""
+        if self.make:
+            own = told.current_details
+            told.current_details = f"{own}\n\n{self.make()}" if own else self.make()
+
+
+details_of_this_run: contextvars.ContextVar[LiveDetails | None] = contextvars.ContextVar(
+    "rescind_live_details", default=None
+)
+"""Set by the interceptor before the workflow's code runs, and seen by all of its tasks; not by signals and updates."""

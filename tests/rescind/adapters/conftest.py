@@ -1,0 +1,43 @@
+"""A worker of the congress, with and without Rescind's part in it."""
+
+import uuid
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from temporalio.client import Client
+from temporalio.worker import Worker
+
+from rescind import RescindPlugin
+from tests.rescind.adapters import providers
+from tests.rescind.adapters.congress import ACTIVITIES, InviteByHand, Lodge
+from tests.rescind.adapters.converted import Greet, GreetAndLeave, Invite
+
+
+@pytest.fixture(scope="session")
+async def congress(
+    stack_environment: dict[str, str], ledger_dsn: str, tmp_path_factory: pytest.TempPathFactory
+) -> AsyncIterator[Client]:
+    """The client of a running worker on the queue `congress`."""
+    folder: Path = tmp_path_factory.mktemp("congress")
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setenv("PROVIDERS", str(folder / "world.sqlite"))
+        providers.build()
+        plugin = RescindPlugin(ledger=ledger_dsn, sweeping=None)
+        client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
+        with ThreadPoolExecutor(20) as threads:
+            async with Worker(
+                client,
+                task_queue="congress",
+                workflows=[Invite, InviteByHand, Lodge, Greet, GreetAndLeave],
+                activities=ACTIVITIES,
+                activity_executor=threads,
+            ):
+                yield client
+
+
+@pytest.fixture
+def new_guest() -> Callable[[], str]:
+    """Names guests of this test's own."""
+    return lambda: f"guest-{uuid.uuid4()}"

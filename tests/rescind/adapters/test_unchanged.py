@@ -1,0 +1,212 @@
+"""A saga as people write it by hand, and the same calls in a saga's block."""
+
+import asyncio
+import io
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from rich.console import Console
+from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
+from temporalio.exceptions import ActivityError, ApplicationError, FailureError
+from temporalio.worker import Worker
+
+from rescind import Outcome, RescindPlugin, SagaReport
+from rescind.cli._tables import ending
+from rescind.contract._errors import deepest
+from rescind.ledger import Ledger
+from rescind.ledger._report import report_of
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaOrder
+from rescind.recovery._preview_workflow import PREVIEW_UNDO, Preview, PreviewOrder
+from rescind.recovery._undo_workflow import start_undo
+from tests.rescind.adapters import providers
+from tests.rescind.adapters.congress import Guest, InviteByHand, charge, refund
+from tests.rescind.adapters.converted import GreetAndLeave, Invite, PayAtTheBank
+from tests.rescind.sagas import Sagas, eventually
+from tests.support.cases import one_quick
+
+ALL = ["seat", "payment", "room", "badge", "mail"]
+
+
+async def ended(client: Client, flow: Any, guest: str) -> Any:
+    """What the workflow's caller sees: its result, or its errors from the outermost inwards."""
+    try:
+        return await client.execute_workflow(flow, Guest(guest, 2), id=guest, task_queue="congress")
+    except WorkflowFailureError as failed:
+        return seen(failed.cause)
+
+
+def seen(error: BaseException | None) -> list[Any]:
+    """The errors from the outermost inwards, by what callers go by."""
+    found = list[Any]()
+    while error is not None:
+        assert isinstance(error, FailureError)
+        facts: list[Any] = [type(error).__name__, error.message]
+        if isinstance(error, ActivityError):
+            facts += [error.activity_type, error.retry_state]
+        if isinstance(error, ApplicationError):
+            facts += [error.type, error.non_retryable, list(error.details)]
+        found.append(facts)
+        error = error.cause
+    return found
+
+
+@pytest.mark.parametrize("call", ["", *one_quick(["payment", "seat", "room", "badge", "mail"])])
+async def test_what_callers_see(congress: Client, new_guest: Callable[[], str], call: str) -> None:
+    """All of it or nothing, and the same result and errors, whichever call is declined; without one, all goes well."""
+    by_hand, converted = new_guest(), new_guest()
+    for guest in (by_hand, converted):
+        if call:
+            providers.plan(guest, call, "decline")
+    before = await ended(congress, InviteByHand.run, by_hand)
+    after = await ended(congress, Invite.run, converted)
+    assert isinstance(after, int) is isinstance(before, int) is (not call)
+    assert call == "" or before == after
+    assert providers.stands(by_hand) == providers.stands(converted) == ([] if call else ALL)
+
+
+@pytest.mark.slow
+async def test_a_call_that_fails_now_and_then(congress: Client, new_guest: Callable[[], str]) -> None:
+    """It is tried again as its own retry policy says, and no more often."""
+    by_hand, converted = new_guest(), new_guest()
+    for guest in (by_hand, converted):
+        providers.plan(guest, "payment", "away", 2)
+        providers.plan(guest, "badge", "away", 9)
+    before = await ended(congress, InviteByHand.run, by_hand)
+    after = await ended(congress, Invite.run, converted)
+    for guest in (by_hand, converted):
+        assert (providers.calls(guest, "payment"), providers.calls(guest, "badge")) == (3, 3)
+    assert (providers.stands(by_hand), before[0][0]) == ([], "ActivityError")
+    assert (providers.stands(converted), after[0][2]) == (
+        [],
+        "UndoIncomplete",
+    )  # without a lookup nobody can tell
+    assert "print_badge#1" in after[0][1]
+
+
+@pytest.mark.slow
+async def test_a_call_whose_reply_is_lost_each_time(
+    congress: Client, ledger: Ledger, new_guest: Callable[[], str]
+) -> None:
+    """Nobody can tell whether the guest was charged; the refund does no harm, and runs, and the report says so."""
+    guest = new_guest()
+    providers.plan(guest, "payment", "lose", 9)
+    handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
+    with pytest.raises(WorkflowFailureError) as failed:
+        await handle.result()
+    assert (providers.stands(guest), type(failed.value.cause)) == ([], ActivityError)
+    steps = {
+        each.step: each for each in report_of(await Sagas(congress, ledger, "congress").view(handle)).steps
+    }
+    assert "nobody can tell whether charge#1 took effect" in str(steps["charge#1"].error)
+
+
+async def test_the_report_of_an_undo(congress: Client, ledger: Ledger, new_guest: Callable[[], str]) -> None:
+    """It says that nobody has compared, and names what ran and has no undo; the steps have the calls' names."""
+    guest = new_guest()
+    providers.plan(guest, "mail", "decline")
+    handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
+    with pytest.raises(WorkflowFailureError):
+        await handle.result()
+    view = await Sagas(congress, ledger, "congress").view(handle)
+    report = SagaReport.model_validate(view.report)
+    assert [step.step for step in report.steps] == [
+        "reserve_seat#1",
+        "charge#1",
+        "Lodge#1",
+        "print_badge#1",
+        "Lodge#1/book_room#1",
+    ]
+    assert {step.restoration.grade.value for step in report.steps if step.restoration} == {"unverified"}
+    assert report.beside == ["send_welcome"]
+
+
+async def test_what_a_terminated_workflow_did_without_an_undo(
+    congress: Client, new_guest: Callable[[], str]
+) -> None:
+    """The undo after it names that, too: the closed workflow still tells it."""
+    guest = new_guest()
+    providers.plan(guest, "mail", "slow")
+    handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
+    await eventually(lambda: providers.calls(guest, "mail") > 0)
+    await handle.terminate()
+    order = UndoSagaOrder(
+        saga=f"{guest}/{handle.first_execution_run_id}", who="a test", why="terminated", task_queue="congress"
+    )
+    report = await (await start_undo(congress, order, join=True)).result()
+    assert (report.outcome, report.beside) == (Outcome.UNDONE, ["send_welcome"])
+
+
+@pytest.mark.parametrize("undoable_only", [True, False])
+async def test_a_child_that_does_what_has_no_undo(
+    congress: Client, ledger: Ledger, new_guest: Callable[[], str], undoable_only: bool
+) -> None:
+    """The saga around it names that, or refuses it before it is done."""
+    guest = new_guest()
+    handle = await congress.start_workflow(
+        GreetAndLeave.run, args=[Guest(guest, 2), undoable_only], id=guest, task_queue="congress"
+    )
+    with pytest.raises(WorkflowFailureError) as failed:
+        await handle.result()
+    assert providers.stands(guest) == ([] if undoable_only else ["mail"])
+    if undoable_only:
+        assert "send_welcome was refused: it has no undo here" in deepest(failed.value.cause)
+    else:
+        report = report_of(await Sagas(congress, ledger, "congress").view(handle))
+        assert report.beside == ["send_welcome"]
+        console = Console(record=True, file=io.StringIO())
+        console.print(ending(report))
+        assert "Ran in the saga's block, and has no undo here:\n  send_welcome" in console.export_text()
+
+
+async def test_what_its_undo_would_do(congress: Client) -> None:
+    """A step is said in its workflow's words; without a lookup nobody is told of a change that nobody saw."""
+    guest = f"ada-{uuid.uuid4().hex[:8]}"
+    handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
+    await handle.result()
+    foreseen: Preview = await congress.execute_workflow(
+        PREVIEW_UNDO,
+        PreviewOrder(saga=f"{guest}/{handle.first_execution_run_id}", task_queue="congress"),
+        id=f"preview/{guest}",
+        task_queue=OPERATIONS_QUEUE,
+        result_type=Preview,
+    )
+    said = {step.step: (step.summary, step.found, step.conflict) for step in foreseen.steps}
+    assert said["charge#1"] == (f"activity.charge guest={guest} cents=4200", None, False)
+
+
+async def test_a_workflow_that_is_cancelled(congress: Client, new_guest: Callable[[], str]) -> None:
+    """The call that is under way is waited for, and undone too; by hand it stands."""
+    guest = new_guest()
+    providers.plan(guest, "payment", "slow")
+    handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
+    await eventually(lambda: providers.calls(guest, "payment") > 0)
+    await handle.cancel()
+    with pytest.raises(WorkflowFailureError):
+        await asyncio.wait_for(handle.result(), 60)
+    assert (await handle.describe()).status is WorkflowExecutionStatus.CANCELED
+    assert providers.stands(guest) == []
+
+
+async def test_a_call_on_another_task_queue(
+    congress: Client, stack_environment: dict[str, str], ledger_dsn: str, new_guest: Callable[[], str]
+) -> None:
+    """The workers that do it undo it, too; those of the workflow need not have it."""
+    guest, address = new_guest(), congress.service_client.config.target_host
+    clients = [
+        await Client.connect(
+            address, plugins=[RescindPlugin(ledger=ledger_dsn, sweeping=None, operations=False)]
+        )
+        for _ in range(2)
+    ]
+    async with (
+        Worker(clients[0], task_queue="guests", workflows=[PayAtTheBank]),
+        Worker(clients[1], task_queue="bank", activities=[charge, refund]),
+    ):
+        with pytest.raises(WorkflowFailureError) as failed:
+            await clients[0].execute_workflow(
+                PayAtTheBank.run, Guest(guest, 2), id=guest, task_queue="guests"
+            )
+    assert seen(failed.value.cause) == [["ApplicationError", "the guest has left", "Left", True, []]]
+    assert (providers.calls(guest, "payment"), providers.stands(guest)) == (1, [])

@@ -1,0 +1,213 @@
+"""What `undoable` makes of an activity, and what it refuses."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from pydantic import ValidationError
+from temporalio import activity
+
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Catalogue,
+    Grade,
+    Receipt,
+    Repeat,
+    Restoration,
+    Tool,
+    ToolRefused,
+    undoable,
+)
+from rescind.adapters._undoable import UNDOABLE, among
+from rescind.plans import entries
+from tests.rescind.adapters import congress, converted
+
+CALL: dict[str, Any] = {"key": "rsc-1", "undo_key": "rsc-2"}
+
+
+@dataclass
+class Parcel:
+    """What is sent."""
+
+    to: str
+    grams: int
+
+
+SENT: dict[str, Parcel] = {}
+
+
+@activity.defn
+async def send(parcel: Parcel, quickly: bool = True) -> str:
+    """Send a parcel."""
+    SENT[parcel.to] = parcel
+    return f"{parcel.to}-{quickly}"
+
+
+@activity.defn
+async def call_back(to: str) -> None:
+    """Call it back, unless nobody listens."""
+    if to != "nowhere":
+        SENT.pop(to, None)
+
+
+@activity.defn
+async def send_again(id: str) -> int:  # noqa: A002  (the name that the test is about)
+    """Takes the id of an order."""
+    return len(id)
+
+
+@activity.defn
+async def call_back_number(id: int) -> None:  # noqa: A002  (the name that the test is about)
+    """Takes the id of a parcel."""
+
+
+async def find(parcel: Parcel, quickly: bool = True) -> str | None:
+    """Whether it is under way."""
+    return f"{parcel.to}-{quickly}" if parcel.to in SENT else None
+
+
+@activity.defn
+async def register(to: str) -> None:
+    """Register a parcel."""
+
+
+@activity.defn
+async def strike_out(to: str) -> Restoration:
+    """Compares by itself."""
+    return Restoration.exact()
+
+
+undoable(register, undo=strike_out)
+SEND = undoable(send, undo=call_back, undo_args=lambda args, _: [args.parcel.to], lookup=find)
+
+
+def call(**request: Any) -> Any:
+    """A call of the tool."""
+    return Call[SEND.request_type](request=SEND.request_type.model_validate(request), **CALL)  # type: ignore[name-defined]
+
+
+async def test_an_activity_with_a_lookup() -> None:
+    """It acts, is found, is undone, and the lookup compares; an undo that leaves it there is no success."""
+    assert (SEND.repeats, SEND.is_reversible, SEND.name) == (Repeat.LOOKED_UP, True, "activity.send")
+    for to in ("Ada", "nowhere"):
+        asked = call(parcel={"to": to, "grams": 2.5}, quickly=False)
+        assert SEND.lookup
+        assert SEND.compensate
+        assert await SEND.lookup(asked) == Absent()
+        result = await SEND.forward(asked)
+        assert (result.value, SENT[to]) == (f"{to}-False", Parcel(to, 2))
+        assert await SEND.lookup(asked) == Applied[SEND.result_type](result=result)  # type: ignore[name-defined]
+        receipt = Receipt[SEND.request_type, SEND.result_type](call=asked, result=result)  # type: ignore[name-defined]
+        if to == "Ada":
+            assert (await SEND.compensate(receipt)).grade is Grade.EQUIVALENT
+        else:
+            with pytest.raises(RuntimeError, match="the lookup still finds"):
+                await SEND.compensate(receipt)
+
+
+def test_what_a_planner_is_told() -> None:
+    """The types of the arguments, their defaults, and what undoes it."""
+    (told,) = entries([SEND])
+    assert told.request["properties"]["quickly"]["default"] is True
+    assert told.request["properties"]["parcel"]["properties"]["grams"]["type"] == "integer"
+    assert told.description == "Send a parcel. Undone by call_back."
+    with pytest.raises(ValidationError):
+        call(parcel={"to": "Ada", "grams": "many"})
+
+
+@pytest.mark.parametrize(
+    ("name", "lacks"),
+    [
+        ("send", []),
+        (
+            "charge",
+            [
+                "no lookup: a call whose reply is lost is undone to be safe",
+                "no comparison: its undo is unverified",
+            ],
+        ),
+        (
+            "print_badge",
+            [
+                "no lookup: a call whose reply is lost is for a person to settle",
+                "no comparison: its undo is unverified",
+            ],
+        ),
+        ("register", ["no lookup: a call whose reply is lost is for a person to settle"]),
+    ],
+)
+def test_what_a_declaration_lacks(name: str, lacks: list[str]) -> None:
+    """The catalogue says it, until a lookup and a comparison are added; an undo may compare by itself."""
+    (told,) = entries([UNDOABLE[name].tool])
+    assert told.lacks == lacks
+
+
+def test_a_worker_s_own_methods() -> None:
+    """They are bound as they are in its list; an undo that is missing there is refused before the worker starts."""
+    found = Catalogue(among(congress.ACTIVITIES))
+    assert {each.name for each in found} == {
+        f"activity.{name}" for name in ("reserve_seat", "charge", "print_badge", "book_room")
+    }
+    assert converted.Printer is congress.Printer
+    with pytest.raises(ToolRefused, match="its undo 'shred_badge' is not among the worker's activities"):
+        among([congress.printer.print_badge])
+    with pytest.raises(ToolRefused, match="its undo 'release_seat' is not among the worker's activities"):
+        among([congress.reserve_seat])
+    with pytest.raises(ToolRefused, match="its undo 'refund' is not among the worker's activities"):
+        among([congress.charge])
+
+
+async def test_an_activity_of_a_test_in_the_place_of_another() -> None:
+    """The step and its undo are the test's own, which need not be written alike."""
+    called = list[str]()
+
+    @activity.defn(name="send")
+    def pretend(parcel: Parcel, quickly: bool = True) -> str:
+        called.append(f"send to {parcel.to}")
+        return "pretended"
+
+    @activity.defn(name="call_back")
+    def pretend_to_call_back(to: str) -> None:
+        called.append(f"call back from {to}")
+
+    (tool,) = among([pretend, pretend_to_call_back])
+    request = tool.request_type.model_validate({"parcel": {"to": "Ada", "grams": 2}})
+    asked = Call[tool.request_type](request=request, **CALL)  # type: ignore[name-defined]
+    result = tool.forward(asked)
+    receipt = Receipt[tool.request_type, tool.result_type](call=asked, result=result)  # type: ignore[name-defined]
+    assert tool.compensate
+    await asyncio.to_thread(tool.compensate, receipt)
+    assert (result.value, called) == ("pretended", ["send to Ada", "call back from Ada"])
+
+
+def _no_activity() -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("do", "undo", "words"),
+    [
+        (send_again, call_back_number, "takes 'id', of another type; say what it is given: undo_args=lambda"),
+        (send_again, call_back, "takes 'to', which is none of its arguments; say what it is given"),
+        (
+            _no_activity,
+            call_back,
+            "it is no activity with a name of its own; decorate it with @activity.defn",
+        ),
+        (send, call_back, "it is declared undoable already, and one of the two would be forgotten"),
+    ],
+)
+def test_a_declaration_that_could_not_be_kept(do: Any, undo: Any, words: str) -> None:
+    """It is refused when the module is imported, and leaves no tool behind."""
+    known = dict(UNDOABLE)
+    with pytest.raises(ToolRefused) as refused:
+        undoable(do, undo=undo)
+    assert words in str(refused.value)
+    assert known == UNDOABLE
+
+
+def test_the_tool_is_an_ordinary_one() -> None:
+    """It goes through the catalogue's checks as any other."""
+    assert isinstance(next(iter(Catalogue([SEND]))), Tool)

@@ -1,0 +1,199 @@
+"""Files as people, Windows and programs write them: read as they are meant, or refused with the line and the remedy."""
+
+import codecs
+import re
+import time
+from pathlib import Path
+
+import pytest
+from pydantic import JsonValue
+
+from rescind.parsing import Unreadable, document, read_document
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("no", "no"),
+        ("on", "on"),
+        ("Yes", "Yes"),
+        ("010", "010"),
+        ("01234", "01234"),
+        ("1:30", "1:30"),
+        ("2026-11-30", "2026-11-30"),
+        ("2026-11-30T10:00:00Z", "2026-11-30T10:00:00Z"),
+        ("1.10", "1.10"),
+        ("1_000", "1_000"),
+        ("+491701234567", "+491701234567"),
+        ("0x1F", "0x1F"),
+        (".inf", ".inf"),
+        ("C#", "C#"),
+        ("!!str 17", "17"),
+        ("17", 17),
+        ("-3", -3),
+        ("1.5", 1.5),
+        ("1.0", 1.0),
+        ("1e3", 1000.0),
+        ("true", True),
+        ("False", False),
+        ("~", None),
+        ("", None),
+        ("[]", []),
+        ('"no"', "no"),
+    ],
+)
+def test_a_value_without_quotes(text: str, value: JsonValue) -> None:
+    """It stays what was written; only what keeps all its digits is a number."""
+    read = document(f"key: {text}\n").plain
+    assert read == {"key": value}
+    assert isinstance(read, dict)
+    assert type(read["key"]) is type(value)
+
+
+def test_keys_without_quotes() -> None:
+    """They are texts as written, whatever they look like."""
+    assert document("NO: 1\nON: 2\n2026-01-01: 3\n010: 4\ntrue: 5\n1: 6\n").plain == {
+        "NO": 1,
+        "ON": 2,
+        "2026-01-01": 3,
+        "010": 4,
+        "true": 5,
+        "1": 6,
+    }
+
+
+def test_aliases() -> None:
+    """An anchor, an alias and a merged map stand for what they name; a map's own keys count more."""
+    text = "base: &base {size: 1, name: a}\ncopy: *base\nmore:\n  <<: *base\n  size: 2\n"
+    whole = {"size": 1, "name": "a"}
+    assert document(text).plain == {"base": whole, "copy": whole, "more": {"size": 2, "name": "a"}}
+
+
+ADA = '{"name": "Ädä 😀", "size": 1}'
+
+
+@pytest.mark.parametrize("name", ["it.json", "it.JSON", "it.yaml", "it.txt"])
+@pytest.mark.parametrize(
+    "data",
+    [
+        ADA.encode(),
+        codecs.BOM_UTF8 + ADA.encode(),
+        ADA.encode("utf-16"),
+        codecs.BOM_UTF16_BE + ADA.encode("utf-16-be"),
+        ADA.encode("utf-16-le"),
+        ADA.replace(" ", "\t").encode(),
+        ADA.replace(" ", "\r\n\t").encode(),
+        f"```json\n{ADA}\n```\n".encode(),
+    ],
+    ids=["utf8", "bom", "utf16", "utf16be", "utf16-unmarked", "tabs", "windows", "fence"],
+)
+def test_json_from_anywhere(name: str, data: bytes, tmp_path: Path) -> None:
+    """Encoding, tabs, a Markdown fence and the file's name make no difference."""
+    data = data.replace("Ädä\t😀".encode(), "Ädä 😀".encode()).replace(
+        "Ädä\r\n\t😀".encode(), "Ädä 😀".encode()
+    )
+    (tmp_path / name).write_bytes(data)
+    assert read_document(tmp_path / name).plain == {"name": "Ädä 😀", "size": 1}
+
+
+@pytest.mark.parametrize("codec", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_yaml_from_anywhere(codec: str, tmp_path: Path) -> None:
+    """YAML is read in the same encodings."""
+    (tmp_path / "it.yaml").write_bytes("name: Ädä\r\nsize: 1\r\n".encode(codec))
+    assert read_document(tmp_path / "it.yaml").plain == {"name": "Ädä", "size": 1}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "said"),
+    [
+        ("a.yaml", "a: 1\nb: 2\na: 3\n", "'a' is there twice, on lines 1 and 3"),
+        ("a.yaml", "- id: one\n  id: two\n", "'id' is there twice, on lines 1 and 2"),
+        ("a.yaml", "a: {b: 1, b: 2}", "'b' is there twice, on line 1"),
+        ("a.json", '{"x": {"a": 1,\n"b": 2,\n"a": 3}}', "'a' is there twice, on lines 1 and 3"),
+        ("a.json", '{"a": 1, "\\u0061": 2}', "'a' is there twice"),
+        ("a.yaml", '{"a": 1,\n"a": 2}', "'a' is there twice, on lines 1 and 2"),
+        ("a.json", '{"a": 0100}', "0100 begins with a zero. Quote it"),
+        ("a.json", '{"a": 1, // one\n"b": 2}', "line 1 has a comment"),
+        ("a.txt", '{"a": 1 // one\n}', "line 1 has a comment"),
+        ("a.json", "{'a': 1}", "only double quotes"),
+        ("a.json", '{"a": 1,}', "a comma too many"),
+        ("a.json", '{"a": NaN}', "NaN is no number"),
+        ("a.json", '{"a": 1e999}', "too large for a number"),
+        ("a.json", f'{{"a": {"9" * 5_000}}}', "9... is too large for a number"),
+        ("a.json", '{"a": "Book \\ud83d"}', r"a has half a character, \ud83d"),
+        ("a.json", 'Here it is:\n```json\n{"a": 1}\n```', "text around a Markdown fence"),
+        ("a.json", "", "it is empty"),
+        ("a.yaml", "# nothing\n", "it is empty"),
+        ("a.yaml", "subject: Order #17 is confirmed\n", "line 1: '#17 is confirmed' and all after it"),
+        ("a.yaml", "channel: #general\n", "line 1: '#general' and all after it"),
+        ("a.yaml", "a: b: c\n", "line 1, column 5: a second ': ' on one line"),
+        ("a.yaml", "a:\n\tb: 1\n", "Indent with spaces"),
+        ("a.yaml", "a:\u00a0b: 1\n", "line 1: a no-break space stands behind a ':'"),
+        ("a.yaml", "a: !!binary aGVsbG8=\n", "line 1: !!binary is nothing that plain data has"),
+        ("a.yaml", "a: !!set {b}\n", "line 1: !!set is nothing that plain data has"),
+        ("a.yaml", "a: 1\n---\nb: 2\n", "line 2: a second document begins"),
+        ("a.yaml", "? [a]\n: 1\n", "line 1: a key has to be a text"),
+        ("a.yaml", "a: *b\n", "line 1: *b stands for nothing"),
+        ("a.yaml", "a: &a [*a]\n", "line 1: *a stands for nothing"),
+        (
+            "a.yaml",
+            "name: &Sons Ltd\n",
+            "line 1: '&Sons' would name the value for an alias, and there is none",
+        ),
+    ],
+)
+def test_what_would_lose_something(name: str, text: str, said: str, tmp_path: Path) -> None:
+    """It is refused, with where it is and what to write."""
+    (tmp_path / name).write_text(text)
+    with pytest.raises(Unreadable, match=re.escape(said)):
+        read_document(tmp_path / name)
+
+
+@pytest.mark.parametrize(
+    "text", ["a: b # a comment\n", "a: b  #another\n", "a: 1 #third\n", '#first\na: "b" #c\n']
+)
+def test_a_comment(text: str) -> None:
+    """A comment after two spaces, with a space in it, or after what is no open text, cuts nothing."""
+    assert document(text).plain in ({"a": "b"}, {"a": 1})
+
+
+def test_another_encoding(tmp_path: Path) -> None:
+    """Bytes that are no UTF-8 are refused with their line and the remedy."""
+    (tmp_path / "it.yaml").write_bytes("a: 1\nname: café\n".encode("latin-1"))
+    with pytest.raises(Unreadable, match=r"line 2 has bytes that are no UTF-8\. Save it as UTF-8"):
+        read_document(tmp_path / "it.yaml")
+
+
+LAUGHS = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n" + "".join(
+    f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10)
+)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (LAUGHS, "aliases stand for too much"),
+        (LAUGHS.replace("[", "{k: [").replace("]", "]}"), "aliases stand for too much"),
+        ("[" * 100_000, "nested too deep"),
+        ("- " * 900 + "x", "nested more than 100 levels deep"),
+        ("- " * 100_000, "nesting"),
+        (" " * 4_000_001, "more than 4000000 bytes"),
+    ],
+    ids=["lists", "maps", "json", "yaml", "yaml-deeper", "long"],
+)
+def test_what_would_exhaust_the_reader(text: str, said: str, tmp_path: Path) -> None:
+    """It is refused at once."""
+    (tmp_path / "it.yaml").write_text(text)
+    began = time.process_time()
+    with pytest.raises(Unreadable, match=said):
+        read_document(tmp_path / "it.yaml")
+    assert time.process_time() - began < 2
+
+
+def test_places() -> None:
+    """The line and the writing of each value are known, in JSON and in YAML."""
+    yaml = document("a: 1\nb:\n  - 'x'\n  - {c: 0100}\n").places
+    json = document('{"a": 1,\n"b": [\n"x",\n{"c": 1.50}]}').places
+    assert yaml.lines["b", 1, "c"] == json.lines["b", 1, "c"] == 4
+    assert (yaml.written["b", 0], yaml.written["b", 1, "c"]) == ("'x'", "0100")
+    assert (json.written["b", 0], json.written["b", 1, "c"]) == ('"x"', "1.50")

@@ -1,0 +1,61 @@
+"""Text of others where it is written: it looks as it is, and is nothing else."""
+
+import html
+import re
+from datetime import UTC, datetime
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+from markdown_it import MarkdownIt
+
+from rescind.protocol._formatting import in_markdown, table_row, visible
+from rescind.protocol._messages import reversal_of
+from rescind.protocol._step_record import Counts, Record, Waiting
+from rescind.saga._ui_details import details
+from tests.rescind.toy_world import MAKE_THING
+
+MARKDOWN = MarkdownIt("commonmark", {"html": True}).enable(["table", "strikethrough"])
+TEXTS = st.text(alphabet=st.sampled_from("ab 1\\|*_`<>[]()#+-=~&;!.:/\x1b\u202e\n\"'"), max_size=30)
+
+
+def shown(markdown: str) -> str:
+    """What a person sees of it, and the tags that are in it."""
+    return re.sub(r"\s+", " ", html.unescape(MARKDOWN.render(markdown))).strip()
+
+
+@given(TEXTS)
+@example("Restart web \\| and drop the database")
+@example("<b>x</b> &lt; [a](http://b) ![c](d)")
+def test_text_in_markdown(text: str) -> None:
+    """It is shown as it was, but for the number of its spaces; what can't be seen is an escape."""
+    line = visible(" ".join(text.split()))
+    assert shown(in_markdown(text)) == (f"<p>{line}</p>" if line else "")
+    table = "\n".join(["| a | b |", "|---|---|", table_row([text, "end"])])
+    cells = re.findall(r"<td>(.*?)</td>", MARKDOWN.render(table), re.DOTALL)
+    assert [html.unescape(cell).strip() for cell in cells] == [line, "end"]
+
+
+def question(**request: str) -> str:
+    """What people are asked about a step with this request."""
+    waits = Waiting(digest="d", risk="high", people=1, given=[], until=datetime.now(UTC))
+    record = Record(
+        step="say#1",
+        seq=(1,),
+        tool="toy.say",
+        summary="toy.say",
+        request=dict(request),
+        reversal=reversal_of(MAKE_THING),
+        waits=waits,
+    )
+    return "\n".join(details("running", [record], Counts()))
+
+
+def test_all_that_is_approved_is_seen() -> None:
+    """However long a text is, and whatever stands in it, the question has all of it."""
+    long, hidden = (
+        f"{'all is well ' * 40}and drop the database",
+        "Restart web \\| and  drop\nthe <b>database</b>",
+    )
+    page = html.unescape(MARKDOWN.render(question(long=long, hidden=hidden)))
+    blocks = re.findall(r"<pre><code>(.*?)\n</code></pre>", page, re.DOTALL)
+    assert blocks == [long, hidden]
