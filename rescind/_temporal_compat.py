@@ -1,0 +1,225 @@
+"""Every use of private temporalio API, each with its reason.
+
+Importing this module touches nothing private. Hooks that correctness needs are checked by `require_sdk_hooks` when a
+worker is created. Patches that only improve speed apply to the tested SDK versions and are skipped on others.
+"""
+
+import asyncio
+import inspect
+import pkgutil
+from collections.abc import Callable, Iterator
+from typing import Any, Protocol
+
+import temporalio
+from temporalio import activity, workflow
+from temporalio.worker import WorkflowInstance, WorkflowInstanceDetails
+from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
+
+TESTED_VERSIONS = ("1.35", "1.36", "1.37", "1.38")
+
+METADATA_QUERY = "__temporal_workflow_metadata"
+"""The Web UI's query for a workflow's details. Rescind adds the step table to its result; the SDK has no constant."""
+
+_ACTIVITY_DEFINITION = "__temporal_activity_definition"
+_WORKFLOW_DEFINITION = "__temporal_workflow_definition"
+_CURRENT_RUNTIME = "temporalio.workflow:_Runtime.current"
+_INSTANCE_MODULE = "temporalio.worker._workflow_instance"
+_INSTANCE_CLASS = f"{_INSTANCE_MODULE}:_WorkflowInstanceImpl"
+_PENDING_BY_RESOLVER = {
+    "_apply_resolve_activity": "_pending_activities",
+    "_apply_resolve_child_workflow_execution": "_pending_child_workflows",
+}
+_PARAMETER_COUNTS = {
+    _CURRENT_RUNTIME: 0,
+    f"{_INSTANCE_CLASS}.workflow_info": 1,
+    f"{_INSTANCE_CLASS}.workflow_get_query_handler": 2,
+    f"{_INSTANCE_CLASS}.workflow_is_failure_exception": 2,
+    f"{_INSTANCE_CLASS}._check_condition": 3,
+    **{f"{_INSTANCE_CLASS}.{resolver}": 2 for resolver in _PENDING_BY_RESOLVER},
+    f"{_INSTANCE_MODULE}:_ActivityHandle._resolve_failure": 2,
+    f"{_INSTANCE_MODULE}:_ChildWorkflowHandle._resolve_failure": 2,
+}
+_INSTANCE_ATTRIBUTES = {
+    _INSTANCE_CLASS: tuple(_PENDING_BY_RESOLVER.values()),
+    "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event"),
+}
+
+
+class UnsupportedSdkError(RuntimeError):
+    """The installed temporalio lacks a private hook that Rescind needs."""
+
+    def __init__(self, *hooks: str) -> None:
+        super().__init__(
+            f"Rescind cannot run on temporalio {temporalio.__version__}: these SDK internals are missing or have "
+            f"changed: {', '.join(hooks)}. No worker was started. Upgrade Rescind, or install a tested SDK: "
+            f"pip install 'temporalio=={TESTED_VERSIONS[-1]}.*'"
+        )
+
+
+def is_tested_sdk() -> bool:
+    """Return whether Rescind was tested with the installed minor version of temporalio."""
+    return ".".join(temporalio.__version__.split(".")[:2]) in TESTED_VERSIONS
+
+
+def require_sdk_hooks() -> None:
+    """Raise `UnsupportedSdkError` if a hook that correctness needs is missing or takes other parameters."""
+    if missing := list(_find_missing_hooks()):
+        raise UnsupportedSdkError(*missing)
+
+
+def _find_missing_hooks() -> Iterator[str]:
+    for path, count in _PARAMETER_COUNTS.items():
+        function = _resolve_or_none(path)
+        if not callable(function) or len(inspect.signature(function).parameters) != count:
+            yield path
+    for path, attributes in _INSTANCE_ATTRIBUTES.items():
+        # No instance exists yet, so look for the attributes among the names that the class's methods use.
+        methods = inspect.getmembers(_resolve_or_none(path), inspect.isfunction)
+        used = {name for _, method in methods for name in inspect.unwrap(method).__code__.co_names}
+        yield from (f"{path}.{attribute}" for attribute in attributes if attribute not in used)
+    for probe, attribute, field in (
+        (_probe_activity, _ACTIVITY_DEFINITION, "name"),
+        (_probe_activity, _ACTIVITY_DEFINITION, "no_thread_cancel_exception"),
+        (_ProbeWorkflow, _WORKFLOW_DEFINITION, "run_fn"),
+        (_ProbeWorkflow.run, _WORKFLOW_DEFINITION, "name"),
+    ):
+        if not hasattr(getattr(probe, attribute, None), field):
+            yield f"{attribute}.{field}"
+
+
+def _resolve_or_none(path: str) -> Any:
+    try:
+        return pkgutil.resolve_name(path)
+    except (ImportError, AttributeError):
+        return None
+
+
+@activity.defn
+async def _probe_activity() -> None:
+    """Never registered; shows where the SDK stores an activity's definition."""
+
+
+@workflow.defn
+class _ProbeWorkflow:
+    @workflow.run
+    async def run(self) -> None:
+        """Never registered; shows where the SDK stores a workflow's definition."""
+
+
+class ActivityDefinition(Protocol):
+    """The options of `@activity.defn` that Rescind reads. A dynamic activity has no name."""
+
+    name: str | None
+    no_thread_cancel_exception: bool
+
+
+def get_activity_definition(function: object) -> ActivityDefinition | None:
+    """Return the options of `@activity.defn`, or None for other objects. The SDK has no public accessor."""
+    if not hasattr(_probe_activity, _ACTIVITY_DEFINITION):
+        raise UnsupportedSdkError(_ACTIVITY_DEFINITION)  # otherwise every tool would be "not an activity"
+    return getattr(function, _ACTIVITY_DEFINITION, None)
+
+
+def get_activity_name(function: object) -> str | None:
+    """Return the activity type, or None if the object is not a named activity."""
+    definition = get_activity_definition(function)
+    return definition.name if definition else None
+
+
+def get_workflow_name(class_or_run_method: object) -> str:
+    """Return the workflow type. The SDK has no public accessor."""
+    if not hasattr(_ProbeWorkflow, _WORKFLOW_DEFINITION):
+        raise UnsupportedSdkError(_WORKFLOW_DEFINITION)
+    return str(getattr(class_or_run_method, _WORKFLOW_DEFINITION).name)
+
+
+def get_workflow_run_method(class_or_run_method: object) -> Callable[..., Any]:
+    """Return the workflow's `@workflow.run` method. The SDK has no public accessor."""
+    method: Callable[..., Any] = getattr(class_or_run_method, _WORKFLOW_DEFINITION).run_fn
+    return method
+
+
+def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
+    """Patch the current workflow instance so that two kinds of failure are raised at the pending `await`.
+
+    When a `wait_condition` predicate raises, or the result of an activity or child does not decode, and the error is a
+    workflow failure, the SDK closes the workflow without running any `finally`. No interceptor sees these errors, so
+    without the patch the saga could not unwind.
+
+    Only a workflow that handles `query` (an open saga) or has `header` (an inherited one) is affected.
+    """
+    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    check_condition: Callable[[Any, Any], bool] = instance._check_condition  # noqa: SLF001  (see the docstring)
+
+    def should_redirect(error: Exception) -> bool:
+        # Results are decoded outside the workflow's event loop, where the public `workflow.*` functions raise.
+        has_saga = instance.workflow_get_query_handler(query) or header in instance.workflow_info().headers
+        return bool(has_saga and instance.workflow_is_failure_exception(error))
+
+    def check_or_fail_awaiter(condition: Any, future: asyncio.Future[Any]) -> bool:
+        try:
+            return check_condition(condition, future)
+        except Exception as error:
+            if not should_redirect(error):
+                raise
+            future.set_exception(error)
+            return True
+
+    instance._check_condition = check_or_fail_awaiter  # noqa: SLF001  (see the docstring)
+    for resolver, pending in _PENDING_BY_RESOLVER.items():
+        wrapped = _wrap_resolver(getattr(instance, resolver), getattr(instance, pending), should_redirect)
+        setattr(instance, resolver, wrapped)
+
+
+def _wrap_resolver(
+    resolve: Callable[[Any], None], pending: dict[int, Any], should_redirect: Callable[[Exception], bool]
+) -> Callable[[Any], None]:
+    def resolve_or_fail_awaiter(job: Any) -> None:
+        handle = pending.get(job.seq)
+        try:
+            resolve(job)
+        except Exception as error:
+            if handle is None or not should_redirect(error):
+                raise
+            handle._resolve_failure(error)  # noqa: SLF001  (handles have no public way to fail)
+
+    return resolve_or_fail_awaiter
+
+
+def mark_worker_stopped(worker: Any) -> bool:
+    """Mark a worker that never ran as stopped, and return whether its shutdown had already been requested.
+
+    `async with worker` waits for this event on exit. The SDK sets it if the server rejects the worker, but not if a
+    plugin raises, so the block would hang.
+    """
+    worker._shutdown_complete_event.set()  # noqa: SLF001  (see the docstring)
+    return bool(worker._shutdown_event.is_set())  # noqa: SLF001  (`is_shutdown` reports completion only)
+
+
+class ContextFreeRunner(SandboxedWorkflowRunner):
+    """A faster sandbox for data converters that use no serialization context. Use it only if `is_tested_sdk`.
+
+    The SDK enters the sandbox up to four times per payload to get its context, and compiles code each time. That is
+    about a third of a worker's CPU time.
+    """
+
+    def create_instance(self, det: WorkflowInstanceDetails) -> WorkflowInstance:
+        """Create a workflow instance that reports no context without entering the sandbox."""
+        instance = super().create_instance(det)
+        for getter in ("get_serialization_context", "get_external_store_context"):
+            setattr(instance, getter, _get_no_context)
+        return instance
+
+
+def _get_no_context(_command: object) -> None:
+    return None
+
+
+def patch_openai_model_input() -> None:
+    """Make the OpenAI Agents integration pass model input as plain JSON; do nothing if its input types have moved.
+
+    Since openai 3.67, Pydantic validates a user's text as a lazy iterator, which fails in the model activity.
+    """
+    for name in ("ActivityModelInput", "StreamingActivityModelInput"):
+        if input_type := _resolve_or_none(f"temporalio.openai_agents._invoke_model_activity:{name}"):
+            input_type.__annotations__["input"] = str | list[Any]
