@@ -1,11 +1,17 @@
-"""Where the servers are, under the names that programs with sagas read."""
+"""The environment variables that point a program at the local servers."""
 
-from rescind_dev import postgres
-from rescind_dev.state import Description
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from rescind_dev.state import Description
 
 
 def settings(found: Description) -> dict[str, str]:
-    """The variables by which workers, starters and the operators' commands find Temporal and the ledger."""
+    """Return the variables from which workers, clients and the CLI read the Temporal address and ledger DSNs."""
+    from rescind_dev import postgres  # noqa: PLC0415 - needs the `dev` extra
+
     port, secret = found.services["postgres"].port, found.password
     return {
         "TEMPORAL_ADDRESS": found.services["temporal"].address,

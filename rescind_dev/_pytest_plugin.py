@@ -1,0 +1,64 @@
+"""The fixtures of `rescind.testing.plugin`, in a module that is cheap to import.
+
+pytest loads this module in every project that has Rescind installed. It is outside the `rescind` package because
+importing that package loads temporalio, pydantic and psycopg. Each fixture imports the SDK when it is first used.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
+from functools import partial
+from importlib import import_module
+from typing import Any
+
+import pytest
+
+LEDGER_VARIABLE = "RESCIND_TEST_LEDGER_DSN"
+TEMPORAL_VARIABLE = "RESCIND_TEST_TEMPORAL_ADDRESS"
+
+
+@pytest.fixture(scope="session")
+def rescind_test_ledger() -> Iterator[str]:
+    """Yield the administrator DSN of the test session's ledger.
+
+    The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server.
+    """
+    configured = os.environ.get(LEDGER_VARIABLE)
+    with nullcontext(configured) if configured else import_module("rescind.testing").own_database() as dsn:
+        import_module("rescind.ledger").install(dsn)
+        yield dsn
+
+
+@pytest.fixture(scope="session")
+def rescind_test_temporal() -> Iterator[str]:
+    """Yield RESCIND_TEST_TEMPORAL_ADDRESS if it is set, or else the address of a temporary Temporal server."""
+    configured = os.environ.get(TEMPORAL_VARIABLE)
+    with (
+        nullcontext(configured) if configured else import_module("rescind.testing").own_temporal() as address
+    ):
+        yield address
+
+
+@pytest.fixture
+def rescind_check_tool(rescind_test_ledger: str) -> Callable[..., Awaitable[Any]]:
+    """Return `check_tool`, bound to the session's ledger."""
+    return partial(import_module("rescind.testing").check_tool, ledger=rescind_test_ledger)
+
+
+@pytest.fixture
+def rescind_check_saga(
+    rescind_test_temporal: str, request: pytest.FixtureRequest
+) -> Callable[..., Awaitable[Any]]:
+    """Return `check_saga`, bound to the session's server. Its progress messages bypass output capture."""
+    terminal = request.config.pluginmanager.get_plugin("terminalreporter")
+    capture = request.config.pluginmanager.get_plugin("capturemanager")
+
+    def print_progress(message: str) -> None:
+        if terminal and capture:
+            with capture.global_and_fixture_disabled():
+                terminal.write_line(f"\n{message}")
+
+    check_saga = import_module("rescind.testing").check_saga
+    return partial(check_saga, temporal=rescind_test_temporal, say=print_progress)
