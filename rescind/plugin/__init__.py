@@ -1,1 +1,1 @@
-"""The one plugin for an existing Temporal application; the only place that knows all the others."""
+"""`RescindPlugin`, which connects all other packages to a Temporal client and its workers."""

@@ -1,4 +1,4 @@
-"""A tool's expected failure in one line of the worker's log, instead of a traceback for each attempt."""
+"""Logs an expected tool failure in one line instead of a traceback per attempt."""
 
 import logging
 from asyncio import CancelledError
@@ -20,29 +20,26 @@ _BUGS = (
     RecursionError,
     TypeError,
 )
-"""What code raises by mistake: there a traceback is of use."""
+"""Exception types that suggest a bug, so their traceback is kept."""
 
 
 class InOneLine(logging.Filter):
-    """For the logger `temporalio.activity`: what an attempt of a tool failed with, without the traceback.
-
-    Failures of the application's own activities stay as they are, and a bug in a tool keeps its traceback.
-    """
+    """Drops tracebacks of tool failures from the `temporalio.activity` logger. Other activities are unaffected."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Shorten the record; none is dropped."""
+        """Shorten the record in place; never drop it."""
         error = record.exc_info[1] if record.exc_info else None
         if isinstance(error, ApplicationError) and any(
-            isinstance(each, FailedAttempt) for each in error.details
+            isinstance(detail, FailedAttempt) for detail in error.details
         ):
-            first = [each for each in causes(error) if not isinstance(each, CancelledError)][-1]
-            if not isinstance(first, _BUGS):
-                kind = error.type if first is error else type(first).__name__
-                words = " ".join(visible(said(first)).split())
-                record.msg, record.args = f"{record.getMessage()}: {kind}: {words}", ()
+            root = [cause for cause in causes(error) if not isinstance(cause, CancelledError)][-1]
+            if not isinstance(root, _BUGS):
+                error_type = error.type if root is error else type(root).__name__
+                message = " ".join(visible(said(root)).split())
+                record.msg, record.args = f"{record.getMessage()}: {error_type}: {message}", ()
                 record.exc_info = record.exc_text = None
         return True
 
 
 IN_ONE_LINE = InOneLine()
-"""One for the process, since a logger takes each filter once."""
+"""A single instance, so that adding it for each worker installs it once."""

@@ -1,4 +1,4 @@
-"""How values travel: an application's as without Rescind, and Pydantic models as Pydantic writes them."""
+"""Payload converters that add Pydantic support and leave other values to the application's converter."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ from rescind.evidence._exception_utils import causes
 from rescind.protocol._messages import FinalTable
 
 _PROBE = FinalTable(["a"])
-"""A model of Rescind's that Temporal's own converter does not read."""
+"""A model that Temporal's default converter cannot decode."""
 
 
 def reads_models(converter: PayloadConverter) -> bool:
-    """Whether a payload converter writes Pydantic models as plain JSON, and reads them again."""
+    """Return whether the converter round-trips Pydantic models as plain JSON."""
     with suppress(Exception):
         payloads = converter.to_payloads([_PROBE])
         models: list[Any] = converter.from_payloads(payloads, [FinalTable])
@@ -51,100 +51,97 @@ def reads_models(converter: PayloadConverter) -> bool:
 
 
 def beside_sagas(converter: DataConverter | None) -> DataConverter:
-    """The same data converter, if it reads Pydantic models, or one that reads them, too."""
+    """Return the data converter, extended for Pydantic models if it does not support them."""
     converter = converter or DataConverter.default
-    kind = converter.payload_converter_class
-    if kind is DefaultPayloadConverter:
+    base = converter.payload_converter_class
+    if base is DefaultPayloadConverter:
         return replace(converter, payload_converter_class=MixedPayloadConverter)
-    return converter if reads_models(kind()) else replace(converter, payload_converter_class=_with_ours(kind))
+    return converter if reads_models(base()) else replace(converter, payload_converter_class=_with_ours(base))
 
 
 def is_brought_later(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
-    """Whether plugins that come later bring a payload converter of their own, which may refuse any but Temporal's."""
-    given = converter = converter or DataConverter.default
-    for each in plugins:
-        if isinstance(each, SimplePlugin) and (theirs := each.data_converter):
-            converter = theirs if isinstance(theirs, DataConverter) else theirs(converter)
-    return converter.payload_converter_class is not given.payload_converter_class
+    """Return whether one of the plugins sets a payload converter. Such a plugin may accept only the default one."""
+    original = converter = converter or DataConverter.default
+    for plugin in plugins:
+        if isinstance(plugin, SimplePlugin) and (override := plugin.data_converter):
+            converter = override if isinstance(override, DataConverter) else override(converter)
+    return converter.payload_converter_class is not original.payload_converter_class
 
 
 class MixedPayloadConverter(CompositePayloadConverter):
-    """Temporal's payload converter for whatever it can write and read, and Pydantic's for all else.
+    """Uses Temporal's converter for every value it supports, and Pydantic's for the rest.
 
-    So a workflow that has nothing to do with a saga reads what it reads without Rescind, a float for an `int` too;
-    models, and types that Temporal's converter does not know, such as dates in dataclasses, travel as Pydantic
-    writes them.
+    Workflows without a saga therefore decode values as they do without Rescind, even a float for an `int`. Pydantic
+    handles models and types that Temporal does not support, such as dates in dataclasses.
     """
 
     def __init__(self) -> None:
         json = _Json()
         super().__init__(
             *(
-                json if isinstance(each, JSONPlainPayloadConverter) else each
-                for each in DefaultPayloadConverter.default_encoding_payload_converters
+                json if isinstance(default, JSONPlainPayloadConverter) else default
+                for default in DefaultPayloadConverter.default_encoding_payload_converters
             )
         )
 
 
 class _Json(EncodingPayloadConverter):
     def __init__(self) -> None:
-        self._pydantics = PydanticJSONPlainPayloadConverter()
-        self._temporals = JSONPlainPayloadConverter(
-            encoder=_WithoutModels, custom_type_converters=[_Pydantics(self._pydantics)]
+        self._pydantic = PydanticJSONPlainPayloadConverter()
+        self._temporal = JSONPlainPayloadConverter(
+            encoder=_WithoutModels, custom_type_converters=[_Pydantics(self._pydantic)]
         )
 
     @property
     def encoding(self) -> str:
-        return self._temporals.encoding
+        return self._temporal.encoding
 
     def to_payload(self, value: Any) -> Payload | None:
         if isinstance(value, BaseModel):
-            return self._pydantics.to_payload(value)
+            return self._pydantic.to_payload(value)
         try:
-            return self._temporals.to_payload(value)
+            return self._temporal.to_payload(value)
         except Exception:
             with suppress(Exception):
-                return self._pydantics.to_payload(value)
+                return self._pydantic.to_payload(value)
             raise
 
     def from_payload(self, payload: Payload, type_hint: type | None = None) -> Any:
         if _is_model(type_hint):
-            return self._pydantics.from_payload(payload, type_hint)
+            return self._pydantic.from_payload(payload, type_hint)
         try:
-            return self._temporals.from_payload(payload, type_hint)
+            return self._temporal.from_payload(payload, type_hint)
         except Exception as error:
             try:
-                return self._pydantics.from_payload(payload, type_hint)
+                return self._pydantic.from_payload(payload, type_hint)
             except ValidationError:
                 if _is_of_a_model(error):
-                    raise  # as for a model by itself: workflows may declare that it is their end
-            except Exception:  # noqa: BLE001, S110  (a type that Pydantic does not know: Temporal's words say more)
+                    raise  # as for a top-level model: workflows may list it in failure_exception_types
+            except Exception:  # noqa: BLE001, S110  (a type unknown to Pydantic: Temporal's error is more useful)
                 pass
             raise
 
 
 class _WithoutModels(AdvancedJSONEncoder):
-    """Leaves to Pydantic what Temporal's encoder would take apart."""
+    """Rejects values that Temporal's encoder would iterate over, so that Pydantic encodes them."""
 
     def default(self, o: Any) -> Any:
-        if isinstance(
-            o, BaseModel | IPv4Network | IPv6Network
-        ):  # a network would become the list of its addresses
-            raise TypeError(f"{type(o).__name__} is written by Pydantic")
+        if isinstance(o, BaseModel | IPv4Network | IPv6Network):  # a network would become all its addresses
+            raise TypeError(f"{type(o).__name__} must be serialized by Pydantic")
         return super().default(o)
 
 
 class _Pydantics(JSONTypeConverter):
-    """Reads by Pydantic, within other values, what Temporal's converter would leave a plain list or dict."""
+    """Uses Pydantic for nested values that Temporal's converter would leave as a plain list or dict."""
 
-    def __init__(self, pydantics: PydanticJSONPlainPayloadConverter) -> None:
-        self._pydantics = pydantics
+    def __init__(self, converter: PydanticJSONPlainPayloadConverter) -> None:
+        self._pydantic = converter
 
     def to_typed_value(self, hint: type, value: Any) -> Any:
         if not (_is_left_plain(hint) or _is_union_of_models(hint)):
             return JSONTypeConverter.Unhandled
         try:
-            return self._pydantics.from_payload(Payload(data=to_json(value)), hint)
+            return self._pydantic.from_payload(Payload(data=to_json(value)), hint)
         except Exception:
             if _is_model(hint):
                 raise
@@ -160,7 +157,7 @@ def _is_union_of_models(hint: object) -> bool:
 
 
 def _is_left_plain(hint: object) -> bool:
-    """Whether Temporal's converter reads a list or a dict for it that is none of its values, as for a named tuple."""
+    """Return whether Temporal decodes this type to a list or dict that is no instance of it, as for a named tuple."""
     kind = typing.get_origin(hint) or hint
     if not inspect.isclass(kind) or typing.is_typeddict(kind) or is_dataclass(kind):
         return False
@@ -170,59 +167,60 @@ def _is_left_plain(hint: object) -> bool:
 
 
 def _is_of_a_model(error: BaseException | None) -> bool:
-    return any(isinstance(each, ValidationError) for each in causes(error))
+    return any(isinstance(cause, ValidationError) for cause in causes(error))
 
 
 class _Picklable(ABCMeta):
-    """The class of classes that are made for a foreign converter; activities may run in processes of their own."""
+    """Makes the generated converter classes picklable, for activities that run in a process pool."""
 
-    theirs: type[PayloadConverter]
+    delegate_class: type[PayloadConverter]
 
 
 class _WithOurs(PayloadConverter, WithSerializationContext, metaclass=_Picklable):
-    """A foreign payload converter for all values but Rescind's own models."""
+    """Converts Rescind's models itself and delegates all other values to the application's converter."""
 
-    def __init__(self, theirs: PayloadConverter | None = None) -> None:
-        self._theirs = theirs or type(self).theirs()
-        self._ours = MixedPayloadConverter()
+    def __init__(self, delegate: PayloadConverter | None = None) -> None:
+        self._delegate = delegate or type(self).delegate_class()
+        self._mixed = MixedPayloadConverter()
 
     def to_payloads(self, values: Sequence[object]) -> list[Payload]:
-        if not any(_is_ours(type(each)) for each in values):
-            return self._theirs.to_payloads(values)
+        if not any(_is_ours(type(value)) for value in values):
+            return self._delegate.to_payloads(values)
         return [
-            (self._ours if _is_ours(type(each)) else self._theirs).to_payloads([each])[0] for each in values
+            (self._mixed if _is_ours(type(value)) else self._delegate).to_payloads([value])[0]
+            for value in values
         ]
 
     def from_payloads(self, payloads: Sequence[Payload], type_hints: list[type] | None = None) -> list[Any]:
         if type_hints is None or not any(map(_is_ours, type_hints)):
-            return self._theirs.from_payloads(payloads, type_hints)
+            return self._delegate.from_payloads(payloads, type_hints)
         return [
-            (self._ours if _is_ours(hint) else self._theirs).from_payloads([payload], [hint])[0]
+            (self._mixed if _is_ours(hint) else self._delegate).from_payloads([payload], [hint])[0]
             for payload, hint in zip(payloads, type_hints, strict=False)
         ]
 
     def with_context(self, context: SerializationContext) -> _WithOurs:
-        if not isinstance(self._theirs, WithSerializationContext):
+        if not isinstance(self._delegate, WithSerializationContext):
             return self
-        theirs = self._theirs.with_context(context)
-        return self if theirs is self._theirs else type(self)(theirs)
+        delegate = self._delegate.with_context(context)
+        return self if delegate is self._delegate else type(self)(delegate)
 
 
 @functools.cache
-def _with_ours(kind: type[PayloadConverter]) -> type[PayloadConverter]:
-    made: Any = _Picklable(f"{kind.__name__}WithRescinds", (_WithOurs,), {"theirs": kind})
-    return cast("type[PayloadConverter]", made)
+def _with_ours(base: type[PayloadConverter]) -> type[PayloadConverter]:
+    wrapper: Any = _Picklable(f"{base.__name__}WithRescind", (_WithOurs,), {"delegate_class": base})
+    return cast("type[PayloadConverter]", wrapper)
 
 
-def _remade(made: _Picklable) -> tuple[Any, ...]:
-    return _with_ours, (made.theirs,)
+def _remade(wrapper: _Picklable) -> tuple[Any, ...]:
+    return _with_ours, (wrapper.delegate_class,)
 
 
 copyreg.pickle(_Picklable, _remade)
 
 
 def _is_ours(hint: object) -> bool:
-    """Whether it is one of Rescind's models, or made from one, as a tool's request is."""
+    """Return whether the type is or extends one of Rescind's models, as a tool's request does."""
     return _is_model(hint) and any(
-        each.__module__.startswith("rescind.") for each in cast("type", hint).__mro__
+        base.__module__.startswith("rescind.") for base in cast("type", hint).__mro__
     )

@@ -1,4 +1,4 @@
-"""The one plugin that gives an existing Temporal application tools and sagas."""
+"""The Temporal plugin that adds tools and sagas to an application."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from temporalio.plugin import SimplePlugin
 from temporalio.worker import ReplayerConfig, Worker, WorkerConfig, WorkflowRunner
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
+from rescind._temporal_compat import mark_worker_stopped, require_sdk_hooks
 from rescind.adapters._undoable import among
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.ledger._discovery import ledger_here
-from rescind.plans._replan_tool import GO_ON
 from rescind.plugin._log_filter import IN_ONE_LINE
 from rescind.plugin._payload_converter import beside_sagas, is_brought_later, reads_models
 from rescind.plugin._sandbox import with_passthrough, without_contexts
@@ -42,42 +42,42 @@ _EVERY_MINUTE = Sweeping()
 
 
 class CannotCompose(RescindError):
-    """The plugin does not fit to what the client or worker has already. Nothing was started."""
+    """The plugin conflicts with the client's or worker's configuration. No worker was started."""
 
 
 class RescindPlugin(SimplePlugin):
-    """Everything that sagas need, passed to a Temporal client: `Client.connect(..., plugins=[RescindPlugin(...)])`.
+    """Adds sagas to a client and its workers: `Client.connect(..., plugins=[RescindPlugin(...)])`.
 
-    It brings the tools' activities, those of the sagas, an interceptor, the sandbox's passthrough of the tools'
-    packages, and a payload converter that also takes Pydantic models and whatever else Temporal's does not. What an
-    application has beside sagas runs as it does without the plugin: its values, converter, codec, interceptors,
-    activities, workflows and other plugins stay as they are.
+    The plugin registers the tools' activities and Rescind's own, intercepts every workflow, passes the tools' packages
+    through the workflow sandbox, and adds Pydantic support to the payload converter. If a worker has no
+    `graceful_shutdown_timeout`, the plugin sets it to the longest timeout of a tool. The application's codec,
+    interceptors and other plugins are kept.
 
     Args:
-        tools: The tools that workers of this client register. Workflows that only start others need none.
-        ledger: The ledger's PostgreSQL connection string, for the worker's role. Without it RESCIND_LEDGER_DSN says,
-            or what `rescind dev` runs for this folder.
-        ledger_connections: Connections to the ledger at most, for each process.
-        threads: `def` activities of tools that run at a time, at most.
-        operations: Whether a worker of this client also works on the queue `rescind-operations`: reconciliations,
-            undos after the fact and the sweeper. Some worker of the namespace has to.
-        sweeping: How the sweeper works, which takes back what a terminated or timed out workflow leaves behind; None
-            where other workers of the namespace keep its schedule.
-        alerts: The channels by which people are told of what needs them; it is always in the log, too.
-        pace: How often they are told, and how often a failed undo is tried again by itself.
-        undo_page: Steps that one workflow run undoes at most, so that no history grows long. Where more stand, the
-            saga's workflow waits for a workflow on the queue `rescind-operations` that continues as new.
-        strict_sandbox: Keep Temporal's sandbox for workflows that are in one package with tools, too. Without it they
-            run outside of it, as they always have, and the log says so.
-        quick_steps: Run the steps of quick tools (`Tool(quick=True)`) in the workflow task, as local activities, which
-            takes about half the time. Switch it on once every worker of the namespace has this version: older ones
-            can't go on with such a workflow.
+        tools: The tools that this client's workers register. A client that only starts workflows needs none.
+        ledger: PostgreSQL DSN of the ledger, for the worker role. Defaults to `RESCIND_LEDGER_DSN`, then to the ledger
+            that `rescind dev` runs for the current folder.
+        ledger_connections: Maximum number of ledger connections per process.
+        threads: Maximum number of synchronous tool activities that run concurrently.
+        operations: Also run the system worker on the task queue `rescind-operations`, for reconciliation, undo after
+            completion and the sweeper. At least one worker in the namespace must run it.
+        sweeping: Settings of the sweeper, which undoes the sagas of terminated and timed-out workflows. Pass None if
+            other workers in the namespace maintain its schedule.
+        alerts: Channels that notify operators. Alerts are always logged as well.
+        pace: Intervals between alerts, and between automatic retries of a failed compensation.
+        undo_page: Maximum number of steps that one workflow run undoes, which bounds its history. A longer unwind
+            runs in a workflow on `rescind-operations` that continues as new.
+        strict_sandbox: Keep the sandbox for workflows that share a top-level package with a tool. By default these run
+            outside the sandbox, with a warning.
+        quick_steps: Run the steps of `Tool(quick=True)` as local activities. Workers of 0.1.0 cannot replay such
+            workflows, so upgrade all workers in the namespace first.
 
     Raises:
-        ToolRefused: A tool breaks the contract.
-        CannotCompose: The plugin was given to a worker instead of its client, another plugin has taken its payload
-            converter away, or the worker has a workflow runner that is not Temporal's. Raised when the worker is made.
-        ValueError: There would be no connection, no thread, or no step on a page.
+        ToolRefused: A tool declaration is invalid.
+        ValueError: `ledger_connections`, `threads` or `undo_page` is less than 1.
+        PluginConfigurationError: On creating a worker, if its client lacks the plugin, a later plugin replaced the
+            payload converter, or its workflow runner is not Temporal's.
+        RuntimeError: On creating a worker, if the installed temporalio lacks an internal hook that sagas need.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class RescindPlugin(SimplePlugin):
         self._companion = Companion(sweeping) if operations else None
         self.catalogue = Catalogue(tools)
         self._bench = Toolbox(
-            Catalogue([*self.catalogue, GO_ON]),
+            _with_replan_tool(self.catalogue),
             ledger or ledger_here(),
             connections=ledger_connections,
             threads=threads,
@@ -116,15 +116,16 @@ class RescindPlugin(SimplePlugin):
         )
 
     def configure_client(self, config: ClientConfig) -> ClientConfig:
-        """Let Pydantic models travel, unless a plugin that comes later brings a converter for them."""
-        given, plugins = config.get("data_converter"), list(config.get("plugins", ()))
+        """Add Pydantic support to the data converter, unless a later plugin sets its own converter."""
+        original, plugins = config.get("data_converter"), list(config.get("plugins", ()))
         config = super().configure_client(config)
-        if given and self in plugins and is_brought_later(given, plugins[plugins.index(self) + 1 :]):
-            config["data_converter"] = given
+        if original and self in plugins and is_brought_later(original, plugins[plugins.index(self) + 1 :]):
+            config["data_converter"] = original
         return config
 
     def configure_worker(self, config: WorkerConfig) -> WorkerConfig:
-        """Add the activities, and let running steps end when the worker is told to stop."""
+        """Add the activities and the sandbox settings, and let running steps finish on shutdown."""
+        require_sdk_hooks()
         client = config.get("client")
         if client is not None:
             self._refuse_misfit(client)
@@ -140,7 +141,8 @@ class RescindPlugin(SimplePlugin):
         return config
 
     def configure_replayer(self, config: ReplayerConfig) -> ReplayerConfig:
-        """Replay in the same sandbox as a worker."""
+        """Give the replayer the same sandbox settings as a worker."""
+        require_sdk_hooks()
         config = super().configure_replayer(config)
         config["workflow_runner"] = self._with_passthrough(
             config.get("workflow_runner"), config.get("workflows", ())
@@ -151,7 +153,7 @@ class RescindPlugin(SimplePlugin):
         """Open the ledger for as long as the worker runs.
 
         Raises:
-            rescind.ledger.LedgerBehind: It is older than Temporal remembers it; no activity was started.
+            rescind.ledger.LedgerBehind: The ledger lacks writes that Temporal recorded. No activity was started.
         """
         has_run = False
 
@@ -170,11 +172,11 @@ class RescindPlugin(SimplePlugin):
     async def _run(self, worker: Worker, run: Callable[[Worker], Awaitable[None]]) -> None:
         client = worker.client
         request = DescribeNamespaceRequest(namespace=client.namespace)
-        # Temporal's server ends each connection after some minutes, with the calls that are on it.
-        described = await client.workflow_service.describe_namespace(request, retry=True)
+        # The server closes connections every few minutes, which fails calls in flight.
+        namespace = await client.workflow_service.describe_namespace(request, retry=True)
         await ensure_search_attributes(client)
-        async with self._bench.opened(described.namespace_info.id) as toolbox:
-            await toolbox.ledger.compare(toolbox.namespace_id, await remembered(client), is_look=False)
+        async with self._bench.opened(namespace.namespace_info.id) as runtime:
+            await runtime.ledger.compare(runtime.namespace_id, await remembered(client), is_look=False)
             if self._companion or worker.task_queue == OPERATIONS_QUEUE:
                 self._say_if_nobody_is_told()
             if self._companion is None or worker.task_queue == OPERATIONS_QUEUE:
@@ -188,33 +190,37 @@ class RescindPlugin(SimplePlugin):
             return
         self._has_said = True
         _LOG.warning(
-            "this worker has no alert channel: that a saga needs a person is said in this log and by `rescind desk` "
-            "alone. To tell people: RescindPlugin(alerts=[...])"
+            "This worker has no alert channel: sagas that need an operator appear only in this log and in "
+            "`rescind unresolved`. To notify operators, pass RescindPlugin(alerts=[...])."
         )
 
-    def _with_ours(self, theirs: Sequence[Callable[..., Any]] | None) -> Sequence[Callable[..., Any]]:
-        """A worker's activities and those of Rescind; the undoable ones among its own are tools from now on."""
-        found = {tool.name: tool for tool in among(theirs or ())}
-        self.catalogue = Catalogue(({tool.name: tool for tool in self.catalogue} | found).values())
-        self._bench.catalogue = Catalogue([*self.catalogue, GO_ON])
-        return [*(theirs or ()), *_activities(self._bench, self._alerting)]
+    def _with_ours(
+        self, user_activities: Sequence[Callable[..., Any]] | None
+    ) -> Sequence[Callable[..., Any]]:
+        """Register the worker's `undoable` activities as tools; return its activities plus Rescind's."""
+        adapted = {tool.name: tool for tool in among(user_activities or ())}
+        self.catalogue = Catalogue(({tool.name: tool for tool in self.catalogue} | adapted).values())
+        self._bench.catalogue = _with_replan_tool(self.catalogue)
+        return [*(user_activities or ()), *_activities(self._bench, self._alerting)]
 
     def _refuse_misfit(self, client: Client) -> None:
         if self not in client.config()["plugins"]:
             raise CannotCompose(
-                "RescindPlugin was given to the worker, and its client does not have it. Nothing was started. Give it "
-                "to the client, whose workers then have it, too: Client.connect(..., plugins=[RescindPlugin(...)])"
+                "RescindPlugin was passed to the worker but not to its client. No worker was started. Pass it to the "
+                "client instead; workers inherit it: Client.connect(..., plugins=[RescindPlugin(...)])"
             )
         if not reads_models(client.data_converter.payload_converter):
             raise CannotCompose(
-                f"the client's payload converter, {client.data_converter.payload_converter_class.__name__}, does not "
-                "write and read Rescind's models, which are Pydantic's: a plugin that comes after RescindPlugin has "
-                "set it. Nothing was started. Put RescindPlugin last among the client's plugins"
+                f"A later plugin set the payload converter {client.data_converter.payload_converter_class.__name__}, "
+                "which cannot serialize Rescind's Pydantic models. No worker was started. "
+                "Put RescindPlugin last among the client's plugins."
             )
 
     def _longest_attempt(self) -> timedelta:
-        times = [time for tool in self.catalogue for time in (tool.start_to_close, tool.undo_start_to_close)]
-        return max(times, default=timedelta(seconds=10))
+        timeouts = [
+            timeout for tool in self.catalogue for timeout in (tool.start_to_close, tool.undo_start_to_close)
+        ]
+        return max(timeouts, default=timedelta(seconds=10))
 
     def _with_passthrough(self, runner: WorkflowRunner | None, workflows: Sequence[type]) -> WorkflowRunner:
         runner = runner or SandboxedWorkflowRunner()
@@ -223,46 +229,43 @@ class RescindPlugin(SimplePlugin):
         if type(runner).__name__ == "UnsandboxedWorkflowRunner":
             return runner
         raise CannotCompose(
-            f"the worker's workflow runner is a {type(runner).__name__}; Rescind passes its modules through "
-            "Temporal's SandboxedWorkflowRunner. Use that one, or UnsandboxedWorkflowRunner"
+            f"The workflow runner {type(runner).__name__} is not supported. No worker was started. "
+            "Use Temporal's SandboxedWorkflowRunner or UnsandboxedWorkflowRunner."
         )
 
 
 def _refuse_none(**numbers: int) -> None:
     for name, number in numbers.items():
         if number < 1:
-            raise ValueError(
-                f"RescindPlugin({name}={number}): nothing could ever be done so; it has to be 1 at least"
-            )
+            raise ValueError(f"RescindPlugin({name}={number}): {name} must be at least 1")
+
+
+def _with_replan_tool(catalogue: Catalogue) -> Catalogue:
+    from rescind.plans._replan_tool import GO_ON  # noqa: PLC0415  (`import rescind` must not load plans)
+
+    return Catalogue([*catalogue, GO_ON])
 
 
 async def _let_end(worker: Worker, error: BaseException) -> None:
-    """Let `async with worker` end, which waits for a worker's end also where it has not begun.
-
-    The SDK sets this event itself where the server refuses a worker (temporalio 1.35 to 1.38), but not for plugins. It
-    raises the error where the block is still running, and is silent where that has been left.
-    """
-    was_left = getattr(worker, "_shutdown_event", None)
-    if was_left and was_left.is_set():
-        _LOG.error("the worker on the queue %r has not run: %s", worker.task_queue, error)
-    if ended := getattr(worker, "_shutdown_complete_event", None):
-        ended.set()
-        await asyncio.sleep(0)  # a block that is being left has to go on first, or the error would cancel it
+    """Let `async with worker` exit although the worker never ran."""
+    if mark_worker_stopped(worker):  # the block is already exiting, so the SDK will not raise the error
+        _LOG.error("The worker on task queue %r did not start: %s", worker.task_queue, error)
+    await asyncio.sleep(0)  # an exiting block must resume first, or the error would cancel it
 
 
-def _activities(toolbox: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
+def _activities(runtime: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
     activities = [
-        *saga_activities(toolbox),
-        generic_settle_activity(toolbox),
-        *generic_activities(toolbox, alerting),
+        *saga_activities(runtime),
+        generic_settle_activity(runtime),
+        *generic_activities(runtime, alerting),
     ]
-    for tool in toolbox.catalogue:
+    for tool in runtime.catalogue:
         if tool.read_only:
-            activities.append(read_activity(tool, toolbox))
+            activities.append(read_activity(tool, runtime))
             continue
-        activities.append(forward_activity(tool, toolbox))
+        activities.append(forward_activity(tool, runtime))
         if tool.compensate:
-            activities.append(undo_activity(tool, toolbox))
+            activities.append(undo_activity(tool, runtime))
         if tool.lookup:
-            activities.append(settle_activity(tool, toolbox))
+            activities.append(settle_activity(tool, runtime))
     return activities

@@ -1,87 +1,58 @@
-"""Temporal's sandbox: what passes through it, and what it need not be asked."""
+"""Configures Temporal's workflow sandbox."""
 
 import dataclasses
 import logging
 from collections.abc import Iterable
 
 from temporalio.converter import DataConverter, WithSerializationContext, WorkflowSerializationContext
-from temporalio.worker import WorkflowInstance, WorkflowInstanceDetails, WorkflowRunner
+from temporalio.worker import WorkflowRunner
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
+from rescind._temporal_compat import ContextFreeRunner, is_tested_sdk
 from rescind.contract._catalogue import AnyTool
 
 _LOG = logging.getLogger(__name__)
-
-_ALWAYS = (
-    "rescind",
-    "pydantic",
-    "pydantic_core",
-    "psycopg",
-    "stamina",
-    "typing_extensions",
-)
+_PASSTHROUGH_MODULES = ("rescind", "pydantic", "pydantic_core", "psycopg", "stamina", "typing_extensions")
+_PROBE_CONTEXT = WorkflowSerializationContext(namespace="", workflow_id="")
 
 
 def with_passthrough(
     runner: SandboxedWorkflowRunner, tools: Iterable[AnyTool], workflows: Iterable[type], *, strict: bool
 ) -> SandboxedWorkflowRunner:
-    """The same sandbox, through which Rescind and the modules of tools pass.
+    """Return the runner with Rescind and the tools' modules passed through the sandbox.
 
-    Temporal notices nothing that is not deterministic in a module that passes, so that one with workflows should not.
-
-    Args:
-        runner: The worker's.
-        tools: The worker's tools. Their whole packages pass, since a catalogue and the clients of providers are there.
-        workflows: The worker's workflows.
-        strict: Let only those modules of tools pass in which, and below which, there is no workflow. Otherwise
-            workflows in a package of tools run outside of the sandbox, and the log says which.
+    By default each tool's whole top-level package passes, because the catalogue and provider clients usually live
+    there. The sandbox cannot detect non-determinism in such a package, so its workflows are named in a warning. With
+    `strict`, only tool modules pass that have no workflow in or below them.
     """
-    of_tools = {str(tool.forward.__module__) for tool in tools}
-    packages = {_package(module) for module in of_tools} - {"rescind"}
-    inside = [each for each in workflows if _package(each.__module__) in packages - {"__main__"}]
+    tool_modules = {str(tool.forward.__module__) for tool in tools}
+    packages = {_top_level_package(module) for module in tool_modules} - {"rescind"}
+    exposed = [cls for cls in workflows if _top_level_package(cls.__module__) in packages - {"__main__"}]
     if strict:
-        packages = {module for module in of_tools if not any(_is_in(module, each) for each in inside)}
-    elif inside:
+        packages = {name for name in tool_modules if not any(_is_defined_in(name, cls) for cls in exposed)}
+    elif exposed:
         _LOG.warning(
-            "outside of Temporal's sandbox: %s. They are in a package of tools (%s), which passes through it, so that "
-            "nobody notices where they are not deterministic. Give RescindPlugin strict_sandbox=True, and replay their "
-            "histories with it first",
-            ", ".join(sorted(each.__name__ for each in inside)),
-            ", ".join(sorted({_package(each.__module__) for each in inside})),
+            "These workflows run outside Temporal's sandbox, so non-deterministic code in them is not detected: %s. "
+            "They share a package with tools (%s), which is passed through. Replay their histories with "
+            "RescindPlugin(strict_sandbox=True), then enable that option.",
+            ", ".join(sorted(cls.__name__ for cls in exposed)),
+            ", ".join(sorted({_top_level_package(cls.__module__) for cls in exposed})),
         )
-    restrictions = runner.restrictions.with_passthrough_modules(*_ALWAYS, *sorted(packages))
+    restrictions = runner.restrictions.with_passthrough_modules(*_PASSTHROUGH_MODULES, *sorted(packages))
     return dataclasses.replace(runner, restrictions=restrictions)
 
 
-_ANY = WorkflowSerializationContext(namespace="", workflow_id="")
-
-
-def _package(module: str) -> str:
+def _top_level_package(module: str) -> str:
     return module.partition(".")[0]
 
 
-def _is_in(module: str, definition: type) -> bool:
-    return f"{definition.__module__}.".startswith(f"{module}.")
-
-
-class ContextFreeRunner(SandboxedWorkflowRunner):
-    """The sandbox for a data converter without serialization contexts.
-
-    The SDK enters the sandbox up to four times for each payload of a workflow to ask for its context, and compiles
-    code for it each time (temporalio 1.35 to 1.38): about a third of what a worker computes.
-    """
-
-    def create_instance(self, det: WorkflowInstanceDetails) -> WorkflowInstance:
-        """Make one run of a workflow, which answers that there is no context."""
-        instance = super().create_instance(det)
-        for question in ("get_serialization_context", "get_external_store_context"):
-            setattr(instance, question, _nothing)
-        return instance
+def _is_defined_in(module: str, cls: type) -> bool:
+    return f"{cls.__module__}.".startswith(f"{module}.")
 
 
 def without_contexts(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
-    """The same runner, or one that computes less where the converter uses no context; a runner of one's own stays."""
-    if type(runner) is not SandboxedWorkflowRunner or _uses_contexts(converter):
+    """Return a faster runner if the converter uses no serialization context. A custom runner is kept."""
+    if not is_tested_sdk() or type(runner) is not SandboxedWorkflowRunner or _uses_contexts(converter):
         return runner
     return ContextFreeRunner(restrictions=runner.restrictions, runner_class=runner.runner_class)
 
@@ -91,10 +62,6 @@ def _uses_contexts(converter: DataConverter) -> bool:
     return (
         converter.external_storage is not None
         or any(isinstance(part, WithSerializationContext) for part in parts)
-        # Every payload converter made of several can be given a context; it stays the same if none of them uses it.
-        or converter.payload_converter is not converter.with_context(_ANY).payload_converter
+        # Every composite converter accepts a context, but returns itself if none of its members uses it.
+        or converter.payload_converter is not converter.with_context(_PROBE_CONTEXT).payload_converter
     )
-
-
-def _nothing(_command: object) -> None:
-    """No context."""

@@ -1,4 +1,4 @@
-"""The worker for Rescind's own workflows, which runs beside the application's workers of one client."""
+"""The worker for Rescind's own workflows, which runs alongside the application's workers."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
-from rescind.agents._activities import agent_activities
-from rescind.plans._activities import plan_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation._activities import reconciliation_activities
 from rescind.reconciliation._alerts import Alerting
@@ -27,18 +25,17 @@ from rescind.worker._runtime import Toolbox
 
 _LOG = logging.getLogger(__name__)
 
-
 _CACHED = 50
-"""Workflows kept in memory; they are few and wait for long, and each is rebuilt in milliseconds."""
+"""Small, because system workflows are few, mostly idle, and replay in milliseconds."""
 
 
 class Companion:
-    """One worker on the operations queue, for as long as any worker of the client runs.
+    """A worker on the operations task queue that runs as long as any worker of the client.
 
-    The SDK lets a client have one worker on a queue, so that the workers of one process share it.
+    The SDK allows one worker per client and task queue, so the client's workers share this one.
 
     Args:
-        sweeping: How the sweeper works, whose schedule is kept in being; None leaves that to others.
+        sweeping: Settings for the sweeper's schedule; None leaves the schedule to other workers.
     """
 
     def __init__(self, sweeping: Sweeping | None) -> None:
@@ -50,7 +47,7 @@ class Companion:
 
     @asynccontextmanager
     async def beside(self, client: Client) -> AsyncGenerator[None]:
-        """Run beside one of the client's workers; it has ended its activities when the last of them leaves."""
+        """Keep the system worker running during the block; the last block to exit shuts it down."""
         async with self._changing:
             self._users += 1
             if self._users == 1:
@@ -83,15 +80,15 @@ class Companion:
 
 
 async def _run(worker: Worker, sweeping: Sweeping | None) -> None:
-    """The application's worker goes on without this one; what it does not do is done by another's, or later."""
+    """Run the system worker. A failure is only logged, because another process can do its work."""
     if sweeping is not None:
         await _keep_sweeping(worker.client, sweeping)
     try:
         await worker.run()
-    except Exception:  # noqa: BLE001  (whatever it was, it is told, and the sagas go on)
+    except Exception:  # noqa: BLE001  (no failure here may stop the application's worker)
         _LOG.exception(
-            "the worker on the queue %r has ended: undos, the sweeper and reconciliations wait for another one; the "
-            "application's worker goes on",
+            "The system worker on task queue %r failed. The application's worker continues, but undo requests, the "
+            "sweeper and reconciliation wait for another system worker. Fix the error below and restart this process.",
             OPERATIONS_QUEUE,
         )
 
@@ -101,8 +98,8 @@ async def _keep_sweeping(client: Client, sweeping: Sweeping) -> None:
         await keep_sweeping(client, sweeping)
     except RPCError as error:
         _LOG.error(
-            "the sweeper's schedule %r in the namespace %r was not made or brought up to date: %s. Sagas whose "
-            "workflow is terminated or times out are not taken back until a worker may make it",
+            "Could not create or update the sweeper's schedule %r in namespace %r: %s. Without it, sagas of terminated "
+            "or timed-out workflows are not undone. Allow this worker to manage schedules and restart it.",
             SWEEP_ID,
             client.namespace,
             error.message,
@@ -110,15 +107,17 @@ async def _keep_sweeping(client: Client, sweeping: Sweeping) -> None:
 
 
 GENERIC_WORKFLOWS: tuple[type, ...] = (Reconcile, UndoSaga, PreviewUndo, Sweep, Ask)
-"""Rescind's own workflows, which know no tool and no workflow of the application."""
 
 
-def generic_activities(toolbox: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
-    """Their activities; every worker of the plugin registers them, on the application's queue too."""
+def generic_activities(runtime: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
+    """Return the activities that belong to no tool. Every worker with the plugin registers them."""
+    from rescind.agents._activities import agent_activities  # noqa: PLC0415  (not loaded by `import rescind`)
+    from rescind.plans._activities import plan_activities  # noqa: PLC0415  (likewise)
+
     return [
-        *approval_activities(toolbox),
-        *reconciliation_activities(toolbox, alerting),
-        *recovery_activities(toolbox, alerting),
-        *plan_activities(toolbox),
+        *approval_activities(runtime),
+        *reconciliation_activities(runtime, alerting),
+        *recovery_activities(runtime, alerting),
+        *plan_activities(runtime),
         *agent_activities(),
     ]

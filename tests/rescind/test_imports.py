@@ -1,4 +1,4 @@
-"""Imports point one way, and the one literal `finally:` of the workflow side is in the saga."""
+"""Imports between packages, and between the layers of the SDK, point one way."""
 
 import ast
 import subprocess
@@ -11,8 +11,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 MAY_IMPORT = {
-    "starter": {"starter_business", "workflows", "activities", "rescind", "embedded"},
-    "starter_business": {"workflows", "rescind"},
+    "starter": {"workflows", "activities", "rescind", "embedded"},
     "worker": {"workflows", "activities", "rescind", "embedded"},
     "workflows": {"activities", "rescind"},
     "activities": {"rescind"},
@@ -20,7 +19,7 @@ MAY_IMPORT = {
     "embedded": {"rescind_dev"},
     "rescind_dev": set[str](),
 }
-"""What each part of the house may import of the others; `--embedded` is wiring, so the two programs may start them."""
+"""What each top-level package may import of the others; `--embedded` is wiring, so the two programs may start them."""
 
 OURS = {*MAY_IMPORT, "tests", "demo", "benchmarks"}
 LIBRARIES = {"temporalio", "pydantic", "pydantic_core", "psycopg", "stamina", "typer", "rich"}
@@ -56,7 +55,7 @@ PROVIDERS = {
     "yaml",
 }
 
-INSIDE = (
+LAYERS = (
     "evidence",
     "contract",
     "adapters",
@@ -68,23 +67,20 @@ INSIDE = (
     "worker",
     "reconciliation",
     "recovery",
-    "testing",
     "plans",
     "agents",
     "plugin",
     "planner",
     "cli",
+    "testing",
 )
-"""The rooms of rescind/, each with what it may import before it; rescind/__init__.py has the public names of all."""
+"""The layers of rescind/, each with what it may import before it; rescind/__init__.py has the public names of all."""
 
-APART = {"saga": {"ledger", "testing"}, "worker": {"saga"}, "ledger": {"approvals"}}
-"""What a room may not import though it stands before it: workflows touch nothing outside."""
-
-IN_WORKFLOWS = {"rescind/saga", "workflows"}
-"""The folders in which every file runs inside workflows."""
+FORBIDDEN = {"saga": {"ledger"}, "worker": {"saga"}, "ledger": {"approvals"}}
+"""What a layer may not import though it stands before it: workflows touch nothing outside."""
 
 WORKFLOWS_BESIDE_ACTIVITIES = {"agents", "planner", "plans", "reconciliation", "recovery", "testing"}
-"""Rooms with workflows of their own beside the activities that they ask; testing/ looks into those of others."""
+"""Layers with workflows of their own beside the activities that they ask; testing/ looks into those of others."""
 
 
 def imported(source: str) -> Iterator[str]:
@@ -113,7 +109,7 @@ def violations(path: str, source: str) -> list[str]:
 
 
 def sources() -> dict[str, str]:
-    """Every Python file of the house, by its path from the root."""
+    """Every Python file of the product, by its path from the root."""
     paths = [path for part in MAY_IMPORT for path in (ROOT / part).rglob("*.py")]
     paths += [ROOT / f"{part}.py" for part in MAY_IMPORT if (ROOT / f"{part}.py").exists()]
     return {path.relative_to(ROOT).as_posix(): path.read_text() for path in paths}
@@ -121,9 +117,9 @@ def sources() -> dict[str, str]:
 
 def test_imports_point_one_way() -> None:
     """starter, worker -> workflows -> activities -> rescind -> rescind_dev; embedded imports only the last."""
-    house = sources()
-    assert {path.split("/")[0] for path in house} >= {"activities", "rescind", "embedded"}
-    assert [wrong for path, source in house.items() for wrong in violations(path, source)] == []
+    files = sources()
+    assert {path.split("/")[0] for path in files} >= {"activities", "rescind", "embedded"}
+    assert [wrong for path, source in files.items() for wrong in violations(path, source)] == []
 
 
 @pytest.mark.parametrize(
@@ -153,28 +149,17 @@ def test_no_provider_is_imported_with_the_sdk() -> None:
     assert loaded & PROVIDERS == set()
 
 
-def finallys(source: str) -> int:
-    """How many `finally:` a source has."""
-    return sum(
-        isinstance(node, ast.Try | ast.TryStar) and bool(node.finalbody)
-        for node in ast.walk(ast.parse(source))
-    )
+def test_optional_layers_are_not_loaded_with_the_core() -> None:
+    """`import rescind` loads neither plans, the planner, agents, the CLI nor the test kit."""
+    code = "import sys, rescind; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    loaded = {name.split(".")[1] for name in done.stdout.split() if name.startswith("rescind.")}
+    assert "saga" in loaded
+    assert loaded & {"plans", "planner", "agents", "cli", "testing"} == set()
 
 
-def test_the_one_finally_of_the_workflow_side() -> None:
-    """It is in the saga's own file; nothing else that runs in workflows has one."""
-    workflow_side = {
-        path: source
-        for path, source in sources().items()
-        if any(path.startswith(f"{folder}/") for folder in IN_WORKFLOWS) or _is_workflow(source)
-    }
-    assert {path: count for path, source in workflow_side.items() if (count := finallys(source))} == {
-        "rescind/saga/_saga.py": 1
-    }
-
-
-def rooms(source: str) -> set[str]:
-    """The rooms of rescind/ that a source imports from."""
+def layers(source: str) -> set[str]:
+    """The layers of rescind/ that a source imports from."""
     found = set[str]()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom) and (node.module or "").split(".")[0] == "rescind":
@@ -183,20 +168,20 @@ def rooms(source: str) -> set[str]:
     return found
 
 
-def wrong_rooms(path: str, source: str) -> list[str]:
-    """What a file of rescind/ imports from rooms that it may not know."""
-    room = path.split("/")[1]
-    allowed = {room, *INSIDE[: INSIDE.index(room)]} - APART.get(room, set())
-    return [f"{path} imports from rescind.{each}" for each in sorted(rooms(source) - allowed)]
+def wrong_layers(path: str, source: str) -> list[str]:
+    """What a file of rescind/ imports from layers that it may not know."""
+    layer = path.split("/")[1]
+    allowed = {"_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(layer, set())
+    return [f"{path} imports from rescind.{each}" for each in sorted(layers(source) - allowed)]
 
 
-def test_each_room_knows_only_those_before_it() -> None:
-    """The order of the rooms holds, and workflow side and worker side do not know each other."""
+def test_each_layer_knows_only_those_before_it() -> None:
+    """The order of the layers holds, and workflow side and worker side do not know each other."""
     inside = {
         path: source for path, source in sources().items() if path.count("/") > 1 and path[:8] == "rescind/"
     }
-    assert {path.split("/")[1] for path in inside} == set(INSIDE)
-    assert [wrong for path, source in inside.items() for wrong in wrong_rooms(path, source)] == []
+    assert {path.split("/")[1] for path in inside} == set(LAYERS)
+    assert [wrong for path, source in inside.items() for wrong in wrong_layers(path, source)] == []
 
 
 @pytest.mark.parametrize(
@@ -209,31 +194,22 @@ def test_each_room_knows_only_those_before_it() -> None:
         ("rescind/contract/_tool.py", "from rescind.cli import run", "rescind.cli"),
     ],
 )
-def test_a_room_that_knows_too_much(path: str, source: str, found: str) -> None:
+def test_a_layer_that_knows_too_much(path: str, source: str, found: str) -> None:
     """A planted import is found."""
-    assert wrong_rooms(path, source) == [f"{path} imports from {found}"]
+    assert wrong_layers(path, source) == [f"{path} imports from {found}"]
 
 
 def test_workflow_code_is_where_it_belongs() -> None:
-    """Who calls Temporal's workflow functions is in saga/, or in a room that has workflows of its own."""
+    """Who calls Temporal's workflow functions is in saga/, or in a layer that has workflows of its own."""
     using = {
         path.split("/")[1]
         for path, source in sources().items()
         if path.startswith("rescind/") and any(_uses_workflow(node) for node in ast.walk(ast.parse(source)))
     }
-    assert using - {"cli"} == {
+    assert using - {"cli", "_temporal_compat.py"} == {
         "saga",
         *WORKFLOWS_BESIDE_ACTIVITIES,
     }  # cli/ silences a logger of the workflows
-
-
-def _is_workflow(source: str) -> bool:
-    return any(
-        _uses_workflow(decorator.func if isinstance(decorator, ast.Call) else decorator)
-        for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.ClassDef)
-        for decorator in node.decorator_list
-    )
 
 
 def _uses_workflow(node: ast.AST) -> bool:

@@ -20,8 +20,9 @@ from temporalio.worker import Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import RescindPlugin
+from rescind._temporal_compat import ContextFreeRunner
 from rescind.ledger import Ledger
-from rescind.plugin._sandbox import ContextFreeRunner, without_contexts
+from rescind.plugin._sandbox import without_contexts
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World
@@ -102,6 +103,14 @@ def test_who_asks(parts: dict[str, Any], asks: bool) -> None:
     assert isinstance(chosen, SandboxedWorkflowRunner)
     assert isinstance(chosen, ContextFreeRunner) is not asks
     assert chosen.restrictions is runner.restrictions
+
+
+@pytest.mark.parametrize("version", ["1.99.0", "1.380.0", "2.38.0"])
+def test_untested_sdk_version(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The speed patch is skipped."""
+    monkeypatch.setattr("temporalio.__version__", version)
+    runner = SandboxedWorkflowRunner()
+    assert without_contexts(runner, converter()) is runner
 
 
 def test_a_runner_of_one_s_own() -> None:

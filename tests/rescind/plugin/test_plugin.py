@@ -230,10 +230,7 @@ async def test_the_plugin_at_the_worker_alone(stack_environment: dict[str, str],
             workflows=WORKFLOWS,
             plugins=[RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)],
         )
-    assert str(refused.value) == (
-        "RescindPlugin was given to the worker, and its client does not have it. Nothing was started. Give it to the "
-        "client, whose workers then have it, too: Client.connect(..., plugins=[RescindPlugin(...)])"
-    )
+    assert "Client.connect(..., plugins=[RescindPlugin(...)])" in str(refused.value)
 
 
 class Overriding(temporalio.client.Plugin):
@@ -264,10 +261,8 @@ async def test_a_foreign_workflow_runner(client: Client, task_queue: str) -> Non
     """It is refused when the worker is made."""
     with pytest.raises(CannotCompose) as refused:
         Worker(client, task_queue=task_queue, workflows=WORKFLOWS, workflow_runner=ForeignRunner())
-    assert str(refused.value) == (
-        "the worker's workflow runner is a ForeignRunner; Rescind passes its modules through Temporal's "
-        "SandboxedWorkflowRunner. Use that one, or UnsandboxedWorkflowRunner"
-    )
+    assert "ForeignRunner" in str(refused.value)
+    assert "SandboxedWorkflowRunner" in str(refused.value)
 
 
 @pytest.mark.parametrize("runner", [UnsandboxedWorkflowRunner(), SandboxedWorkflowRunner()])

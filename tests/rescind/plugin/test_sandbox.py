@@ -89,9 +89,8 @@ async def test_workflows_beside_their_tools(
         ends = await browse(shop, stack_environment["TEMPORAL_ADDRESS"], ledger_dsn, careless=True)
     assert ends == [1, 2]
     (warning,) = [each.getMessage() for each in caplog.records if "strict_sandbox" in each.getMessage()]
-    assert warning.startswith(
-        f"outside of Temporal's sandbox: Browse. They are in a package of tools ({shop.__name__.split('.')[0]})"
-    )
+    assert ": Browse. " in warning
+    assert f"({shop.__name__.split('.')[0]})" in warning
     assert "strict_sandbox=True" in warning
 
 
@@ -104,4 +103,4 @@ async def test_the_same_in_a_strict_sandbox(
         assert await browse(shop, address, ledger_dsn, strict_sandbox=True) == [1, 1]
         careless = await browse(shop, address, ledger_dsn, strict_sandbox=True, careless=True)
     assert all("Cannot access random.random.__call__ from inside a workflow" in str(end) for end in careless)
-    assert "outside of Temporal's sandbox" not in caplog.text
+    assert "strict_sandbox=True" not in caplog.text

@@ -1,0 +1,52 @@
+"""Private temporalio API is used in one module, and a changed SDK is reported when a worker is created."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+from temporalio.client import Client
+from temporalio.worker import Worker, _workflow_instance
+
+from rescind import RescindPlugin
+from rescind._temporal_compat import UnsupportedSdkError
+from tests.rescind.test_imports import sources
+
+INSTANCE = "temporalio.worker._workflow_instance._WorkflowInstanceImpl"
+PRIVATE_API = re.compile(r"__temporal_|temporalio[\w.]*\._[a-zA-Z]|from temporalio\S* import .*\b_[a-zA-Z]")
+
+
+def test_private_api_is_in_one_module():
+    """No other source file names a private module or attribute of the SDK."""
+    users = [path for path, source in sources().items() if PRIVATE_API.search(source)]
+    assert users == ["rescind/_temporal_compat.py"]
+
+
+def test_import_without_the_hooks():
+    """Clients and the CLI do not need the hooks, so importing succeeds."""
+    code = (
+        f"import temporalio.worker; del temporalio.workflow._Runtime, {INSTANCE}; "
+        "import rescind, rescind.cli; rescind.RescindPlugin()"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize(
+    ("target", "replacement", "reported"),
+    [
+        ("temporalio.workflow._Runtime", None, "_Runtime"),
+        (f"{INSTANCE}._check_condition", None, "_check_condition"),
+        (f"{INSTANCE}._apply_resolve_activity", lambda self, job, extra: None, "_apply_resolve_activity"),
+        (f"{_workflow_instance.__name__}._ActivityHandle._resolve_failure", None, "_resolve_failure"),
+        (INSTANCE, type("Rewritten", (), {}), "_pending_activities"),
+    ],
+)
+async def test_changed_hook(stack_environment, monkeypatch, target, replacement, reported):
+    """Creating a worker fails with an error that names the hook."""
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[RescindPlugin()])
+    if replacement is None:
+        monkeypatch.delattr(target)
+    else:
+        monkeypatch.setattr(target, replacement)
+    with pytest.raises(UnsupportedSdkError, match=reported):
+        Worker(client, task_queue="unused")
