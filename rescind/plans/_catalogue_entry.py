@@ -1,4 +1,4 @@
-"""What the catalogue says of a tool: for a person, a program or a planner that chooses tools."""
+"""Tool metadata for users, programs and the planner."""
 
 from __future__ import annotations
 
@@ -17,31 +17,30 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._tool import Risk
 from rescind.plans._schema import described_schema
+from rescind.protocol._certificate import certified_grades, read_certificates
 
 ProvenGrade = CertifiedGrade
-"""Its name in `rescind.plans`."""
+"""Alias of `CertifiedGrade`."""
 
 GradeOf: TypeAlias = Callable[[str], CertifiedGrade]
-"""Looks up what a tool's certificate proves, by the tool's name."""
+"""A function from a tool name to the grade in its conformance report."""
 
 
 def certified(folder: Path) -> GradeOf:
-    """Look grades up in a folder of certificates, which is read when the first one is asked for.
+    """Return a grade lookup that reads the conformance reports in `folder` on first use.
 
-    A tool without a certificate is unverified; one with several has the worst of them.
+    A tool without a report is unverified. A tool with several gets its worst grade.
     """
 
     @cache
     def grades() -> Mapping[str, CertifiedGrade]:
-        from rescind.testing import certified_grades, read_certificates  # noqa: PLC0415  (no run of a saga needs it)
-
         return certified_grades(read_certificates(folder))
 
     return lambda tool: grades().get(tool, CertifiedGrade.UNVERIFIED)
 
 
 class ToolClass(StrEnum):
-    """A tool's place in a saga: compensatable steps, then a point of no return, then retriable ones."""
+    """A tool's role in a saga. Compensatable steps run first, then the irreversible pivot, then retriable steps."""
 
     READ = "read"
     COMPENSATABLE = "compensatable"
@@ -50,27 +49,27 @@ class ToolClass(StrEnum):
 
 
 def unverified(_: str) -> CertifiedGrade:
-    """The grade of a tool without a certificate."""
+    """Return `UNVERIFIED` for any tool. This is the default grade lookup."""
     return CertifiedGrade.UNVERIFIED
 
 
 class CatalogueEntry(BaseModel):
-    """One tool of the catalogue.
+    """Metadata for one tool.
 
     Attributes:
-        name: The tool's name, by which a plan calls it.
-        description: What it does and what its undo does.
-        tool_class: `class` in JSON.
-        risk: How bad it is when it does the wrong thing.
-        is_reversible: Whether it has an undo.
-        approvals: How many people have to approve a step of it.
-        is_checked: Whether the world is asked just before the call if it can still succeed.
-        grade: How well its undo restores; None where there is no undo.
-        undo_within: For how long after the commit it can be undone; None is for ever, or never without an undo.
-        timeout: How long one attempt may take.
-        lacks: What can't be told of its steps, for want of a part of its declaration.
-        request: JSON Schema of its arguments.
-        result: JSON Schema of its result.
+        name: The name that plans use.
+        description: What the tool and its undo do.
+        tool_class: The tool's role in a saga. Serialized as `class`.
+        risk: Severity of a mistaken call.
+        is_reversible: Whether the tool has an undo.
+        approvals: Number of approvers that a step requires.
+        is_checked: Whether a precondition check runs just before the call.
+        grade: How completely undo restores the state. None if there is no undo.
+        undo_within: How long after commit undo remains possible. None if unlimited or if there is no undo.
+        timeout: Timeout for one attempt.
+        lacks: Guarantees that are missing because the declaration omits optional parts.
+        request: JSON Schema of the arguments.
+        result: JSON Schema of the result.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -91,12 +90,12 @@ class CatalogueEntry(BaseModel):
 
 
 def is_final(tool: AnyTool, arguments: object = None) -> bool:
-    """Whether what the tool does, with these arguments, can't be taken back."""
+    """Return whether a call with these arguments is irreversible."""
     return not (tool.is_reversible or tool.read_only) or tool.stands(arguments) or tool.loses(arguments)
 
 
 def class_of(tool: AnyTool) -> ToolClass:
-    """The class of a tool; one that is retried until it succeeds is retriable, undo or not."""
+    """Classify a tool. One that is retried until it succeeds is `RETRIABLE` even if it has an undo."""
     if tool.read_only:
         return ToolClass.READ
     if tool.retriable:
@@ -105,7 +104,7 @@ def class_of(tool: AnyTool) -> ToolClass:
 
 
 def entry_of(tool: AnyTool, grade_of: GradeOf = unverified) -> CatalogueEntry:
-    """What the catalogue says of a tool."""
+    """Return a tool's metadata."""
     return CatalogueEntry(
         name=tool.name,
         description=tool.description,
@@ -124,5 +123,5 @@ def entry_of(tool: AnyTool, grade_of: GradeOf = unverified) -> CatalogueEntry:
 
 
 def entries(tools: Iterable[AnyTool], grade_of: GradeOf = unverified) -> list[CatalogueEntry]:
-    """What the catalogue says of all its tools, by name."""
+    """Return the metadata of all tools, sorted by name."""
     return sorted((entry_of(tool, grade_of) for tool in tools), key=lambda entry: entry.name)

@@ -1,9 +1,7 @@
-"""For people with tools of their own: the laws that a tool keeps, tried on it, and a certificate of what was seen."""
+"""Test utilities: conformance checks for tools and fault injection for sagas."""
 
 from rescind.contract._grade import CertifiedGrade
-from rescind.testing._check_tool import check_tool
-from rescind.testing._harness import NoTestLedger
-from rescind.testing._laws import (
+from rescind.protocol._certificate import (
     Certificate,
     Law,
     LawOutcome,
@@ -11,9 +9,11 @@ from rescind.testing._laws import (
     certified_grades,
     read_certificates,
 )
-from rescind.testing._laws import (
+from rescind.protocol._certificate import (
     LawVerdict as Verdict,
 )
+from rescind.testing._check_tool import check_tool
+from rescind.testing._harness import NoTestLedger
 from rescind.testing._postgres import own_database
 from rescind.testing._temporal import own_temporal
 from rescind.testing._world import Described, Disturbed, Meaningful, Prepared, Removable, Resettable, World

@@ -1,4 +1,4 @@
-"""The check itself: every law on real wrappers, a real ledger and a real PostgreSQL."""
+"""Runs the conformance checks against the real activity wrappers and a PostgreSQL ledger."""
 
 from __future__ import annotations
 
@@ -13,18 +13,10 @@ from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import Req, Request, Res
 from rescind.contract._tool import Tool
 from rescind.ledger import install
-from rescind.testing import _law_checks as _do_laws
-from rescind.testing import _law_checks as _undo_laws
+from rescind.protocol._certificate import Certificate, Law, LawOutcome, LawVerdict
+from rescind.testing import _law_checks
 from rescind.testing._harness import stopping_bench
-from rescind.testing._law_checks import Trial
-from rescind.testing._laws import (
-    Broken,
-    Certificate,
-    Law,
-    LawOutcome,
-    LawVerdict,
-    NotApplicable,
-)
+from rescind.testing._law_checks import Broken, NotApplicable, Trial
 from rescind.testing._postgres import own_database
 from rescind.testing._world import Resettable, World, described
 
@@ -32,17 +24,17 @@ _Check = Callable[[Trial], Awaitable[str]]
 
 
 _CHECKS: dict[Law, _Check] = {
-    Law.RESTORED: _undo_laws.restored,  # first, since the others go by the grade that it verifies
-    Law.FOUND: _do_laws.found,
-    Law.ONE_EFFECT: _do_laws.one_effect,
-    Law.UNDONE_TWICE: _undo_laws.undone_twice,
-    Law.NOTHING_TO_UNDO: _undo_laws.nothing_to_undo,
-    Law.LATE_CALL: _undo_laws.late_call,
-    Law.CONFLICT: _undo_laws.conflict,
-    Law.NO_OP: _undo_laws.no_op,
-    Law.CRASH_BEFORE: _do_laws.crash_before,
-    Law.CRASH_AFTER: _do_laws.crash_after,
-    Law.READ_ONLY: _do_laws.read_only,
+    Law.RESTORED: _law_checks.restored,  # first: the other checks use the grade that it verifies
+    Law.FOUND: _law_checks.found,
+    Law.ONE_EFFECT: _law_checks.one_effect,
+    Law.UNDONE_TWICE: _law_checks.undone_twice,
+    Law.NOTHING_TO_UNDO: _law_checks.nothing_to_undo,
+    Law.LATE_CALL: _law_checks.late_call,
+    Law.CONFLICT: _law_checks.conflict,
+    Law.NO_OP: _law_checks.no_op,
+    Law.CRASH_BEFORE: _law_checks.crash_before,
+    Law.CRASH_AFTER: _law_checks.crash_after,
+    Law.READ_ONLY: _law_checks.read_only,
 }
 
 
@@ -55,30 +47,30 @@ async def check_tool(
     case: str = "",
     made_on: str = "",
 ) -> Certificate:
-    """Try every law on a tool, in the way in which a worker runs it, and say what became of each.
+    """Run every conformance check on a tool, calling it as a worker would.
 
-    The tool is called some twenty times, each time with another key. The world stays yours: open it before and close
-    it after. After a check that is cancelled or fails, what the tool has made stands in it.
+    The tool is called about twenty times, each with a new idempotency key. The caller opens and closes `world`.
+    If the run fails or is cancelled, the tool's effects remain there.
 
     Args:
-        tool: The tool.
-        request: A request that takes effect in this world, and whose undo can be seen there; or a function
-            that makes one, called for each call, where the world is put back to another beginning each time.
-        world: The world that the tool writes to. With `reset` no law sees what another has left.
-        ledger: An administrator's connection string of a PostgreSQL database that is there for tests; the ledger
-            is installed in it. None starts a PostgreSQL server for this check.
-        case: In which case it is checked, for tools that have several.
-        made_on: What the world is, such as a stand-in or a provider's name; the certificate says it.
+        tool: The tool to check.
+        request: A request whose effect and undo are visible in the snapshots. Pass a factory, which is invoked
+            for each call, if the initial state differs after each reset.
+        world: The external state that the tool changes. Implement `reset` to isolate the checks.
+        ledger: Administrator DSN of a PostgreSQL test database, in which the ledger is installed. None starts a
+            temporary server.
+        case: Scenario name, if the tool is checked in several.
+        made_on: The system tested against, such as a fake service or a provider. Shown in the report.
 
     Returns:
-        The certificate; `require()` raises when a law is broken.
+        The conformance report. Its `require()` raises if a check failed.
 
     Raises:
-        NoTestLedger: No PostgreSQL could be started, or the role may not administer the ledger. Nothing was called.
-        rescind.ledger.LedgerError: The ledger's database does not answer.
+        NoTestLedger: PostgreSQL did not start, or the role cannot administer the ledger.
+        rescind.ledger.LedgerError: The ledger database is unreachable.
     """
-    with ExitStack() as owned:
-        dsn = ledger if ledger else await asyncio.to_thread(owned.enter_context, own_database())
+    with ExitStack() as stack:
+        dsn = ledger if ledger else await asyncio.to_thread(stack.enter_context, own_database())
         await asyncio.to_thread(install, dsn)
         toolbox = stopping_bench(Catalogue([tool]), dsn)
         async with toolbox.opened("rescind-testing"):
@@ -89,7 +81,7 @@ async def check_tool(
 
 async def _outcome(law: Law, trial: Trial) -> LawOutcome:
     if trial.tool.read_only and law is not Law.READ_ONLY:
-        return LawOutcome(law=law, verdict=LawVerdict.NOT_APPLICABLE, why="It only reads.")
+        return LawOutcome(law=law, verdict=LawVerdict.NOT_APPLICABLE, why="The tool is read-only.")
     if isinstance(trial.world, Resettable):
         await trial.world.reset()
     try:
@@ -103,7 +95,7 @@ async def _outcome(law: Law, trial: Trial) -> LawOutcome:
 
 
 def _certificate(trial: Trial, laws: list[LawOutcome], case: str, made_on: str) -> Certificate:
-    kept = all(each.verdict is not LawVerdict.FAILED for each in laws)
+    passed = all(check.verdict is not LawVerdict.FAILED for check in laws)
     tool: AnyTool = trial.tool
     return Certificate(
         tool=tool.name,
@@ -112,8 +104,8 @@ def _certificate(trial: Trial, laws: list[LawOutcome], case: str, made_on: str) 
         case=case,
         compared=described(trial.world),
         made_on=made_on,
-        grade=trial.grade if kept else CertifiedGrade.UNVERIFIED,
-        left=trial.left if kept else None,
+        grade=trial.grade if passed else CertifiedGrade.UNVERIFIED,
+        left=trial.left if passed else None,
         laws=tuple(laws),
     )
 

@@ -1,4 +1,4 @@
-"""Tries the laws on a tool, one by one."""
+"""The conformance checks. Each returns a description of what it observed, or raises `CheckFailed`."""
 
 from __future__ import annotations
 
@@ -18,19 +18,26 @@ from rescind.contract._models import Applied, Grade, Repeat, Request, Restoratio
 from rescind.protocol._messages import StepAnswer
 from rescind.protocol._states import RecordState
 from rescind.testing._harness import Point, StoppingToolbox, TriedStep
-from rescind.testing._laws import Broken, NotApplicable
 from rescind.testing._world import Disturbed, Meaningful, Prepared, Removable, World
 from rescind.worker._forward import read_activity
 
-_NEVER_TWICE = "it is never called twice"
+_NEVER_TWICE = "the tool is never called twice"
+
+
+class Broken(Exception):
+    """The tool failed a conformance check."""
+
+
+class NotApplicable(Exception):
+    """The check does not apply to the tool, or the `World` lacks a method that it needs."""
 
 
 class Trial:
-    """One tool, its world, and what is known of its undo so far.
+    """State and assertions shared by the checks of one tool. Failed assertions raise `CheckFailed`.
 
     Attributes:
-        grade: The grade to which the plain undo was seen to restore; `unverified` until then.
-        left: What that undo says is left, without what differs from run to run.
+        grade: The grade verified by `check_restored`; `unverified` until then.
+        residue: What that undo left behind, with run-specific values replaced by placeholders.
     """
 
     def __init__(
@@ -43,98 +50,70 @@ class Trial:
 
     @property
     def has_undo(self) -> bool:
-        """Whether such a call is undone."""
+        """Whether the tool can undo this request."""
         return self.tool.compensate is not None and not self.tool.stands(self._request())
 
     def step(self) -> TriedStep:
-        """A fresh call of the tool.
-
-        Raises:
-            Broken: The tool would be asked for something else than what was ordered.
-        """
+        """Create a step with a new key, and assert that its request survives a JSON round trip."""
         request = self._request()
         try:
             step = TriedStep(self.tool, self.toolbox, request)
         except ValidationError as error:
-            raise Broken(f"its request can't be read from the JSON in which it travels: {error}") from error
+            raise Broken(f"the request cannot be deserialized from its own JSON: {error}") from error
         if step.call.request != request:
-            raise Broken(f"its request {_CHANGED}: {_fields_differing(request, step.call.request)}")
+            raise Broken(f"the request {_CHANGED}: {_fields_differing(request, step.call.request)}")
         return step
 
     async def look(self) -> Any:
-        """The world as it is."""
+        """Return a snapshot of the external state."""
         return await self.world.snapshot()
 
     async def done(self, step: TriedStep) -> StepAnswer:
-        """Make the call.
-
-        Raises:
-            Broken: It did not take effect.
-        """
-        answer = await step.do()
-        if answer.state is not RecordState.APPLIED or not answer.changed:
+        """Run the step, and assert that it takes effect and that its result survives a JSON round trip."""
+        outcome = await step.do()
+        if outcome.state is not RecordState.APPLIED or not outcome.changed:
             raise Broken(
-                f"the call did not take effect: it is {answer.state.value}, {answer.why or 'and changed nothing'}"
+                f"the call did not take effect: it is {outcome.state.value}, {outcome.why or 'and changed nothing'}"
             )
-        answered = self.toolbox.answered
-        if isinstance(answered, Result):
-            read = self.tool.result_type.model_validate_json(to_json(answer.result))
-            if read != answered:
-                raise Broken(f"its result {_CHANGED}: {_fields_differing(answered, read)}")
-        return answer
+        returned = self.toolbox.answered
+        if isinstance(returned, Result):
+            decoded = self.tool.result_type.model_validate_json(to_json(outcome.result))
+            if decoded != returned:
+                raise Broken(f"the result {_CHANGED}: {_fields_differing(returned, decoded)}")
+        return outcome
 
     async def acted(self, step: TriedStep) -> None:
-        """Make the call, and let the worker die before that is reported.
-
-        Raises:
-            Broken: It did not take effect.
-        """
+        """Run the step and crash the worker before the effect is recorded."""
         if not await step.dies(Point.ACTED, step.attempts):
-            raise Broken("the call ended without an effect that it could report")
+            raise Broken("the call ended without an effect to record")
 
     async def undone(self, step: TriedStep) -> Restoration:
-        """Undo the call.
-
-        Raises:
-            Broken: It is stuck.
-        """
+        """Undo the step, and assert that it does not get stuck."""
         try:
             return await step.undo()
         except ApplicationError as error:
-            raise Broken(f"it could not be undone: {error.message}") from error
+            raise Broken(f"the undo failed: {error.message}") from error
 
-    def same(self, one: Any, other: Any) -> bool:
-        """Whether two looks are equal, or mean the same where the tool claims no more."""
-        if one == other:
+    def same(self, expected: Any, actual: Any) -> bool:
+        """Return whether two snapshots are equal, or equivalent if the tool's undo is not exact."""
+        if expected == actual:
             return True
         if self.grade is CertifiedGrade.EXACT or not isinstance(self.world, Meaningful):
             return False
-        return bool(self.world.meaning(one) == self.world.meaning(other))
+        return bool(self.world.meaning(expected) == self.world.meaning(actual))
 
-    def require_same(self, one: Any, other: Any, otherwise: str) -> None:
-        """Compare two looks.
-
-        Raises:
-            Broken: They differ.
-        """
-        if not self.same(one, other):
-            raise Broken(f"{otherwise}: {differing(one, other)}")
+    def require_same(self, expected: Any, actual: Any, message: str) -> None:
+        """Fail with `message` unless the snapshots match."""
+        if not self.same(expected, actual):
+            raise Broken(f"{message}: {differing(expected, actual)}")
 
     def require_restored(self, before: Any, after: Any, restoration: Restoration) -> None:
-        """Compare with the grade that was claimed; not where the plain undo has failed to keep it already.
-
-        Raises:
-            Broken: The world is not as claimed.
-        """
+        """Verify the reported grade, unless `check_restored` has already failed."""
         if self.grade is not CertifiedGrade.UNVERIFIED:
             self.verify(before, after, restoration)
 
     def verify(self, before: Any, after: Any, restoration: Restoration) -> CertifiedGrade:
-        """The grade that was claimed, if the world bears it out; the one that is seen where none was claimed.
-
-        Raises:
-            Broken: It does not.
-        """
+        """Return the reported grade if the snapshots confirm it, or the observed grade if none was reported."""
         match restoration.grade:
             case Grade.EXACT | Grade.UNVERIFIED if before == after:
                 return CertifiedGrade.EXACT
@@ -143,15 +122,15 @@ class Trial:
             case Grade.RESIDUE if before != after and restoration.detail:
                 return CertifiedGrade.RESIDUE
             case Grade.NOTHING:
-                raise Broken("the undo says that there was nothing to undo, and the call had taken effect")
+                raise Broken("the undo reported nothing to undo, but the call had taken effect")
             case Grade.RESIDUE:
                 raise Broken(
-                    "the undo says that something is left, and "
-                    + ("not what" if before != after else "the world does not show it")
+                    "the undo reported residue, but "
+                    + ("did not describe it" if before != after else "the snapshot shows none")
                 )
             case grade:
                 raise Broken(
-                    f"the undo says {grade.value!r}, and the world {_verdict(self, grade)}: "
+                    f"the undo reported {grade.value!r}, but the external state {_verdict(self, grade)}: "
                     f"{differing(before, after)}"
                 )
 
@@ -161,168 +140,163 @@ class Trial:
 
 
 async def found(trial: Trial) -> str:
-    """Ask for a call that was not made yet, make it, and ask again."""
+    """Run the lookup before the call, after the call and after the undo."""
     if trial.tool.lookup is None:
-        raise NotApplicable("It has no lookup: a call whose answer is lost is in doubt.")
+        raise NotApplicable("The tool has no lookup, so a call whose response is lost is in doubt.")
     step = trial.step()
     if isinstance(await step.look_up(), Applied):
         raise Broken("the lookup finds a call that was never made")
-    done = await trial.done(step)
+    applied = await trial.done(step)
     match await step.look_up():
         case Applied(result=result, partial=False):
-            seen = result.model_dump(mode="json")
-        case answer:
-            raise Broken(f"the call was made, and the lookup says: {answer!r}")
-    if seen != done.result:
-        raise Broken(f"the lookup's result is not that of the call: {differing(done.result, seen)}")
+            looked_up = result.model_dump(mode="json")
+        case outcome:
+            raise Broken(f"the call was made, but the lookup returned {outcome!r}")
+    if looked_up != applied.result:
+        raise Broken(f"the lookup's result differs from the call's: {differing(applied.result, looked_up)}")
     if await _tidy(trial, step) and isinstance(await step.look_up(), Applied):
         raise Broken(
-            "the call was undone, and the lookup still finds it. After a lost reply that is taken for a second effect, "
-            "which no undo takes back: let it tell what is cancelled from what stands"
+            "the lookup still finds the call after its undo. After a lost response, this counts as a second effect "
+            "that cannot be undone. Make the lookup distinguish cancelled effects from active ones"
         )
-    return "It was found, with the same result; before the call it was not."
+    return "The lookup found nothing before the call and the same result after it."
 
 
 async def one_effect(trial: Trial) -> str:
-    """Act, die before that is reported, and let another attempt come."""
+    """Crash before the effect is recorded, then retry."""
     step, before = trial.step(), await trial.look()
     await trial.acted(step)
-    once = await trial.look()
-    if once == before:
-        raise Broken("the call took no effect that the snapshot shows")
-    answer = await step.do()
-    trial.require_same(once, await trial.look(), "the second attempt took effect too")
+    after_first = await trial.look()
+    if after_first == before:
+        raise Broken("the snapshot shows no effect of the call")
+    outcome = await step.do()
+    trial.require_same(after_first, await trial.look(), "the second attempt took effect too")
     if trial.tool.repeats is Repeat.NEVER:
         if trial.tool.undo_if_unsure:
             await _tidy(trial, step)
-        return f"The second attempt was refused: {_NEVER_TWICE}."
-    if answer.state is not RecordState.APPLIED:
+        return f"The second attempt was rejected: {_NEVER_TWICE}."
+    if outcome.state is not RecordState.APPLIED:
         raise Broken(
-            f"the effect is there, and the second attempt ended as {answer.state.value}: {answer.why}"
+            f"the effect exists, but the second attempt ended as {outcome.state.value}: {outcome.why}"
         )
     await _tidy(trial, step)
     if trial.tool.repeats is Repeat.DEDUPLICATED:
-        return "The second attempt was made, and the provider knew its key."
-    return "The lookup was asked before the second attempt, and nothing was sent."
+        return "The provider deduplicated the second attempt by its idempotency key."
+    return "The lookup found the effect, so the second attempt sent nothing."
 
 
 async def crash_before(trial: Trial) -> str:
-    """Die after the call is on record, and after the before-image is; then try again, or settle."""
+    """Crash after recording the attempt, and after storing the before-image; then retry or settle."""
     for point in (Point.BEGUN, Point.REMEMBERED):
         for settled in (False, True):
             before, step = await trial.look(), trial.step()
             if not await step.dies(point, step.attempt):
                 await _tidy(trial, step)
-                break  # it remembers nothing
+                break  # the tool stores no before-image
             if await trial.look() != before:
-                raise Broken("the worker died before the call, and something is changed")
+                raise Broken("the worker crashed before the call, but the external state changed")
             await (_settled_unmade(trial, step, before) if settled else _tried_again(trial, step, before))
     if trial.tool.repeats is Repeat.NEVER and not trial.tool.undo_if_unsure:
-        return f"It was in doubt both times, since {_NEVER_TWICE}; nothing was changed."
-    return "Tried again it took effect once and was undone; given up it was settled, and nothing was changed."
+        return f"The step was in doubt both times because {_NEVER_TWICE}. Nothing changed."
+    return "When retried, the step took effect once and was undone. When settled instead, it changed nothing."
 
 
 async def _tried_again(trial: Trial, step: TriedStep, before: object) -> None:
-    answer = await step.do()
+    outcome = await step.do()
     if trial.tool.repeats is Repeat.NEVER:
-        await _require_no_effect(answer.state, trial, step)
-        trial.require_same(before, await trial.look(), "it is never called twice, and it was")
+        await _require_no_effect(outcome.state, trial, step)
+        trial.require_same(before, await trial.look(), "a tool that must never repeat was retried")
         return
-    if answer.state is not RecordState.APPLIED or await trial.look() == before:
-        raise Broken(f"the next attempt ended as {answer.state.value} without an effect: {answer.why}")
+    if outcome.state is not RecordState.APPLIED or await trial.look() == before:
+        raise Broken(f"the next attempt ended as {outcome.state.value} without an effect: {outcome.why}")
     if trial.has_undo:
         restoration = await trial.undone(step)
         trial.require_restored(before, await trial.look(), restoration)
 
 
 async def _settled_unmade(trial: Trial, step: TriedStep, before: object) -> None:
-    answer = await step.settle()
-    await _require_no_effect(answer.state, trial, step)
-    if answer.state is RecordState.ABSENT and trial.has_undo:
+    outcome = await step.settle()
+    await _require_no_effect(outcome.state, trial, step)
+    if outcome.state is RecordState.ABSENT and trial.has_undo:
         restoration = await trial.undone(step)
         if restoration.grade is not Grade.NOTHING:
-            raise Broken(f"nothing was called, and the undo says {restoration.grade.value!r}")
-    trial.require_same(before, await trial.look(), "nothing was called, and something is changed")
+            raise Broken(f"no call was made, but the undo reported {restoration.grade.value!r}")
+    trial.require_same(before, await trial.look(), "no call was made, but the state changed")
 
 
 async def _require_no_effect(state: RecordState, trial: Trial, step: TriedStep) -> None:
     if state is RecordState.APPLIED and trial.tool.undo_if_unsure:
         await trial.undone(step)
     elif state is RecordState.APPLIED:
-        raise Broken("nothing was called, and it is taken for an effect")
+        raise Broken("no call was made, but the step was recorded as applied")
     if state is RecordState.IN_DOUBT and trial.tool.lookup and trial.tool.repeats is not Repeat.NEVER:
-        raise Broken("nothing was called, and the lookup can't tell")
+        raise Broken("no call was made, but the lookup was inconclusive")
 
 
 async def crash_after(trial: Trial) -> str:
-    """Die between the effect and its report, settle, and undo."""
+    """Crash before the effect is recorded, then settle and undo."""
     step, before = trial.step(), await trial.look()
     await trial.acted(step)
     if (after := await trial.look()) == before:
-        raise Broken("the call took no effect that the snapshot shows")
-    answer = await step.settle()
-    match answer.state:
+        raise Broken("the snapshot shows no effect of the call")
+    outcome = await step.settle()
+    match outcome.state:
         case RecordState.APPLIED:
             return await _found_and_undone(trial, step, before)
         case RecordState.IN_DOUBT:
-            trial.require_same(after, await trial.look(), "it is in doubt, and something more is changed")
-            why = "it has no lookup" if trial.tool.lookup is None else "the lookup can't tell"
-            return f"It is in doubt, since {why}: a person is asked, and nothing was touched."
+            trial.require_same(after, await trial.look(), "settling an in-doubt step changed the state")
+            reason = "the tool has no lookup" if trial.tool.lookup is None else "the lookup was inconclusive"
+            return f"The step is in doubt because {reason}. The effect was left for an operator."
         case state:
-            raise Broken(f"the effect is there, and it was settled as {state.value}")
+            raise Broken(f"the effect exists, but the step was settled as {state.value}")
 
 
 async def _found_and_undone(trial: Trial, step: TriedStep, before: object) -> str:
     if not trial.has_undo:
-        return "It was found."
+        return "The effect was found."
     restoration = await trial.undone(step)
     if restoration.grade is Grade.NOTHING:
-        raise Broken("the effect was found, and the undo says that there was nothing")
+        raise Broken("the effect was found, but the undo reported nothing to undo")
     trial.require_restored(before, await trial.look(), restoration)
     if trial.tool.lookup is None:
-        return "Nobody could tell, and it was undone to be safe."
-    return "It was found by the lookup and undone, as an effect that was reported."
+        return "The outcome was unknown, so the step was undone as a precaution."
+    return "The lookup found the effect, and it was undone."
 
 
 async def read_only(trial: Trial) -> str:
-    """Read, and look whether anything is changed."""
+    """Compare snapshots before and after a read-only call."""
     if not trial.tool.read_only:
-        raise NotApplicable("It writes.")
+        raise NotApplicable("The tool is not read-only.")
     before = await trial.look()
     try:
         await ActivityEnvironment().run(read_activity(trial.tool, trial.toolbox), trial.step().order)
     except ApplicationError as error:
-        raise Broken(f"it failed: {error}") from error
+        raise Broken(f"the call failed: {error}") from error
     if (after := await trial.look()) != before:
-        raise Broken(f"it only reads, and something is changed: {differing(before, after)}")
+        raise Broken(f"the tool is read-only, but the external state changed: {differing(before, after)}")
     return "Nothing was changed."
 
 
 async def _tidy(trial: Trial, step: TriedStep) -> bool:
-    """Take back what a law has made and does not judge, for worlds that are not put back to their beginning."""
+    """Try to undo a check's effect, in case the `World` has no `reset`. Return whether the undo succeeded."""
     if not trial.has_undo:
         return False
     await step.land()
     try:
         await step.undo()
     except ApplicationError:
-        return False  # the laws about undoing say what is wrong with it
+        return False  # the undo checks report this failure
     return True
 
 
-_CHANGED = (
-    "is another one once it has travelled as JSON, in which the workflow, the ledger and the undo read it"
-)
-
-
+_CHANGED = "changes when serialized to JSON, the form that the workflow, ledger and undo receive"
 _SHOWN = 300
-"""Characters of a difference that is shown."""
 
 
 def _verdict(trial: Trial, grade: Grade) -> str:
     if grade is Grade.EQUIVALENT and not isinstance(trial.world, Meaningful):
-        return "is not equal; give it a `meaning(snapshot)` that leaves out what nobody depends on"
-    return "is not as it was before"
+        return "differs; implement `World.meaning(snapshot)` to ignore irrelevant differences"
+    return "was not restored"
 
 
 def _fields_differing(before: BaseModel, after: BaseModel) -> str:
@@ -330,7 +304,7 @@ def _fields_differing(before: BaseModel, after: BaseModel) -> str:
 
 
 def differing(before: object, after: object) -> str:
-    """Where two snapshots differ, in a few words."""
+    """Summarize the differences between two snapshots."""
     if _is_mapping(before) and _is_mapping(after):
         keys = [key for key in {**before, **after} if before.get(key) != after.get(key)]
         return "; ".join(f"{key}: {differing(before.get(key), after.get(key))}" for key in keys)[:_SHOWN]
@@ -341,86 +315,81 @@ def _is_mapping(value: object) -> TypeGuard[Mapping[Any, Any]]:
     return isinstance(value, Mapping)
 
 
-_GONE = frozenset({RecordState.UNDONE, RecordState.ABSENT})
-
-
 async def restored(trial: Trial) -> str:
-    """Do and undo; what the undo claims has to be seen."""
+    """Apply and undo a step, then verify the reported grade."""
     _require_undo(trial)
     step, before = trial.step(), await trial.look()
-    answer = await trial.done(step)
+    outcome = await trial.done(step)
     if await trial.look() == before:
         raise Broken(
-            "the call says that it changed something, and the snapshot is the same: the tool is wrong about it, or "
-            "the snapshot does not hold what the tool changes"
+            "the call reported a change, but the snapshot is the same. Either the tool's result is wrong or "
+            "the snapshot omits the state that the tool changes"
         )
     restoration = await trial.undone(step)
     trial.grade = trial.verify(before, await trial.look(), restoration)
-    trial.left = _in_general(restoration, step, answer)
+    trial.left = _in_general(restoration, step, outcome)
     if restoration.grade is Grade.UNVERIFIED:
-        return f"It does not compare by itself; what was seen is {trial.grade.value!r}."
-    return f"It says {restoration.grade.value!r}, and that is what was seen."
+        return f"The undo does not verify its result. The observed grade is {trial.grade.value!r}."
+    return f"The undo reported {restoration.grade.value!r}, and the snapshots confirm it."
 
 
 async def undone_twice(trial: Trial) -> str:
-    """Undo, die before that is reported, and undo again."""
+    """Crash before the undo is recorded, then undo again."""
     _require_undo(trial)
     step, before = trial.step(), await trial.look()
     await trial.done(step)
     await step.dies(Point.UNDONE, step.undo)
-    once = await trial.look()
+    after_first = await trial.look()
     await step.land()
     restoration = await trial.undone(step)
-    trial.require_same(once, await trial.look(), "the second undo changed something more")
+    trial.require_same(after_first, await trial.look(), "the second undo made further changes")
     if restoration.grade is not Grade.NOTHING:
-        trial.require_restored(before, once, restoration)
-    return "The second undo succeeded, and the world stayed as the first one had left it."
+        trial.require_restored(before, after_first, restoration)
+    return "The second undo succeeded and changed nothing."
 
 
 async def nothing_to_undo(trial: Trial) -> str:
-    """Undo a call that was never made, and one whose effect somebody has taken away."""
+    """Undo a call that was never made, and one whose effect was removed externally."""
     _require_undo(trial)
     before = await trial.look()
     restoration = await trial.undone(trial.step())
     if restoration.grade is not Grade.NOTHING:
-        raise Broken(f"the undo of a call that was never made says {restoration.grade.value!r}")
+        raise Broken(f"the undo of a call that was never made reported {restoration.grade.value!r}")
     trial.require_same(before, await trial.look(), "the undo of a call that was never made changed something")
     if not isinstance(trial.world, Removable):
-        return "A call that was never made; nobody takes an effect away by hand in this world."
+        return "Tested with a call that was never made. External removal needs `World.take_away`."
     return await _taken_away(trial, trial.world, before)
 
 
 async def _taken_away(trial: Trial, world: Removable, before: Any) -> str:
     step = trial.step()
     await trial.done(step)
-    made = await trial.look()
+    created = await trial.look()
     await world.take_away()
-    gone = await trial.look()
-    _require_evidence("take_away", made, gone)
+    removed = await trial.look()
+    _require_evidence("take_away", created, removed)
     restoration = await trial.undone(step)
     after = await trial.look()
     if not trial.same(before, after):
-        trial.require_same(gone, after, "what it had made was gone, and its undo changed something else")
+        trial.require_same(removed, after, "the effect was already gone, but the undo changed other state")
     if restoration.grade is not Grade.NOTHING:
         trial.require_restored(before, after, restoration)
-    return (
-        f"A call that was never made; and one whose effect somebody took away: {restoration.grade.value!r}."
-    )
+    return f"Tested with a call that was never made and an externally removed effect: {restoration.grade.value!r}."
 
 
 async def late_call(trial: Trial) -> str:
-    """Undo, and then let an attempt come that is new, and one that had begun before."""
+    """After the undo, run a new attempt and resume one that started earlier."""
     _require_undo(trial)
     step = trial.step()
     await trial.done(step)
     await trial.undone(step)
-    left = await trial.look()
+    after_undo = await trial.look()
     await _expect_refusal(trial, step)
-    trial.require_same(left, await trial.look(), "a new attempt after the undo changed something")
+    trial.require_same(after_undo, await trial.look(), "a new attempt after the undo changed something")
     if trial.tool.repeats is Repeat.NEVER:
-        return "A new attempt was refused; no second one is ever made beside an unproven one."
+        return "A new attempt was rejected. The tool is never retried while an outcome is unknown."
     await _expect_harmless(trial)
-    return "A new attempt was refused; one that had begun before the undo left nothing behind."
+    return "A new attempt was rejected. An attempt that started before the undo left no effect."
 
 
 async def _expect_refusal(trial: Trial, step: TriedStep) -> None:
@@ -429,12 +398,12 @@ async def _expect_refusal(trial: Trial, step: TriedStep) -> None:
     except ApplicationError as error:
         if error.type in ("RefusedByLedger", "SagaTakenOver"):
             return
-        raise Broken(f"a new attempt after the undo was not refused: {error.message}") from error
-    raise Broken("a new attempt after the undo was not refused")
+        raise Broken(f"a new attempt after the undo was not rejected: {error.message}") from error
+    raise Broken("a new attempt after the undo was not rejected")
 
 
 async def _expect_harmless(trial: Trial) -> None:
-    """Stop an attempt before its call, let another one do it, undo that, and wake the first one."""
+    """Pause an attempt before its call, apply and undo the step in another, then resume the first."""
     step = trial.step()
     pause, running = await step.paused()
     try:
@@ -442,99 +411,97 @@ async def _expect_harmless(trial: Trial) -> None:
         await trial.done(step)
         await step.land()
         await trial.undone(step)
-        left = await trial.look()
+        after_undo = await trial.look()
     finally:
         pause.go_on.set()
         await asyncio.wait({running})
-    running.exception()  # whatever it says, the world and the ledger are looked at
+    running.exception()  # ignored: only the external state and the ledger matter
     if await step.state() is RecordState.APPLIED:
         await step.land()
         await trial.undone(step)
-    trial.require_same(left, await trial.look(), "a call that came after its undo took effect, unseen")
+    trial.require_same(after_undo, await trial.look(), "a call after the undo took effect undetected")
 
 
 async def conflict(trial: Trial) -> str:
-    """Let somebody else change what was made, and undo."""
+    """Modify the effect externally, then undo."""
     _require_undo(trial)
     if not isinstance(trial.world, Disturbed):
-        raise NotApplicable("Nobody else changes what was made in this world.")
+        raise NotApplicable("Testing external changes needs `World.disturb`.")
     step = trial.step()
     await trial.done(step)
-    ours = await trial.look()
+    created = await trial.look()
     await trial.world.disturb()
-    theirs = await trial.look()
-    _require_evidence("disturb", ours, theirs)
+    modified = await trial.look()
+    _require_evidence("disturb", created, modified)
     try:
         restoration = await step.undo()
     except ApplicationError as error:
         if error.type != "Conflict":
-            raise Broken(f"it is no conflict: {error.message}") from error
+            raise Broken(f"the undo failed without reporting a conflict: {error.message}") from error
     else:
-        raise Broken(
-            f"somebody had changed what was made, and it was undone all the same: {restoration.grade}"
-        )
-    if (after := await trial.look()) != theirs:
-        raise Broken(f"it was a conflict, and something was changed all the same: {differing(theirs, after)}")
-    return "It was a conflict, and the world stayed as somebody else had left it."
+        raise Broken(f"the undo succeeded despite an external change: {restoration.grade}")
+    if (after := await trial.look()) != modified:
+        raise Broken(f"the undo reported a conflict but changed the state: {differing(modified, after)}")
+    return "The undo reported a conflict and preserved the external change."
 
 
 async def no_op(trial: Trial) -> str:
-    """Let the world be as wanted already, do, and undo."""
+    """Apply and undo a step whose requested state already exists."""
     _require_undo(trial)
     if not isinstance(trial.world, Prepared):
-        raise NotApplicable("This world is never as wanted before the call.")
+        raise NotApplicable("Testing pre-existing state needs `World.already`.")
     step = trial.step()
     await trial.world.already()
     before = await trial.look()
-    answer = await step.do()
+    outcome = await step.do()
     between = await trial.look()
-    _require_honest(answer, changed=between != before)
+    _require_honest(outcome, changed=between != before)
     restoration = await trial.undone(step)
-    trial.require_same(before, await trial.look(), "what was there before the call did not survive its undo")
+    trial.require_same(before, await trial.look(), "the pre-existing state did not survive the undo")
     if between == before and restoration.grade is not Grade.NOTHING:
-        raise Broken(f"nothing had been changed, and the undo says {restoration.grade.value!r}")
-    if answer.state is RecordState.ABSENT:
-        return "The call was refused, and its undo left what was there."
-    return (
-        "The call said so, and its undo did nothing." if not answer.changed else "It was put back as it was."
-    )
+        raise Broken(f"the call changed nothing, but the undo reported {restoration.grade.value!r}")
+    if outcome.state is RecordState.ABSENT:
+        return "The call was rejected, and the undo preserved the existing state."
+    return "The state was restored." if outcome.changed else "The call and its undo were both no-ops."
 
 
-def _require_honest(answer: StepAnswer, *, changed: bool) -> None:
-    if answer.state is RecordState.ABSENT and changed:
-        raise Broken("the call was refused, and it changed something")
-    if answer.state is RecordState.APPLIED and answer.changed and not changed:
-        raise Broken("the call changed nothing and did not say so")
-    if answer.state is RecordState.APPLIED and changed and not answer.changed:
-        raise Broken("the call says that it changed nothing, and it did")
+def _require_honest(outcome: StepAnswer, *, changed: bool) -> None:
+    if outcome.state is RecordState.ABSENT and changed:
+        raise Broken("the call was rejected but changed the external state")
+    if outcome.state is RecordState.APPLIED and outcome.changed and not changed:
+        raise Broken("the call changed nothing but reported a change")
+    if outcome.state is RecordState.APPLIED and changed and not outcome.changed:
+        raise Broken("the call reported no change but changed the external state")
 
 
 def _require_evidence(method: str, before: object, after: object) -> None:
-    """What somebody else does in the world has to be seen there, or the tool would be judged by nothing."""
+    """Fail if a `World` method had no visible effect, which would make the check meaningless."""
     if before == after:
         raise Broken(
-            f"the world's `{method}()` has changed nothing that its snapshot shows, so that nothing can be said of the "
-            "tool: mend the world, not the tool"
+            f"`World.{method}()` did not change the snapshot, so the check is inconclusive. "
+            "Fix the World implementation, not the tool"
         )
 
 
 def _require_undo(trial: Trial) -> None:
     if not trial.has_undo:
-        raise NotApplicable("It has no undo.")
+        raise NotApplicable("The tool has no undo.")
 
 
-def _in_general(restoration: Restoration, step: TriedStep, answer: StepAnswer) -> str | None:
-    """What is left, with names instead of what differs from run to run: the keys, and what the provider chose."""
+def _in_general(restoration: Restoration, step: TriedStep, outcome: StepAnswer) -> str | None:
+    """Return the undo's detail with run-specific values (keys, provider IDs) replaced by placeholders."""
     if restoration.detail is None:
         return None
-    asked = step.order.request if isinstance(step.order.request, dict) else {}
-    answered = answer.result if isinstance(answer.result, dict) else {}
-    telling = ((name, value) for name, value in (*answered.items(), *asked.items()) if _is_telling(value))
-    names = {str(value): name.upper() for name, value in telling}
+    request = step.order.request if isinstance(step.order.request, dict) else {}
+    returned = outcome.result if isinstance(outcome.result, dict) else {}
+    identifiers = (
+        (name, value) for name, value in (*returned.items(), *request.items()) if _is_telling(value)
+    )
+    names = {str(value): name.upper() for name, value in identifiers}
     names |= {step.call.undo_key: "UNDO_KEY", step.call.key: "KEY"}
     longest_first = sorted(names, key=len, reverse=True)
-    known = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, longest_first))})(?!\w)")
-    return known.sub(lambda found: names[found.group()], restoration.detail)
+    pattern = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, longest_first))})(?!\w)")
+    return pattern.sub(lambda match: names[match.group()], restoration.detail)
 
 
 def _is_telling(value: object) -> bool:
