@@ -3,8 +3,7 @@
 from activities.billing import CREATE_INVOICE
 from activities.chat import NOTIFY
 from activities.container import DEPLOY_CONTAINER
-from activities.crm import SET_STATUS
-from activities.crm_find import FIND_ORDER
+from activities.crm import FIND_ORDER, SET_STATUS
 from activities.ecs import DEPLOY_SERVICE
 from activities.files import WRITE_FILE
 from activities.flights import BOOK_FLIGHT

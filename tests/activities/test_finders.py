@@ -8,7 +8,7 @@ import boto3
 import httpx
 import pytest
 
-from activities.crm_find import FIND_ORDER, FindOrder, read_order
+from activities.crm.find import FIND_ORDER, FindOrder, read_order
 from activities.git.find import FIND_BRANCH, FindBranch, read_branch
 from activities.s3.find import FIND_BUCKET, FindBucket, read_bucket
 from embedded.world import snapshot

@@ -9,8 +9,8 @@ import stripe
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._invoices import Found, complete, credit, draft, look, only_ours, search, standing
 from activities._stripe import stripe_client
+from activities.billing._invoices import Found, complete, credit, draft, look, only_ours, search, standing
 from activities.money import Amount, Currency
 from rescind import (
     Absent,

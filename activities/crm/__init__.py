@@ -1,0 +1,25 @@
+"""CRM tools: read an order and set its status."""
+
+from activities.crm.find import FIND_ORDER, FindOrder, Order
+from activities.crm.status import (
+    SET_STATUS,
+    OrderStatus,
+    SetStatus,
+    StatusBefore,
+    find_status,
+    set_status,
+    set_status_back,
+)
+
+__all__ = [
+    "FIND_ORDER",
+    "SET_STATUS",
+    "FindOrder",
+    "Order",
+    "OrderStatus",
+    "SetStatus",
+    "StatusBefore",
+    "find_status",
+    "set_status",
+    "set_status_back",
+]
