@@ -1,8 +1,8 @@
-"""This application's command line: provision an environment, fulfil an order, book a trip, and look after sagas."""
+"""Command line of the example application: start its workflows and manage their sagas."""
 
 import asyncio
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
@@ -37,11 +37,10 @@ from rescind.cli import (
     tools_command,
 )
 from rescind.plans import certified
-from starter_business import FILE, ID, QUEUE, business
 
 
 class Provider(StrEnum):
-    """Where a program runs."""
+    """The platform that runs a deployment."""
 
     DOCKER = "docker"
     ECS = "ecs"
@@ -51,85 +50,89 @@ COMMAND = "python starter.py"
 DIRECTORY = Path(os.environ.get("RESCIND_DIRECTORY", ".rescind"))
 GATED = "chat.notify"
 CERTIFICATES = Path(__file__).parent / "reports" / "conformance"
+_EXAMPLES_PANEL = "Run example workflows"
+_EXIT_CODES_HELP = (
+    "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "
+    "unreachable; 70 internal error; 130 interrupted (the saga keeps running)."
+)
+_START = (
+    f"No local services are running in {DIRECTORY}, and no servers are configured. Nothing was started. Run "
+    "`make up`, or set TEMPORAL_ADDRESS and RESCIND_LEDGER_DSN."
+)
+
+TaskQueueOption = Annotated[str, typer.Option(help="The task queue that the workers poll.")]
+InputFileOption = Annotated[
+    Path | None, typer.Option(help="JSON or YAML input to use instead of options; - is stdin.")
+]
+WorkflowIdOption = Annotated[
+    str | None, typer.Option(help="Workflow ID. Default: COMMAND-NAME, such as provision-blue.")
+]
 
 
 @cache
 def stand_ins() -> Description | None:
-    """The stand-ins, where the environment names no server and they run; nothing else is reached then."""
+    """Return the running local services and use only them, unless a Temporal server is configured."""
     return use_running(DIRECTORY, named=profile().address)
 
 
 async def server() -> Server:
-    """The server that the environment names, else the running stand-ins, else localhost:7233."""
-    found = stand_ins()
+    """Connect to the configured server, or else the local services, or else localhost:7233."""
+    services = stand_ins()
     try:
         client = await connect()
     except Stopped as stopped:
         raise stopped if profile().address else Stopped(_START, stopped.code) from None
-    where = place(profile()) + (f", the stand-ins in {found.directory}" if found else "")
-    typer.echo(f"Temporal: {where}", err=True)
-    return Server(client, where, found.web_ui if found else None, os.environ.get("RESCIND_LEDGER_DSN"))
+    address = place(profile()) + (f", local services in {services.directory}" if services else "")
+    typer.echo(f"Temporal: {address}", err=True)
+    return Server(
+        client, address, services.web_ui if services else None, os.environ.get("RESCIND_LEDGER_DSN")
+    )
 
 
 def ledger() -> str | None:
-    """The ledger's connection string."""
+    """Return the ledger DSN, or raise `Stopped` if there is none."""
     stand_ins()
     if dsn := os.environ.get("RESCIND_LEDGER_DSN"):
         return dsn
     raise Stopped(_START, ExitCode.UNREACHABLE)
 
 
-_START = (
-    f"No stand-ins run in {DIRECTORY}, and no other servers are named. Nothing was started. `make up` starts the "
-    "stand-ins; TEMPORAL_ADDRESS and RESCIND_LEDGER_DSN name servers of your own."
-)
-
-
 app = operators(
     server,
     ledger=ledger,
     command=COMMAND,
-    help="Provision environments, fulfil orders, book trips, and watch over their sagas.",
+    help="Run the example workflows, plans and agents, and manage their sagas.",
 )
 
 
-@app.command()
+@app.command(rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)
 def provision(
     context: typer.Context,
     *,
-    name: Annotated[
-        str | None, typer.Option(help="The environment's name; the other options have defaults made of it.")
-    ] = None,
-    file: FILE = None,
-    remote: Annotated[str, typer.Option(help="The git remote, as the worker calls it.")] = "app",
-    branch: Annotated[str | None, typer.Option(help="The branch to create.")] = None,
-    from_ref: Annotated[str, typer.Option("--from", help="Where the branch starts.")] = "main",
-    bucket: Annotated[str | None, typer.Option(help="The bucket to create.")] = None,
-    database: Annotated[str, typer.Option(help="The database, as the worker calls it.")] = "app",
-    up: Annotated[str | None, typer.Option(help="SQL that changes the schema.")] = None,
-    down: Annotated[str | None, typer.Option(help="SQL that takes the change back.")] = None,
-    on: Annotated[Provider | None, typer.Option(help="Where the program runs.")] = None,
-    image: Annotated[str, typer.Option(help="The program's image.")] = "rescind-demo:1",
-    network: Annotated[str, typer.Option(help="The Docker network of the program.")] = "bridge",
-    cluster: Annotated[str, typer.Option(help="The ECS cluster of the program.")] = "default",
-    webhook: Annotated[str, typer.Option(help="The chat webhook, as the worker calls it.")] = "ops",
-    text: Annotated[str | None, typer.Option(help="What the chat is told.")] = None,
+    name: Annotated[str | None, typer.Option(help="Environment name. Other defaults derive from it.")] = None,
+    file: InputFileOption = None,
+    remote: Annotated[str, typer.Option(help="Git remote, as configured on the worker.")] = "app",
+    branch: Annotated[str | None, typer.Option(help="Branch to create.")] = None,
+    from_ref: Annotated[str, typer.Option("--from", help="Git ref to branch from.")] = "main",
+    bucket: Annotated[str | None, typer.Option(help="Bucket to create.")] = None,
+    database: Annotated[str, typer.Option(help="Database, as configured on the worker.")] = "app",
+    up: Annotated[str | None, typer.Option(help="SQL that applies the migration.")] = None,
+    down: Annotated[str | None, typer.Option(help="SQL that reverts the migration.")] = None,
+    on: Annotated[Provider | None, typer.Option(help="Platform to deploy on.")] = None,
+    image: Annotated[str, typer.Option(help="Container image to deploy.")] = "rescind-demo:1",
+    network: Annotated[str, typer.Option(help="Docker network to attach to.")] = "bridge",
+    cluster: Annotated[str, typer.Option(help="ECS cluster to deploy to.")] = "default",
+    webhook: Annotated[str, typer.Option(help="Chat webhook, as configured on the worker.")] = "ops",
+    text: Annotated[str | None, typer.Option(help="Chat message to send.")] = None,
     pre_approve: Annotated[
-        list[str] | None,
-        typer.Option(
-            help=f"A tool that may run without asking anybody although it can't be undone: {GATED}."
-        ),
+        list[str] | None, typer.Option(help=f"Irreversible tool that may run without approval: {GATED}.")
     ] = None,
-    workflow_id: ID = None,
-    task_queue: QUEUE = "rescind",
+    workflow_id: WorkflowIdOption = None,
+    task_queue: TaskQueueOption = "rescind",
     again: Again = False,
 ) -> None:
-    """Provision an environment: branch, bucket, schema, deployment, notification; all of it or nothing.
-
-    Exit codes: 0 done; 1 undone; 2 bad input, nothing was started; 3 not clean, something needs a person;
-    4 server or worker not reached; 70 a bug of this command; 130 Ctrl-C, and the saga goes on.
-    """
-    from workflows.provision_environment import (  # noqa: PLC0415  (the providers' clients take long)
+    """Provision a branch, bucket, schema and deployment, then notify."""
+    from workflows.provision_environment import (  # noqa: PLC0415  (slow import)
         Environment,
         ProvisionEnvironment,
     )
@@ -138,40 +141,116 @@ def provision(
         refuse_beside_file(context, "workflow_id", "task_queue", "pre_approve", "on")
         environment = read_input(file, Environment)
         if on and (on is Provider.DOCKER) == (environment.container is None):
-            raise typer.BadParameter(
-                f"the program of {file} runs elsewhere than on {on.value}; leave --on away"
-            )
+            raise typer.BadParameter(f"{file} does not deploy on {on.value}; remove --on")
         if pre_approve:
             approved: list[JsonValue] = [*environment.pre_approved, *pre_approve]
-            plain = environment.model_dump(mode="json") | {"pre_approved": approved}
-            environment = checked(plain, Environment, source="The command line")
+            data = environment.model_dump(mode="json") | {"pre_approved": approved}
+            environment = checked(data, Environment, source="The command line")
     elif name is not None:
-        given: dict[str, JsonValue] = {
+        fields: dict[str, JsonValue] = {
             "branch": {"remote": remote, "branch": branch or f"env/{name}", "from_ref": from_ref},
             "bucket": {"bucket": bucket or f"env-{name.lower()}"},
             "migrate": _migration(name, database, up, down),
-            "notification": {"webhook": webhook, "text": text or f"The environment {name} is there."},
+            "notification": {"webhook": webhook, "text": text or f"The environment {name} is ready."},
             "pre_approved": list[JsonValue](pre_approve or ()),
         }
         environment = checked(
-            given | _deployment(on, name, image, network, cluster), Environment, source="The command line"
+            fields | _deployment(on, name, image, network, cluster), Environment, source="The command line"
         )
     else:
-        raise typer.BadParameter("give --name, or the whole input with --file")
-    named = name or (short_name(file) if file else "")
-    words = f"Provision {environment.branch.branch}: all five steps, or none"
+        raise typer.BadParameter("pass --name or --file")
+    suffix = name or (short_name(file) if file else "")
+    summary = f"Provision {environment.branch.branch}: branch, bucket, schema, deployment and notification"
     _begin(
         ProvisionEnvironment.run,
         environment,
-        words,
-        workflow_id or f"provision-{named}",
+        summary,
+        workflow_id or f"provision-{suffix}",
         task_queue,
         again=again,
     )
 
 
+@app.command("order", rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)
+def fulfil_order(
+    context: typer.Context,
+    *,
+    order: Annotated[str | None, typer.Option(help="Order ID in the CRM.")] = None,
+    customer: Annotated[str | None, typer.Option(help="Stripe customer ID.")] = None,
+    email: Annotated[str | None, typer.Option(help="Recipient of the confirmation.")] = None,
+    amount: Annotated[
+        str | None, typer.Option(help="Amount in minor units (4200) or with a currency ('42.00 EUR').")
+    ] = None,
+    currency: Annotated[str | None, typer.Option(help="Stripe currency code. Default: eur.")] = None,
+    description: Annotated[str, typer.Option(help="Description of the purchase.")] = "Your order",
+    file: InputFileOption = None,
+    workflow_id: WorkflowIdOption = None,
+    task_queue: TaskQueueOption = "rescind",
+    again: Again = False,
+) -> None:
+    """Fulfil an order: CRM status, invoice and confirmation email."""
+    from workflows.fulfil_order import CustomerOrder, FulfilOrder  # noqa: PLC0415  (slow import)
+
+    if file:
+        refuse_beside_file(context, "workflow_id", "task_queue")
+        params = read_input(file, CustomerOrder)
+    else:
+        options = {
+            "order": order,
+            "customer": customer,
+            "email": email,
+            "amount": amount,
+            "currency": currency,
+        }
+        data = _given(options) | {"description": description}
+        params = checked(data, CustomerOrder, source="The command line")
+    summary = f"Fulfil {params.order}: CRM status, invoice and email"
+    _begin(FulfilOrder.run, params, summary, workflow_id or f"order-{params.order}", task_queue, again=again)
+
+
+@app.command("trip", rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)
+def book_trip(
+    context: typer.Context,
+    *,
+    trip: Annotated[str | None, typer.Option(help="Your reference for the trip.")] = None,
+    email: Annotated[str | None, typer.Option(help="Recipient of the confirmation.")] = None,
+    traveller: Annotated[str | None, typer.Option(help="Name of the traveller.")] = None,
+    flight: Annotated[str | None, typer.Option(help="Flight number, such as LH123.")] = None,
+    day: Annotated[str | None, typer.Option(help="Flight and check-in date, such as 2026-11-30.")] = None,
+    hotel: Annotated[list[str] | None, typer.Option(help="Hotel to book. Repeatable.")] = None,
+    blind_hotel: Annotated[
+        list[str] | None, typer.Option(help="Hotel to book at the supplier without a lookup API. Repeatable.")
+    ] = None,
+    nights: Annotated[int, typer.Option(help="Nights in each hotel.")] = 1,
+    file: InputFileOption = None,
+    workflow_id: WorkflowIdOption = None,
+    task_queue: TaskQueueOption = "rescind",
+    again: Again = False,
+) -> None:
+    """Book a trip: flight, hotels and confirmation email."""
+    from workflows.book_trip import BookTrip, Trip  # noqa: PLC0415  (slow import)
+
+    if file:
+        refuse_beside_file(context, "workflow_id", "task_queue")
+    stay = _given({"guest": traveller, "arrival": day, "nights": nights})
+    data: dict[str, JsonValue] = {
+        **_given({"trip": trip, "email": email}),
+        "flight": _given({"flight": flight, "day": day, "passenger": traveller}),
+        "hotels": [stay | {"hotel": name} for name in hotel or ()],
+        "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
+    }
+    params = read_input(file, Trip) if file else checked(data, Trip, source="The command line")
+    summary = f"Book {params.trip}: flight, hotels and email"
+    _begin(BookTrip.run, params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again)
+
+
+def _given(options: Mapping[str, JsonValue]) -> dict[str, JsonValue]:
+    """Drop unset options, so that validation reports them as missing."""
+    return {name: value for name, value in options.items() if value is not None}
+
+
 def _migration(name: str, database: str, up: str | None, down: str | None) -> JsonValue:
-    """The schema change of an environment: what was given, else a table of its settings."""
+    """Build the migration request. By default it creates a settings table."""
     table = f'"{name}_settings"'
     return {
         "database": database,
@@ -185,51 +264,49 @@ def _migration(name: str, database: str, up: str | None, down: str | None) -> Js
 def _deployment(
     on: Provider | None, name: str, image: str, network: str, cluster: str
 ) -> dict[str, JsonValue]:
-    """The deployment where it was asked for, else where the stand-ins have an engine, else on ECS."""
-    found = stand_ins()
-    where = on or (Provider(found.containers.name) if found else Provider.ECS)
-    if where is Provider.DOCKER:
+    """Build the deployment request for `on`, or else for the local services' platform, or else for ECS."""
+    services = stand_ins()
+    provider = on or (Provider(services.containers.name) if services else Provider.ECS)
+    if provider is Provider.DOCKER:
         return {"container": {"service": name.lower(), "image": image, "network": network}}
     return {"service": {"service": name, "image": image, "cluster": cluster}}
 
 
 def _begin(
-    workflow: Any, wanted: BaseModel, words: str, workflow_id: str, task_queue: str, /, *, again: bool
+    workflow: Any, params: BaseModel, summary: str, workflow_id: str, task_queue: str, /, *, again: bool
 ) -> NoReturn:
-    """Start a saga, follow it, and end with its exit code."""
-    order = Order(
-        workflow, wanted, workflow_id, task_queue, summary=words, details=_as_markdown(wanted), again=again
+    """Start a saga, follow it and exit with its exit code."""
+    options = Order(
+        workflow, params, workflow_id, task_queue, summary=summary, details=_as_markdown(params), again=again
     )
 
     async def follow() -> ExitCode:
-        return await start(await server(), order, Console(), command=COMMAND)
+        return await start(await server(), options, Console(), command=COMMAND)
 
     raise typer.Exit(asyncio.run(follow()))
 
 
-def _as_markdown(wanted: BaseModel) -> str:
-    """What was asked for, for the Web UI."""
-    steps = wanted.model_dump(mode="json", exclude_none=True, exclude={"pre_approved"})
+def _as_markdown(params: BaseModel) -> str:
+    """Format the workflow input as a Markdown table for the Web UI."""
+    steps = params.model_dump(mode="json", exclude_none=True, exclude={"pre_approved"})
     rows = [
         table_row((str(number), name, _short(step))) for number, (name, step) in enumerate(steps.items(), 1)
     ]
-    return "\n".join(["What was asked for:", "", "| | what | with |", "|---|---|---|", *rows])
+    return "\n".join(["Workflow input:", "", "| | field | value |", "|---|---|---|", *rows])
 
 
 def _short(value: JsonValue) -> str:
     if isinstance(value, dict):
-        value = ", ".join(f"{field}={each}" for field, each in value.items())
+        value = ", ".join(f"{field}={item}" for field, item in value.items())
     return str(value)
 
 
 def _tools() -> Iterable[Tool[Any, Any]]:
-    """What a plan may use."""
-    from activities.catalogue import CATALOGUE  # noqa: PLC0415  (the providers' clients take long)
+    from activities.catalogue import CATALOGUE  # noqa: PLC0415  (slow import)
 
     return CATALOGUE
 
 
-business(app, _begin)
 tools_command(app, _tools, grade_of=certified(CERTIFICATES))
 plan_command(app, server, _tools, command=COMMAND, grade_of=certified(CERTIFICATES))
 agent_command(app, server, _tools, command=COMMAND, grade_of=certified(CERTIFICATES))

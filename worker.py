@@ -1,4 +1,4 @@
-"""Works on this application's sagas: `python worker.py`, or `python worker.py --embedded` with all stand-ins."""
+"""Worker of the example application. With `--embedded` it also starts the local servers and fake services."""
 
 import asyncio
 import os
@@ -34,39 +34,39 @@ app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 def work(
     *,
     embedded: Annotated[
-        bool, typer.Option("--embedded", help="Bring up the stand-ins too, and use nothing else.")
+        bool, typer.Option("--embedded", help="Start local servers and fake services, and use only those.")
     ] = False,
     task_queue: Annotated[str, typer.Option(help="The task queue to poll.")] = "rescind",
     directory: Annotated[
-        Path, typer.Option(envvar="RESCIND_DIRECTORY", help="The stand-ins' folder.")
+        Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Data directory of the local services.")
     ] = Path(".rescind"),
     quick_steps: Annotated[
         bool,
         typer.Option(
             "--quick-steps",
             envvar="RESCIND_QUICK_STEPS",
-            help="Run quick tools in the workflow task. For when all workers have this version.",
+            help="Run quick tools as local activities. Enable only once all workers run this version.",
         ),
     ] = False,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="With --embedded: the Web UI's port; 0 takes any. [default: 8233 if it is free]"),
+        typer.Option(help="Web UI port with --embedded; 0 picks a free port. Default: 8233 if free."),
     ] = None,
 ) -> None:
-    """Work on sagas until SIGTERM (exit code 0) or Ctrl-C (130); running steps are finished first.
+    """Run the worker until SIGTERM (exit code 0) or Ctrl-C (130). Running steps finish first.
 
-    Without --embedded it uses the server that the environment or the Temporal profile names; where none is
-    named, stand-ins that run already in the folder; else localhost:7233.
+    Without --embedded, it connects to the server from the environment or Temporal profile, or else to the local
+    services running in --directory, or else to localhost:7233.
     """
     console = Console()
     with ExitStack() as stack:
         try:
-            found = _bring_up(stack, directory, ui_port) if embedded else _find(directory)
+            services = _bring_up(stack, directory, ui_port) if embedded else _find(directory)
         except StandInError as error:
             raise Stopped(str(error), ExitCode.UNREACHABLE) from None
-        for note in found.notes if found else ():
+        for note in services.notes if services else ():
             console.print(Text(note), soft_wrap=True)
-        code = asyncio.run(_work(console, task_queue, found, quick_steps=quick_steps))
+        code = asyncio.run(_work(console, task_queue, services, quick_steps=quick_steps))
     raise typer.Exit(code)
 
 
@@ -75,57 +75,58 @@ def _find(directory: Path) -> Description | None:
 
 
 def _bring_up(stack: ExitStack, directory: Path, ui_port: int | None) -> Description:
-    """Start the stand-ins for as long as this process lives, or use those that run already."""
+    """Start the local services for the lifetime of this process, or reuse running ones."""
     try:
-        found = stack.enter_context(Stack(directory, ui_port=ui_port)).description
+        services = stack.enter_context(Stack(directory, ui_port=ui_port)).description
     except AlreadyRunningError:
-        already = running(directory)
-        if already is None:
+        existing = running(directory)
+        if existing is None:
             raise
-        found = already
-    use(found)
+        services = existing
+    use(services)
     install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-    return found
+    return services
 
 
 def _sweeping() -> Sweeping | None:
-    """The sweeper looks every minute, or every RESCIND_SWEEP_EVERY seconds; with 0 that is left to other workers."""
+    """Read the sweep interval from RESCIND_SWEEP_EVERY (default 60 seconds). 0 leaves sweeping to other workers."""
     seconds = os.environ.get("RESCIND_SWEEP_EVERY") or "60"
     try:
         return Sweeping(every=timedelta(seconds=float(seconds))) if float(seconds) else None
     except ValueError:
         raise Stopped(
-            f"RESCIND_SWEEP_EVERY is {seconds!r}; it takes seconds, at least 1, or 0 where no sweeper is wanted. The "
-            "worker was not started.",
+            f"Cannot start the worker: RESCIND_SWEEP_EVERY is {seconds!r}. Set it to a number of seconds (at least "
+            "1), or to 0 to schedule no sweeper.",
             ExitCode.BAD_INPUT,
         ) from None
 
 
 async def _work(
-    console: Console, task_queue: str, found: Description | None, *, quick_steps: bool
+    console: Console, task_queue: str, services: Description | None, *, quick_steps: bool
 ) -> ExitCode:
     dsn = os.environ.get("RESCIND_LEDGER_DSN")
     if not dsn:
         raise Stopped(
-            "RESCIND_LEDGER_DSN is not set, so this worker has no ledger and was not started. Set it to the connection "
-            "string of the ledger's worker login, or try `python worker.py --embedded`, which brings its own.",
+            "Cannot start the worker: RESCIND_LEDGER_DSN is not set. Set it to the DSN of the ledger's worker role, "
+            "or run `python worker.py --embedded` to use a local ledger.",
             ExitCode.UNREACHABLE,
         )
     plugin = RescindPlugin(
         CATALOGUE, ledger=dsn, sweeping=_sweeping(), alerts=alerts(), quick_steps=quick_steps
     )
     client = await connect(plugins=[plugin])
-    where = place(profile()) + (f", the stand-ins in {found.directory}" if found else "")
+    address = place(profile()) + (f", local services in {services.directory}" if services else "")
 
     def ready() -> None:
-        console.print(Text(f"Temporal: {where}"), soft_wrap=True)
-        if found:
-            console.print(Text(f"Web UI:   {found.web_ui}"), soft_wrap=True)
+        console.print(Text(f"Temporal: {address}"), soft_wrap=True)
+        if services:
+            console.print(Text(f"Web UI:   {services.web_ui}"), soft_wrap=True)
+        # The demo and the tests wait for "polls the task queue".
         console.print(
             Text(f"Worker:   process {os.getpid()} polls the task queue {task_queue!r}"), soft_wrap=True
         )
 
-    server = Server(client, where)
+    server = Server(client, address)
     return await serve(
         server, WORKFLOWS, activities=NOTICES, task_queue=task_queue, console=console, ready=ready
     )

@@ -1,5 +1,5 @@
 # Run it with: python starter.py plan plans/environment.yaml --pre-approve chat.notify
-goal: "The environment blue: branch, bucket, schema, program, and a word to the team; all of it or nothing"
+goal: "Provision the environment blue (branch, bucket, schema, deployment) and notify the team"
 steps:
   - id: branch
     tool: git.create_branch
@@ -23,14 +23,14 @@ steps:
     needs: [branch, bucket, schema]
     arguments: {cluster: default, service: blue, image: "rescind-demo:1"}
 
-  # It can't be undone, so it runs last, wherever it stands.
+  # This step is irreversible, so it runs last regardless of its position in the file.
   - id: announce
     tool: chat.notify
     arguments:
       webhook: ops
       text:
         $join:
-          - "The environment blue is there: "
+          - "The environment blue is ready: "
           - {$ref: branch.branch}
           - " at "
           - {$ref: branch.commit}

@@ -1,5 +1,5 @@
 # Run it with: python starter.py plan plans/machine.yaml
-goal: "A machine with the repository on it; without the repository no machine stays"
+goal: "Launch a build machine for the repository; terminate it if the repository is unavailable"
 steps:
   - id: machine
     tool: vm.launch
@@ -10,7 +10,7 @@ steps:
     needs: [machine]
     arguments: {remote: app, branch: main}
 
-  # The machine fetches this commit when it starts its program.
+  # The machine fetches this commit at startup.
   - id: order
     tool: files.write
     arguments:

@@ -1,6 +1,6 @@
 # Run it with: python starter.py plan plans/order.yaml
-# Before that `python -m demo order order-1001` enters the order, and prints its customer's id for the invoice below.
-goal: "Fulfil the order order-1001: status, invoice, confirmation; all of it or nothing"
+# First run `python -m demo order order-1001`. It creates the order and prints the customer ID to use below.
+goal: "Fulfil order-1001: set its status, create an invoice and email a confirmation"
 steps:
   - id: status
     tool: crm.set_status
@@ -24,7 +24,7 @@ steps:
       text:
         $join:
           - "We have confirmed your order order-1001: A book.\n\nThe invoice "
-          # Stripe numbers an invoice when it is finalized; until then it has its id only.
+          # Stripe assigns a number when it finalizes an invoice. Until then, use the ID.
           - {$ref: invoice.number, otherwise: {$ref: invoice.invoice}}
           - " over 42.00 EUR is on its way."
       correction:

@@ -1,5 +1,5 @@
-# Run it with: python starter.py plan plans/rename.yaml, where the database has a table `orders`
-goal: "The table is called purchases, and the program that knows it so runs; or all is as before"
+# Run it with: python starter.py plan plans/rename.yaml (requires a table named `orders`)
+goal: "Rename the table orders to purchases and deploy the service that uses the new name"
 steps:
   - id: table
     tool: postgres.rename_table

@@ -1,4 +1,4 @@
-"""`python -m rescind` is the command `rescind`."""
+"""Entry point for `python -m rescind`, which is equivalent to the `rescind` command."""
 
 from rescind.cli._main import main
 

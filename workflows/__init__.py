@@ -1,1 +1,1 @@
-"""This application's workflows."""
+"""Example workflows."""

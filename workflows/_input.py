@@ -1,4 +1,4 @@
-"""Inputs of workflows that anybody may start, also past this application's command line."""
+"""Validates workflow input from clients that bypass the command line."""
 
 from typing import Any, Self
 
@@ -17,9 +17,9 @@ from rescind.parsing import made_to_start
 
 
 class Given(BaseModel):
-    """An input that keeps the rules for what is new, whoever has sent it.
+    """Base class for workflow input that is checked against the `WhenNew` validators.
 
-    A workflow may be on record with one that breaks them, so reading it refuses nothing; `require` does.
+    Input in existing histories may violate them, so deserialization only stores the error and `require` raises it.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -28,20 +28,20 @@ class Given(BaseModel):
 
     @model_validator(mode="wrap")
     @classmethod
-    def _note(cls, given: Any, read: ModelWrapValidatorHandler[Self], info: ValidationInfo) -> Self:
-        made = read(given)
+    def _note(cls, data: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo) -> Self:
+        instance = handler(data)
         if info.mode == "json" and not info.context:
             try:
-                made_to_start(cls, given)
+                made_to_start(cls, data)
             except ValidationError as error:
-                made._refused = error  # noqa: SLF001  (its own class's)
-        return made
+                instance._refused = error  # noqa: SLF001  (same class)
+        return instance
 
     def require(self) -> None:
-        """End the workflow, before it does anything, where the command line would have refused this input.
+        """Fail the workflow before its first step if the command line would have rejected this input.
 
         Raises:
-            pydantic.ValidationError: It breaks a rule, such as an amount that could be meant in two ways.
+            pydantic.ValidationError: The input is invalid, for example an ambiguous amount.
         """
-        if self._refused and workflow.patched("input-as-on-the-command-line"):
+        if self._refused and workflow.patched("input-as-on-the-command-line"):  # stored patch ID
             raise self._refused

@@ -1,4 +1,4 @@
-"""The workflow that books a trip with several suppliers, all of it or nothing."""
+"""Example saga that books a trip with several suppliers."""
 
 import asyncio
 from typing import Annotated, Self
@@ -18,14 +18,14 @@ with workflow.unsafe.imports_passed_through():
 
 
 class Trip(Given):
-    """A trip as it is to be.
+    """The input of `BookTrip`.
 
     Attributes:
-        trip: What the business calls it.
-        email: Where the confirmation goes.
-        flight: The flight.
-        hotels: Rooms at the supplier that can say afterwards what it has booked.
-        blind_hotels: Rooms at the one that can't.
+        trip: The business reference of the trip.
+        email: The recipient of the confirmation.
+        flight: The flight to book.
+        hotels: Rooms to book at the supplier that has a lookup API.
+        blind_hotels: Rooms to book at the supplier that has none.
     """
 
     trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
@@ -37,12 +37,12 @@ class Trip(Given):
     @model_validator(mode="after")
     def _somewhere_to_stay(self) -> Self:
         if not (self.hotels or self.blind_hotels):
-            raise ValueError("give at least one room, in hotels or in blind_hotels")
+            raise ValueError("at least one room is required in hotels or blind_hotels")
         return self
 
 
 class Booked(BaseModel):
-    """A trip that is booked, and known to the traveller to be so."""
+    """The result of `BookTrip`: the booking references and the ID of the confirmation email."""
 
     trip: str
     flight: str
@@ -50,20 +50,20 @@ class Booked(BaseModel):
     message_id: str
 
 
-# A ValidationError ends the workflow: bad input from anywhere is then FAILED at once, with no effect.
+# Fail the workflow on invalid input instead of retrying the workflow task.
 @workflow.defn(failure_exception_types=[ValidationError])
 class BookTrip:
-    """Flight, rooms in parallel, confirmation by mail; a failure at any of them undoes all the others."""
+    """Books a flight, books rooms concurrently and emails a confirmation. Any failure rolls back all steps."""
 
     @workflow.run
     async def run(self, trip: Trip) -> Booked:
-        """Book the trip, or tell operations why not.
+        """Book the trip, and notify the operations team if it fails.
 
-        The mail comes last. If nobody can tell whether it was sent, flight and rooms are given back all the same.
+        If the outcome of the final email is unknown, the flight and rooms are still cancelled.
 
         Raises:
-            SagaUndone: A step failed, and all the others were undone.
-            UndoIncomplete: A step failed, and something stands or may stand; the report says what.
+            SagaUndone: A step failed and all other steps were undone.
+            UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
         async with Saga(reference=f"Trip {trip.trip}", tell=NOTICES) as saga:
@@ -80,13 +80,14 @@ class BookTrip:
 
 
 async def _book_rooms(saga: Saga, trip: Trip) -> list[RoomBooking]:
-    """Book all rooms at once; when one fails the saga waits for the others before it undoes them."""
-    seen = [saga.step(BOOK_ROOM, room, name="book_room") for room in trip.hotels]
-    blind = [saga.step(BOOK_ROOM_BLIND, room, name="book_room") for room in trip.blind_hotels]
-    return await asyncio.gather(*seen, *blind)
+    """Book all rooms concurrently. If one fails, the saga waits for the others before undoing them."""
+    with_lookup = [saga.step(BOOK_ROOM, room, name="book_room") for room in trip.hotels]
+    without_lookup = [saga.step(BOOK_ROOM_BLIND, room, name="book_room") for room in trip.blind_hotels]
+    return await asyncio.gather(*with_lookup, *without_lookup)
 
 
 def _confirmation(trip: Trip, flight: str, rooms: list[RoomBooking]) -> SendEmail:
+    # This text is part of the request digest: changing it would break a reset of an existing run.
     stays = "\n".join(f"- {room.hotel}: {room.booking}" for room in rooms)
     return SendEmail(
         to=trip.email,

@@ -1,4 +1,4 @@
-"""The workflow that fulfils an order in three systems, all of it or nothing."""
+"""Example saga that fulfils an order across a CRM, Stripe and email."""
 
 from typing import Annotated
 
@@ -18,16 +18,16 @@ with workflow.unsafe.imports_passed_through():
 
 
 class CustomerOrder(Given):
-    """An order as the customer gave it.
+    """The input of `FulfilOrder`.
 
     Attributes:
-        order: Its id in the CRM.
-        customer: The customer's id at Stripe.
-        email: Where the confirmation goes.
-        amount: What it costs, in the currency's smallest unit; or with its currency, such as `42.00 EUR`.
-        currency: Stripe's code, such as `eur`.
-        description: What is bought, as the invoice and the mail say it.
-        status: The CRM's status of an order that is confirmed.
+        order: The order ID in the CRM.
+        customer: The Stripe customer ID.
+        email: The recipient of the confirmation.
+        amount: The price in minor units, or with a currency, such as `42.00 EUR`.
+        currency: The Stripe currency code, such as `eur`.
+        description: The description of the purchase in the invoice and the email.
+        status: The CRM status to set.
     """
 
     order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
@@ -42,25 +42,25 @@ class CustomerOrder(Given):
 
 
 class Fulfilled(BaseModel):
-    """An order that is confirmed, invoiced, and known to the customer to be so."""
+    """The result of `FulfilOrder`: the IDs of the order, the invoice and the confirmation email."""
 
     order: str
     invoice: str
     message_id: str
 
 
-# A ValidationError ends the workflow: bad input from anywhere is then FAILED at once, with no effect.
+# Fail the workflow on invalid input instead of retrying the workflow task.
 @workflow.defn(failure_exception_types=[ValidationError])
 class FulfilOrder:
-    """CRM status, invoice, confirmation by mail; a failure at any of them undoes all before it."""
+    """Sets the CRM status, creates an invoice and emails a confirmation. Any failure rolls back all steps."""
 
     @workflow.run
     async def run(self, order: CustomerOrder) -> Fulfilled:
-        """Fulfil the order, or tell operations why not.
+        """Fulfil the order, and notify the operations team if it fails.
 
         Raises:
-            SagaUndone: A step failed, and every step before it was undone.
-            UndoIncomplete: A step failed, and something stands or may stand; the report says what.
+            SagaUndone: A step failed and all earlier steps were undone.
+            UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         order.require()
         async with Saga(reference=f"Order {order.order}", tell=NOTICES) as saga:
@@ -83,6 +83,7 @@ def _invoice(order: CustomerOrder) -> CreateInvoice:
 
 
 def _confirmation(order: CustomerOrder, invoice: str) -> SendEmail:
+    # This text is part of the request digest: changing it would break a reset of an existing run.
     cost = in_words(order.amount, order.currency, at_stripe=True)
     return SendEmail(
         to=order.email,

@@ -1,4 +1,4 @@
-"""The workflow that provisions an environment in five systems, all of it or nothing."""
+"""Example saga that provisions an environment across five systems."""
 
 from typing import Annotated, Self
 
@@ -26,24 +26,24 @@ def _is_one_of_ours(tool: str) -> None:
     tools = (
         CREATE_BRANCH, CREATE_BUCKET, MIGRATE, ADD_COLUMN, RENAME_TABLE, DEPLOY_CONTAINER, DEPLOY_SERVICE, NOTIFY,
     )  # fmt: skip
-    names = {each.name for each in tools}
+    names = {known.name for known in tools}
     if tool not in names:
-        raise ValueError(f"{tool!r} is no tool of this workflow.{nearest(tool, names)}")
+        raise ValueError(f"{tool!r} is not a tool of this workflow.{nearest(tool, names)}")
 
 
 class Environment(Given):
-    """An environment as it is to be, step by step.
+    """The input of `ProvisionEnvironment`, with exactly one schema change and one deployment.
 
     Attributes:
-        branch: The branch of its code.
-        bucket: The bucket of its files.
-        migrate: The change of the database's schema, as SQL; or one of the next two.
-        add_column: The same, as a column.
-        rename_table: The same, as a table's new name.
-        container: Its program, on a Docker Engine; or `service`.
-        service: Its program, on ECS.
-        notification: Who is told when all is there.
-        pre_approved: Names of tools that can't be undone and may run without asking anybody.
+        branch: The git branch to create.
+        bucket: The S3 bucket to create.
+        migrate: A schema change written in SQL.
+        add_column: A schema change that adds a column.
+        rename_table: A schema change that renames a table.
+        container: A deployment on Docker.
+        service: A deployment on ECS.
+        notification: The chat message to send once the environment is ready.
+        pre_approved: Names of irreversible tools that may run without approval.
     """
 
     branch: CreateBranch
@@ -59,15 +59,15 @@ class Environment(Given):
     @model_validator(mode="after")
     def _one_of_each(self) -> Self:
         for choices in (SCHEMA_CHANGES, DEPLOYMENTS):
-            given = [name for name in choices if getattr(self, name) is not None]
-            if len(given) != 1:
-                said = " and ".join(given) or "none"
-                raise ValueError(f"give exactly one of {', '.join(choices)}; given: {said}")
+            present = [name for name in choices if getattr(self, name) is not None]
+            if len(present) != 1:
+                actual = " and ".join(present) or "none"
+                raise ValueError(f"set exactly one of {', '.join(choices)}; got {actual}")
         return self
 
 
 class Provisioned(BaseModel):
-    """An environment that is there."""
+    """The result of `ProvisionEnvironment`: the resources that it created."""
 
     branch: str
     commit: str
@@ -75,18 +75,18 @@ class Provisioned(BaseModel):
     deployment: str
 
 
-# A ValidationError ends the workflow: bad input from anywhere is then FAILED at once, with no effect.
+# Fail the workflow on invalid input instead of retrying the workflow task.
 @workflow.defn(failure_exception_types=[ValidationError])
 class ProvisionEnvironment:
-    """Branch, bucket, schema, deployment, notification; a failure at any of them undoes all before it."""
+    """Creates a branch, bucket, schema change and deployment, then notifies. Any failure rolls back all steps."""
 
     @workflow.run
     async def run(self, environment: Environment) -> Provisioned:
         """Provision the environment.
 
         Raises:
-            SagaUndone: A step failed, and every step before it was undone.
-            UndoIncomplete: A step failed, and something stands or may stand; the report says what.
+            SagaUndone: A step failed and all earlier steps were undone.
+            UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         environment.require()
         async with Saga(approved=environment.pre_approved) as saga:
@@ -114,6 +114,6 @@ async def _deploy(saga: Saga, environment: Environment) -> str:
     if environment.container:
         container = await saga.step(DEPLOY_CONTAINER, environment.container)
         return container.name
-    assert environment.service is not None  # noqa: S101  (the model has exactly one of the two)
+    assert environment.service is not None  # noqa: S101  (validation requires one deployment)
     service = await saga.step(DEPLOY_SERVICE, environment.service)
     return service.service

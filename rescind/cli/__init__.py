@@ -1,4 +1,4 @@
-"""What any application's command line needs: start, watch, show and list sagas, exit codes, and a clean end."""
+"""Building blocks for an application's command line: run workers, and start, watch and manage sagas."""
 
 from rescind.cli._agent import agent_command
 from rescind.cli._connection import Server, connect, place, profile

@@ -1,4 +1,4 @@
-"""The command that has a model propose a plan, shows it, and runs it when a person says yes."""
+"""The `agent` command: an LLM proposes a plan, which runs once the user confirms it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from rich.console import Console
@@ -21,19 +21,21 @@ from temporalio.service import RPCError
 
 from rescind.cli._agent_loop import run_steps
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._options import Connect
+from rescind.cli._options import Connect, HelpPanel
 from rescind.cli._plan import as_markdown, picture
 from rescind.cli._start import Order, require_worker, start
 from rescind.cli._terminal import Text, command_line
 from rescind.cli._tools import Tools, chosen
 from rescind.contract._catalogue import AnyTool
 from rescind.plans import (
+    Ask,
     Checked,
     Continuing,
     ExecutePlan,
     GradeOf,
     Plan,
     PlanOrder,
+    Proposal,
     check,
     entries,
     preview,
@@ -41,14 +43,16 @@ from rescind.plans import (
 )
 from rescind.protocol._formatting import visible
 
-if TYPE_CHECKING:
-    from rescind.plans import Ask, Proposal
+NO_MODEL = """\
+No model is configured. Nothing was started. Pass --model, or set:
+  RESCIND_MODEL=provider:name, such as anthropic:claude-sonnet-4-5 or openai:gpt-5.2
+  and the provider's API key, such as ANTHROPIC_API_KEY or OPENAI_API_KEY.
+For any OpenAI-compatible endpoint: RESCIND_MODEL=openai-chat:NAME, OPENAI_BASE_URL=http://host/v1, OPENAI_API_KEY."""
+_NO_PLANNER = "The planner is not installed. Nothing was started. Install Rescind with the `planner` extra."
 
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    """What the command line asks for beside the plan."""
-
     yes: bool
     dry_run: bool
     save: Path | None
@@ -61,203 +65,194 @@ class _Wanted:
 def agent_command(
     app: typer.Typer, connect: Connect, tools: Tools, *, command: str, grade_of: GradeOf = unverified
 ) -> None:
-    """Give an application the command `agent`.
+    """Add the `agent` command to an application's command line.
 
     Args:
-        app: The application.
-        connect: Connects to Temporal as this application does.
-        tools: The application's tools.
-        command: The program as a person calls it, for the hints that it prints.
-        grade_of: What the tools' certificates prove.
+        app: The Typer application.
+        connect: Connects to Temporal.
+        tools: Returns the application's tools.
+        command: How users invoke the program, for printed hints.
+        grade_of: Returns a tool's restoration grade from its conformance report.
     """
 
-    @app.command(name="agent")
+    @app.command(name="agent", rich_help_panel=HelpPanel.RUN)
     def agent(
-        goal: Annotated[str, typer.Argument(help="What is to be done, in words.")],
+        goal: Annotated[str, typer.Argument(help="The goal, in natural language.")],
         *,
         model: Annotated[str, typer.Option(envvar="RESCIND_MODEL", help="The model, as provider:name.")] = "",
         only: Annotated[
-            list[str] | None,
-            typer.Option("--tools", help="Tools that the plan may use, with commas between; else all."),
+            list[str] | None, typer.Option("--tools", help="Comma-separated tools to allow. Default: all.")
         ] = None,
         pre_approve: Annotated[
-            list[str] | None, typer.Option(help="A tool that may run although it can't be undone.")
+            list[str] | None,
+            typer.Option(help="Irreversible tool that may run without approval. Repeatable."),
         ] = None,
         steps: Annotated[
             bool,
             typer.Option(
                 "--steps",
-                help="No plan: the model does one step after the other, sees what came of each, and may take a part "
-                "back. For goals whose next step depends on the last one's answer.",
+                help="Skip planning: the model calls tools one at a time, sees each result and can roll back to a "
+                "savepoint. Use this when the next step depends on the previous result.",
             ),
         ] = False,
-        yes: Annotated[
-            bool, typer.Option("--yes", help="Run the plan, and what it goes on with, without asking.")
-        ] = False,
-        dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")] = False,
+        yes: Annotated[bool, typer.Option("--yes", help="Run plans and replans without confirming.")] = False,
+        dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan without running it.")] = False,
         save: Annotated[Path | None, typer.Option(help="Write the plan to this new file, as JSON.")] = None,
         continuations: Annotated[
             int,
             typer.Option(
                 min=0,
                 max=10,
-                help="How often the model may go on after a failed step; it sees results then. With 0 all is undone.",
+                help="Maximum replans after a failed step, which send step results to the model. 0 rolls back instead.",
             ),
         ] = 0,
         patience: Annotated[
-            float, typer.Option(min=1, max=3600, help="Seconds that the model may take for an answer.")
+            float, typer.Option(min=1, max=3600, help="Timeout of each model request, in seconds.")
         ] = 120.0,
-        workflow_id: Annotated[str | None, typer.Option(help="By default a new one.")] = None,
+        workflow_id: Annotated[str | None, typer.Option(help="Workflow ID. Default: generated.")] = None,
         task_queue: Annotated[str, typer.Option(help="The task queue that the workers poll.")] = "rescind",
     ) -> None:
-        """Let a model propose a plan; it is checked, shown, and run when you say yes: all of its steps, or none.
+        """Have an LLM plan a goal, then review the plan and run it as a saga.
 
-        You see all of a plan before anything is done. With --steps you see each step as it is done; what can't be
-        undone still waits for `approve`, and all is taken back unless the model says that the goal is reached.
+        With --steps, irreversible steps still need `approve`, and the saga rolls back unless the model reports success.
 
-        Exit codes: 0 done, or only shown; 1 undone; 2 bad input, no sound plan, or you said no: nothing was started;
-        3 not clean, something needs a person; 4 model, server or worker not reached; 130 Ctrl-C.
+        Exit codes: 0 done or dry run; 1 undone; 2 invalid input, no valid plan or declined (nothing was started);
+        3 needs an operator; 4 model, server or worker unreachable; 130 interrupted.
         """
         if steps and (dry_run or save or continuations):
             raise Stopped(
-                "--steps makes no plan, so --dry-run, --save and --continuations say nothing. Nothing was started. "
-                "Leave them away, or leave --steps away to see a plan first.",
+                "--steps creates no plan, so it cannot be combined with --dry-run, --save or --continuations. Nothing "
+                "was started. Remove those options, or remove --steps to review a plan first.",
                 ExitCode.BAD_INPUT,
             )
         _refuse(model, yes=yes or steps, dry_run=dry_run, save=save)
         catalogue = list(tools())
-        asked = asked_for(
+        request = asked_for(
             goal,
             model=model,
             catalogue=catalogue,
             only=only or [],
             approved=pre_approve or [],
-            patience=patience,
+            timeout=patience,
         )
-        wanted = _Wanted(
-            yes,
-            dry_run,
-            save,
-            continuations,
-            workflow_id or f"agent-{uuid.uuid4().hex[:8]}",
-            task_queue,
-            command,
-        )
+        workflow_id = workflow_id or f"agent-{uuid.uuid4().hex[:8]}"
+        options = _Wanted(yes, dry_run, save, continuations, workflow_id, task_queue, command)
         if steps:
-            name = wanted.workflow_id
-            ran = run_steps(
-                connect, asked, catalogue, workflow_id=name, task_queue=task_queue, command=command
+            agent_run = run_steps(
+                connect, request, catalogue, workflow_id=workflow_id, task_queue=task_queue, command=command
             )
-            raise typer.Exit(asyncio.run(ran))
+            raise typer.Exit(asyncio.run(agent_run))
         queue = None if dry_run else task_queue
         with _interruptible():
-            given = asyncio.run(
-                proposal(connect, asked, catalogue, workflow_id=wanted.workflow_id, task_queue=queue)
+            proposed = asyncio.run(
+                proposal(connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue)
             )
-        plan = sound(given)
-        allowed = [tool for tool in catalogue if tool.name in asked.tools]
-        found = check(plan, allowed, pre_approved=asked.pre_approved)
-        _show(found, plan, allowed, asked, grade_of)
+        plan = sound(proposed)
+        allowed = [tool for tool in catalogue if tool.name in request.tools]
+        check_result = check(plan, allowed, pre_approved=request.pre_approved)
+        _show(check_result, plan, allowed, request, grade_of)
         with _interruptible():
-            agreed = _agreed(plan, wanted)
+            agreed = _agreed(plan, options)
         if agreed:
-            order = partial(_order, asked, given, found, wanted)
-            raise typer.Exit(asyncio.run(_run(connect, order, catalogue, asked, wanted)))
+            build_start = partial(_order, request, proposed, check_result, options)
+            raise typer.Exit(asyncio.run(_run(connect, build_start, catalogue, request, options)))
 
 
 async def _run(
     connect: Connect,
-    order: Callable[[Continuing | None], Order],
+    build_start: Callable[[Continuing | None], Order],
     catalogue: Sequence[AnyTool],
-    asked: Ask,
-    wanted: _Wanted,
+    request: Ask,
+    options: _Wanted,
 ) -> ExitCode:
-    """Run the plan and follow it; for as long as this command does, it asks the model how to go on."""
+    """Run and follow the plan, serving its replanning requests for as long as this process runs."""
     server, console = await connect(), Console()
-    if not wanted.continuations:
-        return await start(server, order(None), console, command=wanted.command)
-    from rescind.planner import answering  # noqa: PLC0415  (only who plans has it)
+    if not options.continuations:
+        return await start(server, build_start(None), console, command=options.command)
+    from rescind.planner import answering  # noqa: PLC0415  (optional extra)
 
     async with answering(server.client, catalogue) as queue:
-        continuing = Continuing(ask=asked, task_queue=queue, times=wanted.continuations, approved=wanted.yes)
-        code = await start(server, order(continuing), console, command=wanted.command)
-    if code is ExitCode.INTERRUPTED:
-        typer.echo(
-            "If a step of it fails from now on, nobody asks the model how to go on, and all is undone."
+        continuing = Continuing(
+            ask=request, task_queue=queue, times=options.continuations, approved=options.yes
         )
+        code = await start(server, build_start(continuing), console, command=options.command)
+    if code is ExitCode.INTERRUPTED:
+        typer.echo("Replanning stops with this command. If a step fails now, the saga rolls back.")
     return code
 
 
 def _refuse(model: str, *, yes: bool, dry_run: bool, save: Path | None) -> None:
-    """Refuse before anything is asked what could not be gone through with."""
+    """Reject unusable options before the model is called."""
     if not model:
         raise Stopped(NO_MODEL, ExitCode.BAD_INPUT)
     if not (yes or dry_run or sys.stdin.isatty()):
         raise Stopped(
-            "Nobody can be asked here, since the input is no terminal. Nothing was started. Give --yes to run the "
-            "plan without asking, or --dry-run to only see it.",
+            "Cannot ask for confirmation: standard input is not a terminal. Nothing was started. Pass --yes to run "
+            "the plan without confirming, or --dry-run to only show it.",
             ExitCode.BAD_INPUT,
         )
     if save and (save.exists() or not save.parent.is_dir()):
-        what = "is there already" if save.exists() else "is in no folder that there is"
-        raise Stopped(f"{save} {what}. Nothing was started. Give --save another name.", ExitCode.BAD_INPUT)
+        problem = "already exists" if save.exists() else "is in a directory that does not exist"
+        raise Stopped(f"{save} {problem}. Nothing was started. Use another --save path.", ExitCode.BAD_INPUT)
 
 
 @contextmanager
 def _interruptible() -> Generator[None]:
-    """Ctrl-C before the plan runs, and an end of the input where a yes or no was asked for."""
+    """Convert Ctrl-C, or end of input at the confirmation prompt, to `Stopped`."""
     try:
         yield
     except (KeyboardInterrupt, typer.Abort):
         raise Stopped("\nInterrupted. Nothing was run.", ExitCode.INTERRUPTED) from None
 
 
-def _show(found: Checked, plan: Plan, allowed: Sequence[AnyTool], asked: Ask, grade_of: GradeOf) -> None:
-    """All of the plan, since the dry run below it shortens long arguments, and nobody agrees to what he can't see."""
+def _show(
+    check_result: Checked, plan: Plan, allowed: Sequence[AnyTool], request: Ask, grade_of: GradeOf
+) -> None:
+    """Print the full plan before its preview, which truncates arguments that the user needs to review."""
     console = Console()
-    console.print(Text("The plan that the model proposes, in full:", "bold"))
+    console.print(Text("Proposed plan:", "bold"))
     console.print(Text(visible(_as_json(plan))), soft_wrap=True)
-    console.print(Text("\nWhat it would do:\n", "bold"))
-    steps = preview(found, allowed, pre_approved=asked.pre_approved, grade_of=grade_of)
-    console.print(picture(plan, steps, found.warnings))
+    console.print(Text("\nPreview:\n", "bold"))
+    steps = preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
+    console.print(picture(plan, steps, check_result.warnings))
 
 
 def _as_json(plan: Plan) -> str:
     return json.dumps(plan.model_dump(mode="json", exclude_defaults=True), indent=2, ensure_ascii=False)
 
 
-def _agreed(plan: Plan, wanted: _Wanted) -> bool:
-    """Whether it is to be run; a no ends the command."""
-    if wanted.save:
-        wanted.save.write_text(_as_json(plan) + "\n", encoding="utf-8")
+def _agreed(plan: Plan, options: _Wanted) -> bool:
+    """Save the plan if requested and return whether to run it. Raise `Stopped` if the user declines."""
+    if options.save:
+        options.save.write_text(_as_json(plan) + "\n", encoding="utf-8")
         typer.echo(
-            f"Written to {wanted.save}; to run it later: {command_line(wanted.command, 'plan', str(wanted.save))}"
+            f"Written to {options.save}; to run it later: {command_line(options.command, 'plan', str(options.save))}"
         )
-    if wanted.dry_run:
-        typer.echo("\nA dry run: nothing was started.")
+    if options.dry_run:
+        typer.echo("\nDry run: nothing was started.")
         return False
-    if wanted.yes or typer.confirm("\nRun this plan?"):
+    if options.yes or typer.confirm("\nRun this plan?"):
         return True
-    raise Stopped("You said no. Nothing was run.", ExitCode.BAD_INPUT)
+    raise Stopped("Plan declined. Nothing was run.", ExitCode.BAD_INPUT)
 
 
 def _order(
-    asked: Ask,
-    given: Proposal,
-    found: Checked,
-    wanted: _Wanted,
+    request: Ask,
+    proposed: Proposal,
+    check_result: Checked,
+    options: _Wanted,
     continuing: Continuing | None,
 ) -> Order:
-    plan = sound(given)
-    who = f"nobody looked at it (--yes, by {_user()})" if wanted.yes else f"{_user()} said yes to it"
-    by = f"Proposed by `{asked.model}` in answer {given.answers}; {who}."
+    plan = sound(proposed)
+    review = f"not reviewed (--yes, by {_user()})" if options.yes else f"confirmed by {_user()}"
+    origin = f"Proposed by `{request.model}` on attempt {proposed.answers}; {review}."
     return Order(
         ExecutePlan.run,
-        PlanOrder(plan=plan, pre_approved=asked.pre_approved, continuing=continuing),
-        wanted.workflow_id,
-        wanted.task_queue,
+        PlanOrder(plan=plan, pre_approved=request.pre_approved, continuing=continuing),
+        options.workflow_id,
+        options.task_queue,
         summary=plan.goal[:200],
-        details=f"{by}\n\n{as_markdown(found, plan)}",
+        details=f"{origin}\n\n{as_markdown(check_result, plan)}",
     )
 
 
@@ -268,20 +263,6 @@ def _user() -> str:
         return f"user {os.getuid()}"
 
 
-if TYPE_CHECKING:
-    from rescind.plans import Ask, Proposal
-
-
-NO_MODEL = """\
-No model is named. Nothing was started. Set these, or give --model:
-  RESCIND_MODEL=provider:name, such as anthropic:claude-sonnet-4-5 or openai:gpt-5.2
-  and that provider's key, such as ANTHROPIC_API_KEY or OPENAI_API_KEY.
-For any OpenAI-compatible endpoint: RESCIND_MODEL=openai-chat:NAME, OPENAI_BASE_URL=http://host/v1, OPENAI_API_KEY."""
-
-
-_NO_PLANNER = "The planner is not installed. Nothing was started. Install Rescind with its extra `planner`."
-
-
 def asked_for(
     goal: str,
     *,
@@ -289,88 +270,62 @@ def asked_for(
     catalogue: Sequence[AnyTool],
     only: Sequence[str],
     approved: list[str],
-    patience: float,
+    timeout: float,
 ) -> Ask:
-    """What the model is asked, or the end with what is wrong with it.
-
-    Raises:
-        Stopped: The planner, the model, its key or a tool is missing; nothing was started.
-    """
+    """Build the model request. Raise `Stopped` if the planner, the model, its API key or a tool is missing."""
     try:
-        from rescind.planner import NotReady, require_ready  # noqa: PLC0415  (only who plans has it)
-        from rescind.plans import Ask  # noqa: PLC0415
+        from rescind.planner import NotReady, require_ready  # noqa: PLC0415  (optional extra)
     except ImportError:
         raise Stopped(_NO_PLANNER, ExitCode.BAD_INPUT) from None
     if not goal.strip() or len(goal) > 2_000:
-        words = f"The goal has {len(goal.strip())} characters, and 1 to 2000 are taken. Nothing was started."
-        raise Stopped(words, ExitCode.BAD_INPUT)
-    names = [name.strip() for each in only for name in each.split(",") if name.strip()]
+        message = f"The goal must have 1 to 2000 characters, not {len(goal.strip())}. Nothing was started."
+        raise Stopped(message, ExitCode.BAD_INPUT)
+    names = [name.strip() for option in only for name in option.split(",") if name.strip()]
     allowed = [entry.name for entry in chosen(entries(catalogue), names)]
     chosen(entries(catalogue), approved)
     try:
         require_ready(model)
     except NotReady as error:
         raise Stopped(f"{error}\nNothing was started.", ExitCode.BAD_INPUT) from None
-    return Ask(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=patience)
+    return Ask(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout)
 
 
 async def proposal(
-    connect: Connect,
-    asked: Ask,
-    catalogue: Sequence[AnyTool],
-    *,
-    workflow_id: str,
-    task_queue: str | None,
+    connect: Connect, request: Ask, catalogue: Sequence[AnyTool], *, workflow_id: str, task_queue: str | None
 ) -> Proposal:
-    """What the model proposes.
+    """Request a plan from the model, or raise `Stopped`.
 
-    Args:
-        connect: Connects to Temporal.
-        asked: What the model is asked.
-        catalogue: The application's tools.
-        workflow_id: The id of the plan's own workflow, for the one that asks.
-        task_queue: Where workers have to be, so that nobody is asked for nothing; None where nothing will be run.
-
-    Raises:
-        Stopped: There is no answer; nothing was run.
+    `task_queue` is checked for workers first, to avoid a wasted model call. It is None for a dry run.
     """
-    from rescind.planner import ModelFailed, NotReady, propose  # noqa: PLC0415  (only who plans has it)
+    from rescind.planner import ModelFailed, NotReady, propose  # noqa: PLC0415  (optional extra)
 
     server = await connect()
     if task_queue is not None:
         await require_worker(server, task_queue)
-    typer.echo(f"Asking {asked.model} for a plan with {len(asked.tools)} tools.", err=True)
+    typer.echo(f"Asking {request.model} for a plan with {len(request.tools)} tools.", err=True)
     name = f"{workflow_id}-proposal-{uuid.uuid4().hex[:8]}"
     try:
-        return await propose(server.client, asked, catalogue, workflow_id=name)
+        return await propose(server.client, request, catalogue, workflow_id=name)
     except NotReady as error:
         raise Stopped(f"{visible(str(error))}.\nNothing was run.", ExitCode.BAD_INPUT) from None
     except ModelFailed as error:
-        words = (
-            f"There is no plan: {visible(str(error))}.\nNothing was run. Try again, or with another --model."
-        )
-        raise Stopped(words, ExitCode.UNREACHABLE) from None
+        message = f"Planning failed: {visible(str(error))}.\nNothing was run. Retry, or use another --model."
+        raise Stopped(message, ExitCode.UNREACHABLE) from None
     except RPCError as error:
-        words = (
-            f"The Temporal server at {server.where} did not get it done: {error.message}. Nothing was run."
-        )
-        raise Stopped(words, ExitCode.UNREACHABLE) from None
+        message = f"The request to Temporal at {server.where} failed: {error.message}. Nothing was run."
+        raise Stopped(message, ExitCode.UNREACHABLE) from None
 
 
 def sound(proposal: Proposal) -> Plan:
-    """The plan.
-
-    Raises:
-        Stopped: There is none, and why.
-    """
+    """Return the proposed plan, or raise `Stopped` with the reason that there is none."""
     if proposal.plan is not None:
         return proposal.plan
     if proposal.declined is not None:
-        words = f"The model sees no plan for this: {visible(proposal.declined)}\nNothing was run."
-        raise Stopped(words, ExitCode.BAD_INPUT)
-    shown = "\n".join(f"  - {visible(str(each))}" for each in proposal.problems)
+        message = f"The model declined to plan this goal: {visible(proposal.declined)}\nNothing was run."
+        raise Stopped(message, ExitCode.BAD_INPUT)
+    problems = "\n".join(f"  - {visible(str(problem))}" for problem in proposal.problems)
     raise Stopped(
-        f"The model gave no sound plan in {proposal.answers} answers. Its last one is refused:\n{shown}\nNothing was "
-        "run. Say the goal more exactly, allow the tools that it needs, or try another --model.",
+        f"The model produced no valid plan in {proposal.answers} attempts. Problems in the last one:\n{problems}\n"
+        "Nothing was run. Make the goal more specific, allow the tools that it needs, or try another --model.",
         ExitCode.BAD_INPUT,
     )

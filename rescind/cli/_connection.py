@@ -1,4 +1,4 @@
-"""The Temporal server that a command speaks to, and whether anybody works for it."""
+"""Connects to Temporal and checks task queues for pollers."""
 
 import asyncio
 import re
@@ -23,31 +23,23 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger._discovery import servers_here
 
 DEFAULT_ADDRESS = "localhost:7233"
-
-
-CONNECT_LIMIT = 8.0  # seconds, so that a person hears within ten that nobody answers
-
-
+CONNECT_LIMIT = 8.0  # so that a command reports an unreachable server within ten seconds
 RPC_LIMIT = timedelta(seconds=8)
-
-
-# A worker asks again after at most 70 seconds (the SDK's long poll); twice that, and time for the clocks.
+# Twice the SDK's 70-second long poll, plus a margin for clock skew.
 SILENCE = timedelta(minutes=3)
-
-
-# A worker says that it polls a moment before the server knows.
-_LOOKS_MORE, _BETWEEN_LOOKS = 4, 0.5  # seconds
+# A worker reports that it is running slightly before the server sees its first poll.
+_POLLER_RECHECKS, _POLLER_RECHECK_SECONDS = 4, 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A server that has answered.
+    """A connection to a Temporal server.
 
     Attributes:
-        client: The client.
-        where: Its address and namespace, for people.
-        web_ui: The address of its Web UI, where that is known.
-        ledger: The ledger's connection string, where that is known.
+        client: The connected client.
+        where: The address and namespace, for display.
+        web_ui: The URL of the Web UI, if known.
+        ledger: The ledger DSN, if known.
     """
 
     client: Client
@@ -56,34 +48,34 @@ class Server:
     ledger: str | None = None
 
     def page(self, workflow_id: str) -> str | None:
-        """The workflow's page in the Web UI."""
+        """Return the workflow's URL in the Web UI, or None if `web_ui` is not set."""
         return self.web_ui and f"{self.web_ui}/namespaces/{self.client.namespace}/workflows/{workflow_id}"
 
 
 def profile() -> ClientConfigProfile:
-    """What the environment and the user's Temporal profile say of the server.
+    """Load the Temporal client profile from the environment and the user's configuration file.
 
     Raises:
-        Stopped: They say something that can't be read.
+        Stopped: The configuration is invalid.
     """
     try:
         return ClientConfigProfile.load()
     except (RuntimeError, ValueError, OSError) as error:
         raise Stopped(
-            f"Temporal's configuration can't be read: {error}. Nothing was contacted. Look at TEMPORAL_CONFIG_FILE, "
-            "TEMPORAL_PROFILE and the file that they name.",
+            f"Cannot load the Temporal configuration: {error}. Nothing was contacted. Check TEMPORAL_CONFIG_FILE, "
+            "TEMPORAL_PROFILE and the configuration file.",
             ExitCode.UNREACHABLE,
         ) from None
 
 
 async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
-    """Connect as `temporalio.envconfig` says: address, namespace, API key, TLS and profile.
+    """Connect to Temporal with the address, namespace, API key and TLS settings from `temporalio.envconfig`.
 
-    Where it says nothing, the servers of `rescind dev` that run for this folder are used, else localhost:7233.
-    Without plugins the client reads and writes Pydantic models.
+    If no server is configured, use the `rescind dev` servers of the current directory, or else localhost:7233.
+    Without plugins, the client uses the Pydantic data converter.
 
     Raises:
-        Stopped: No server answers within eight seconds, or it has no such namespace.
+        Stopped: The server does not respond within eight seconds, or the namespace does not exist.
     """
     servers_here()
     loaded = profile()
@@ -91,73 +83,71 @@ async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
     config.setdefault("target_host", DEFAULT_ADDRESS)
     config["plugins"] = plugins
     converter = DataConverter.default if plugins else pydantic_data_converter
-    where = place(loaded)
+    address = place(loaded)
     try:
         async with asyncio.timeout(CONNECT_LIMIT):
             client = await Client.connect(**config, data_converter=converter)
             await _ask_for_namespace(client)
     except TimeoutError:
-        raise unreachable(where, f"no answer in {CONNECT_LIMIT:.0f} seconds") from None
+        raise unreachable(address, f"no response in {CONNECT_LIMIT:.0f} seconds") from None
     except (RuntimeError, ValueError, OSError) as error:
-        raise unreachable(where, _plainly(error)) from None
+        raise unreachable(address, _plainly(error)) from None
     except RPCError as error:
-        raise unreachable(where, error.message) from None
+        raise unreachable(address, error.message) from None
     return client
 
 
 def place(loaded: ClientConfigProfile) -> str:
-    """Address and namespace of a profile, for people."""
+    """Format a profile's address and namespace for display."""
     return f"{loaded.address or DEFAULT_ADDRESS}, namespace {loaded.namespace or 'default'}"
 
 
 def server_of(client: Client) -> Server:
-    """The server of a client that `connect` has made."""
+    """Wrap a client that `connect` returned in a `Server`."""
     return Server(client, place(profile()))
 
 
-def unreachable(where: str, why: str) -> Stopped:
-    """Nobody answers; nothing was started."""
+def unreachable(address: str, reason: str) -> Stopped:
+    """Build the error for a failed connection. `doctor` splits it into problem and remedy at the newline."""
     return Stopped(
-        f"The Temporal server at {where} was not reached: {why}\nNothing was started. Start a server, as `rescind dev` "
-        "does for a project's folder, or name one: TEMPORAL_ADDRESS, TEMPORAL_NAMESPACE, TEMPORAL_API_KEY, or "
-        "TEMPORAL_PROFILE.",
+        f"Cannot reach the Temporal server at {address}: {reason}\nNothing was started. Run `rescind dev`, or "
+        "configure a server with TEMPORAL_ADDRESS, TEMPORAL_NAMESPACE, TEMPORAL_API_KEY or TEMPORAL_PROFILE.",
         ExitCode.UNREACHABLE,
     )
 
 
 def _plainly(error: Exception) -> str:
-    """The part of the client's message that is meant for people, if it has one."""
-    told = re.findall(r'(?:message|error): "([^"]+)"', str(error))
-    return str(told[-1] if told else error)
+    messages = re.findall(r'(?:message|error): "([^"]+)"', str(error))
+    return str(messages[-1] if messages else error)
 
 
 async def namespace_id(client: Client) -> str:
-    """The id by which the ledger knows the client's namespace."""
+    """Return the ID of the client's namespace, which prefixes saga IDs in the ledger."""
     request = DescribeNamespaceRequest(namespace=client.namespace)
-    described = await client.workflow_service.describe_namespace(request, timeout=RPC_LIMIT)
-    return described.namespace_info.id
+    description = await client.workflow_service.describe_namespace(request, timeout=RPC_LIMIT)
+    return description.namespace_info.id
 
 
 async def queues_left_idle(client: Client, task_queue: str) -> list[str]:
-    """The same as `idle_queues`, to refuse by: a worker that has just started is waited for for a moment."""
-    for _ in range(_LOOKS_MORE):
+    """Like `find_unpolled_task_types`, but first wait briefly for a worker that has just started."""
+    for _ in range(_POLLER_RECHECKS):
         if not await idle_queues(client, task_queue):
             return []
-        await asyncio.sleep(_BETWEEN_LOOKS)
+        await asyncio.sleep(_POLLER_RECHECK_SECONDS)
     return await idle_queues(client, task_queue)
 
 
 async def idle_queues(client: Client, task_queue: str) -> list[str]:
-    """The kinds of tasks that no worker has asked this queue for lately: `workflow`, `activity`, both or none.
+    """Return the task types (`workflow`, `activity`) that have no recent poller on the queue.
 
-    A worker that was killed is believed to be there for up to three minutes more.
+    A killed worker still counts as a poller for up to three minutes.
     """
     kinds = {
         "workflow": TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW,
         "activity": TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
     }
-    answers = await asyncio.gather(*(_describe(client, task_queue, kind) for kind in kinds.values()))
-    return [name for name, answer in zip(kinds, answers, strict=True) if not _heard_lately(answer)]
+    responses = await asyncio.gather(*(_describe(client, task_queue, kind) for kind in kinds.values()))
+    return [name for name, response in zip(kinds, responses, strict=True) if not _heard_lately(response)]
 
 
 async def _describe(
@@ -169,15 +159,15 @@ async def _describe(
     return await client.workflow_service.describe_task_queue(request, timeout=RPC_LIMIT)
 
 
-def _heard_lately(answer: DescribeTaskQueueResponse) -> bool:
+def _heard_lately(response: DescribeTaskQueueResponse) -> bool:
     now = datetime.now(UTC)
-    return any(now - poller.last_access_time.ToDatetime(UTC) < SILENCE for poller in answer.pollers)
+    return any(now - poller.last_access_time.ToDatetime(UTC) < SILENCE for poller in response.pollers)
 
 
 async def _ask_for_namespace(client: Client) -> None:
     try:
         await namespace_id(client)
     except RPCError as error:
-        # Whether a namespace may be described is another right than to work in it.
+        # A client may be allowed to use a namespace but not to describe it.
         if error.status is not RPCStatusCode.PERMISSION_DENIED:
             raise

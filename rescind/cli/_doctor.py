@@ -1,4 +1,4 @@
-"""`rescind doctor`: what sagas need, looked at from here; each fault with the command or the line that mends it."""
+"""The `doctor` command, which checks the setup and suggests fixes."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from temporalio.service import RPCError
 from rescind.cli._connection import RPC_LIMIT, Server, idle_queues
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import opened
+from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
 from rescind.ledger import LedgerUnavailable
 from rescind.ledger._diagnostics import Login, login_of
@@ -26,18 +27,12 @@ from rescind.reconciliation._search_attributes import missing_attributes
 from rescind.recovery import SWEEP_ID
 
 _APART = timedelta(seconds=5)
-"""The ledger's clock alone decides, so this only misleads people who compare times."""
+"""Skew only misleads operators who compare timestamps: all decisions use the ledger's clock."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What was looked at and what was found.
-
-    Attributes:
-        what: What was looked at.
-        found: How it is.
-        remedy: What mends it; None where nothing is wrong.
-    """
+    """The result of one check. `remedy` is None if the check passed."""
 
     what: str
     found: str
@@ -47,18 +42,18 @@ class Finding:
 def doctor_command(
     app: typer.Typer, connect: Callable[[], Awaitable[Server]], ledger: Callable[[], str | None]
 ) -> None:
-    """Add the command."""
+    """Add the `doctor` command to `app`."""
 
+    @app.command(rich_help_panel=HelpPanel.MAINTAIN)
     def doctor(
         *,
-        task_queue: Annotated[
-            list[str] | None, typer.Option(help="A queue of your workflows; say it again for another.")
-        ] = None,
+        task_queue: Annotated[list[str] | None, typer.Option(help="Task queue to check. Repeatable.")] = None,
     ) -> None:
-        """Look whether everything is there that sagas need. Exit code 3: something is not; it says what mends it."""
-        raise typer.Exit(asyncio.run(_examine(connect, ledger, task_queue or [], Console())))
+        """Check Temporal, the ledger and the workers, and suggest fixes.
 
-    app.command()(doctor)
+        Exits with 3 if a check fails.
+        """
+        raise typer.Exit(asyncio.run(_examine(connect, ledger, task_queue or [], Console())))
 
 
 async def _examine(
@@ -73,7 +68,7 @@ async def _examine(
             code = ExitCode.NOT_CLEAN
         console.print(
             Text.assemble(
-                ("WRONG  " if finding.remedy else "ok     ", "bold red" if finding.remedy else "green"),
+                ("FAIL   " if finding.remedy else "ok     ", "bold red" if finding.remedy else "green"),
                 f"{finding.what}: {finding.found}",
             ),
             soft_wrap=True,
@@ -89,8 +84,8 @@ async def _findings(
     try:
         server = await connect()
     except Stopped as stopped:
-        what, _, remedy = str(stopped).partition("\n")
-        yield Finding("Temporal", what, remedy or what)
+        problem, _, remedy = str(stopped).partition("\n")
+        yield Finding("Temporal", problem, remedy or problem)
     else:
         async for finding in _of_temporal(server, queues):
             yield finding
@@ -112,22 +107,20 @@ async def _search_attributes(client: Client) -> Finding:
     try:
         missing, command = await missing_attributes(client)
     except RPCError as error:
-        return Finding("search attributes", f"the server does not say which there are ({error.message})")
+        return Finding("search attributes", f"not checked: cannot list them ({error.message})")
     if not missing:
-        return Finding("search attributes", "all are there")
+        return Finding("search attributes", "registered")
     return Finding("search attributes", f"{', '.join(missing)} missing", command)
 
 
 async def _workers(client: Client, queue: str) -> Finding:
     idle = await idle_queues(client, queue)
     if not idle:
-        return Finding(f"workers on {queue}", "at least one polls")
-    remedy = "Start a worker whose client has the RescindPlugin" + (
-        ": until then nobody undoes after the fact, sweeps, or tells people"
-        if queue == OPERATIONS_QUEUE
-        else ""
-    )
-    return Finding(f"workers on {queue}", f"none polls for {' and '.join(idle)} tasks", f"{remedy}.")
+        return Finding(f"workers on {queue}", "polling")
+    remedy = "Start a worker whose client has the RescindPlugin."
+    if queue == OPERATIONS_QUEUE:
+        remedy += " Until then, `undo`, the sweeper and alerts do not run."
+    return Finding(f"workers on {queue}", f"no poller for {' and '.join(idle)} tasks", remedy)
 
 
 async def _sweeper(client: Client) -> Finding:
@@ -136,44 +129,40 @@ async def _sweeper(client: Client) -> Finding:
     except RPCError:
         return Finding(
             "sweeper",
-            "it has no schedule, so nobody undoes what a terminated workflow has left",
-            "Start a worker with the plugin's own `sweeping`.",
+            "not scheduled, so the steps of terminated workflows are not undone",
+            "Start a worker with the plugin's default `sweeping` setting.",
         )
     if schedule.schedule.state.paused:
-        return Finding(
-            "sweeper", "it is paused", f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause"
-        )
+        return Finding("sweeper", "paused", f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause")
     last = max((action.started_at for action in schedule.info.recent_actions), default=None)
-    return Finding(
-        "sweeper", f"its last look began at {last:%H:%M:%S} UTC" if last else "it has not looked yet"
-    )
+    return Finding("sweeper", f"last sweep started at {last:%H:%M:%S} UTC" if last else "has not run yet")
 
 
 async def _of_ledger(dsn: str | None) -> AsyncIterator[Finding]:
     try:
         async with opened(dsn):
-            yield Finding("ledger", "it answers, and this program speaks its version")
+            yield Finding("ledger", "reachable, with a compatible schema version")
     except Stopped as stopped:
-        yield Finding("ledger", "it can't be used", str(stopped))
+        yield Finding("ledger", "unusable", str(stopped))
         return
-    with suppress(LedgerUnavailable):  # it has answered just now
+    with suppress(LedgerUnavailable):  # reachability was reported above
         login = await asyncio.to_thread(login_of, dsn or "")
         yield _clock(login.now)
         yield _role(login)
 
 
-def _clock(theirs: datetime) -> Finding:
-    apart = abs(datetime.now(UTC) - theirs)
-    if apart < _APART:
-        return Finding("clocks", "this machine's and the ledger's agree")
-    return Finding("clocks", f"the ledger's differs by {apart.total_seconds():.0f} s", "Set both by NTP.")
+def _clock(ledger_time: datetime) -> Finding:
+    skew = abs(datetime.now(UTC) - ledger_time)
+    if skew < _APART:
+        return Finding("clocks", "this machine and the ledger are in sync")
+    return Finding("clocks", f"{skew.total_seconds():.0f} s skew from the ledger", "Sync both with NTP.")
 
 
 def _role(login: Login) -> Finding:
     if not login.is_superuser:
-        return Finding("ledger's login", f"{login.name}, without an administrator's rights")
+        return Finding("ledger role", f"{login.name}, not a superuser")
     return Finding(
-        "ledger's login",
-        f"{login.name} is an administrator, who could change the record",
-        "Give workers a login of their own: rescind ledger install --dsn ADMINISTRATOR --worker NAME",
+        "ledger role",
+        f"{login.name} is a superuser and could modify the journal",
+        "Create a role for workers: rescind ledger install --dsn ADMIN_DSN --worker NAME",
     )

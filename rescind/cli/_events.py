@@ -1,4 +1,4 @@
-"""The record from which a saga can be rebuilt: every line of its journal."""
+"""Formats a saga's journal for the `events` command."""
 
 import json
 from collections.abc import Mapping
@@ -13,53 +13,44 @@ from rescind.ledger._report import inner
 from rescind.protocol._formatting import visible
 
 _SHOWN = (
-    *(
-        "state",
-        "tool",
-        "request",
-        "before",
-        "result",
-        "changed",
-        "attempt",
-        "undo_try",
-        "restoration",
-        "error",
-    ),
-    *("epoch", "owner", "who", "verdict", "note", "why", "outcome"),
+    *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),
+    *("error", "epoch", "owner", "who", "verdict", "note", "why", "outcome"),
 )
-"""What of a line people read; `--json` has all of it."""
+"""Journal fields shown in the table. `--json` prints all fields."""
 
 
 def events_as_json(view: SagaView) -> str:
-    """The lines, each with what it changed."""
+    """Return the journal entries as JSON."""
     return json.dumps(
         [
-            {"n": line.n, "at": line.at.isoformat(), "event": line.event, "body": line.body}
-            for line in view.journal
+            {"n": entry.n, "at": entry.at.isoformat(), "event": entry.event, "body": entry.body}
+            for entry in view.journal
         ],
         indent=2,
     )
 
 
 def events_table(view: SagaView) -> Table:
-    """The lines for a person: when, which statement, of which step, and what it changed."""
+    """Render the journal with one row per entry."""
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("", "UTC", "event", "step"):
         table.add_column(name, no_wrap=True)
-    table.add_column("what changed", overflow="fold")
-    for line in view.journal:
+    table.add_column("changes", overflow="fold")
+    for entry in view.journal:
         table.add_row(
-            str(line.n), f"{line.at:%m-%d %H:%M:%S}", line.event, *map(Text, _told(line, inner(view.id)))
+            str(entry.n), f"{entry.at:%m-%d %H:%M:%S}", entry.event, *map(Text, _told(entry, inner(view.id)))
         )
     return table
 
 
-def _told(line: JournalLine, saga: str) -> tuple[str, str]:
-    """The step of a line, and what it changed: of the effect, or of the saga itself."""
-    body = line.body if isinstance(line.body, dict) else {}
-    changed = {name: value for part in ("saga", "effect") for name, value in _object(body.get(part)).items()}
-    words = [f"{name}={_plain(value)}" for name, value in (body | changed).items() if name in _SHOWN]
-    return visible(str(body.get("key", "")).removeprefix(f"{saga}/")), ", ".join(words)
+def _told(entry: JournalLine, saga: str) -> tuple[str, str]:
+    """Return the entry's step name and its changes to the effect or saga."""
+    body = entry.body if isinstance(entry.body, dict) else {}
+    changed = {
+        name: value for section in ("saga", "effect") for name, value in _object(body.get(section)).items()
+    }
+    changes = [f"{name}={_plain(value)}" for name, value in (body | changed).items() if name in _SHOWN]
+    return visible(str(body.get("key", "")).removeprefix(f"{saga}/")), ", ".join(changes)
 
 
 def _object(value: JsonValue) -> Mapping[str, JsonValue]:

@@ -1,4 +1,4 @@
-"""The exit codes of the commands, and the one place where a process of theirs ends."""
+"""Exit codes and process exit for all commands."""
 
 import asyncio
 import logging
@@ -17,7 +17,7 @@ from rescind.protocol._formatting import visible
 
 
 class ExitCode(IntEnum):
-    """What a command's exit code says."""
+    """The exit code of a command. `NOT_CLEAN` means that an operator is needed, `OUR_BUG` an unexpected error."""
 
     DONE = 0
     UNDONE = 1
@@ -29,7 +29,7 @@ class ExitCode(IntEnum):
 
 
 class Stopped(Exception):
-    """A command can't go on; it ends with this message for a person and this exit code."""
+    """Ends a command: `run` prints the message to standard error and exits with `code`."""
 
     def __init__(self, message: str, code: ExitCode) -> None:
         super().__init__(message)
@@ -37,11 +37,10 @@ class Stopped(Exception):
 
 
 def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
-    """Run the command that the command line names, or a program's own coroutine, and end with its exit code.
+    """Run a Typer application or a coroutine, then exit the process with its exit code.
 
-    A command says its code by `raise typer.Exit(code)`, or by `Stopped` together with a message on
-    standard error. Wrong usage is 2, Ctrl-C is 130, and an exception that no command has thought of
-    is 70, with what to report.
+    A command sets the code by raising `typer.Exit` or `Stopped`; a coroutine returns it. Usage errors exit with 2,
+    Ctrl-C with 130, and unexpected exceptions with 70 and a traceback.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
@@ -50,35 +49,35 @@ def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
 
 
 def leave(code: int) -> NoReturn:
-    """Flush all output and end the process at once, without the interpreter's own ending.
+    """Flush all output and exit immediately, skipping interpreter shutdown.
 
-    Temporal's client has threads of its own, which crash a short-lived process at interpreter exit now and
-    then, and the exit code with it (sdk-python issue 300).
+    The Temporal client's threads occasionally crash a short-lived process during interpreter shutdown, which
+    replaces its exit code (sdk-python issue 300).
     """
     logging.shutdown()
     for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError):  # the reader is gone, or the stream is closed
+        with suppress(OSError, ValueError):  # broken pipe or closed stream
             stream.flush()
     os._exit(code)
 
 
 def _outcome(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
-    is_ours = isinstance(program, typer.Typer)
+    is_command = isinstance(program, typer.Typer)
     try:
         if not isinstance(program, typer.Typer):
             return asyncio.run(program)
         typer.main.get_command(program)()
-    except SystemExit as ended:
-        return ended.code if isinstance(ended.code, int) else ExitCode.DONE
+    except SystemExit as system_exit:
+        return system_exit.code if isinstance(system_exit.code, int) else ExitCode.DONE
     except Stopped as stopped:
         typer.echo(visible(str(stopped)), err=True)
         return stopped.code
     except KeyboardInterrupt:
-        if not is_ours:
+        if not is_command:
             typer.echo(f"Interrupted. {_GOES_ON}", err=True)
         return ExitCode.INTERRUPTED
-    except BaseException:  # noqa: BLE001  (this is the last one who can say anything)
-        if is_ours:
+    except BaseException:  # noqa: BLE001  (top-level handler)
+        if is_command:
             _say_what_to_report()
         else:
             traceback.print_exc()
@@ -87,14 +86,14 @@ def _outcome(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
     return ExitCode.DONE
 
 
-_GOES_ON = "A workflow that was started goes on without this program; `rescind list` shows its saga."
+_GOES_ON = "Any workflow that was started keeps running; `rescind list` shows its saga."
 
 
 def _say_what_to_report() -> None:
     with suppress(OSError):
         traceback.print_exc()
         typer.echo(
-            "\nThis is a bug in the command, not in what you asked for. A saga that was started goes on without it, "
-            "and nothing of it is lost. Please report the lines above, with the command that you gave.",
+            "\nThis is a bug in the command, not in your input. Any saga that was started keeps running. Please "
+            "report the traceback above and the command that you ran.",
             err=True,
         )

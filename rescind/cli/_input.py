@@ -1,4 +1,4 @@
-"""Reads a workflow's input from a file or from options, and says every problem of it in plain words."""
+"""Loads workflow input from a file or from options, and reports validation errors."""
 
 from __future__ import annotations
 
@@ -29,25 +29,20 @@ from rescind.protocol._formatting import visible
 M = TypeVar("M", bound=BaseModel)
 
 _SHOWN = 50
-"""Problems that are told at most."""
 
 
 def read_input(path: Path, model: type[M]) -> M:
-    """The input in a JSON or YAML file, or from standard input where the path is `-`.
+    """Load a JSON or YAML file as an instance of `model`. The path `-` means standard input.
 
     Raises:
-        Stopped: The file can't be read, or its content is not this model.
+        Stopped: The file is unreadable or its content is invalid.
     """
-    read = read_file(path)
-    return _checked(read.plain, model, source=called(path), read=read)
+    document = read_file(path)
+    return _checked(document.plain, model, source=called(path), read=document)
 
 
 def read_file(path: Path) -> Document:
-    """What a JSON or YAML file has, or standard input where the path is `-`.
-
-    Raises:
-        Stopped: It can't be read; the message says on which line, and what to write instead.
-    """
+    """Parse a JSON or YAML file (`-` for standard input), or raise `Stopped` with the line number and a fix."""
     try:
         return read_document(path)
     except Unreadable as error:
@@ -55,94 +50,91 @@ def read_file(path: Path) -> Document:
 
 
 def short_name(path: Path) -> str:
-    """A name for what a file starts: its own without its ending, or a new one for standard input."""
+    """Return a name for use in a workflow ID: the file's stem, or a random name for standard input."""
     return uuid.uuid4().hex[:8] if path == STANDARD_INPUT else path.stem
 
 
 def called(path: Path) -> str:
-    """A file as messages name it."""
+    """Return the file's name for use in messages."""
     return "Standard input" if path == STANDARD_INPUT else visible(str(path))
 
 
 def checked(plain: JsonValue, model: type[M], *, source: str) -> M:
-    """Plain data as a model, for a workflow that is about to be started; what can't be is refused.
+    """Validate a JSON value as the input of a new workflow and return it as an instance of `model`.
 
     Raises:
-        Stopped: It is not that model; the message names every problem.
+        Stopped: The value is invalid. The message names `source` and lists the problems.
     """
     return _checked(plain, model, source=source, read=None)
 
 
 def refuse_beside_file(context: typer.Context, *taken: str) -> None:
-    """Refuse options that were given beside `--file`, whose content would count in their place.
+    """Reject options that were passed together with `--file` and would be ignored.
 
     Args:
         context: The command's context.
-        taken: The parameters that are taken beside a file.
+        taken: Names of the parameters that are allowed with `--file`.
 
     Raises:
-        Stopped: There are some; the message names them.
+        Stopped: Other options were passed. The message lists them.
     """
-    given = [
+    conflicting = [
         parameter.opts[0]
         for parameter in context.command.params
         if parameter.name not in ("file", *taken)
         and (source := context.get_parameter_source(parameter.name or ""))
         and source.name == "COMMANDLINE"
     ]
-    if given:
+    if conflicting:
         raise _bad(
-            f"{', '.join(given)} can't stand beside --file. Write it into the file, or give options only."
+            f"{', '.join(conflicting)} cannot be combined with --file. Use either the file or options."
         )
 
 
-def _checked(plain: JsonValue, model: type[M], *, source: str, read: Document | None) -> M:
+def _checked(data: JsonValue, model: type[M], *, source: str, document: Document | None) -> M:
     try:
-        refuse_halves(plain)
-        made = _made(model, plain)
+        refuse_halves(data)
+        instance = _made(model, data)
     except Unreadable as error:
         raise _bad(f"{source}: {error}.") from None
     except ValidationError as error:
-        found = error.errors(include_url=False)
-        shown = "\n".join(f"  - {_in_words(model, each, read)}" for each in found[:_SHOWN])
-        more = f"\n  … and {len(found) - _SHOWN} more" if len(found) > _SHOWN else ""
-        raise _bad(f"{source} does not say what is needed:\n{shown}{more}") from None
-    for each in placeholders(plain):
-        field = ".".join(map(str, each.place))
-        typer.echo(
-            f"Note: {field} has {visible(each.written)}, which nobody fills in: it is taken as it stands.",
-            err=True,
-        )
-    return made
+        errors = error.errors(include_url=False)
+        problems = "\n".join(f"  - {_in_words(model, detail, document)}" for detail in errors[:_SHOWN])
+        more = f"\n  … and {len(errors) - _SHOWN} more" if len(errors) > _SHOWN else ""
+        raise _bad(f"{source} is invalid:\n{problems}{more}") from None
+    for placeholder in placeholders(data):
+        field, text = ".".join(map(str, placeholder.place)), visible(placeholder.written)
+        typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
+    return instance
 
 
-def _made(model: type[M], plain: JsonValue) -> M:
+def _made(model: type[M], data: JsonValue) -> M:
     try:
-        return made_to_start(model, plain)
+        return made_to_start(model, data)
     except ValidationError as error:
-        return made_to_start(model, _with_numbers(plain, error))
+        return made_to_start(model, _with_numbers(data, error))
 
 
-def _in_words(model: type[BaseModel], error: ErrorDetails, read: Document | None) -> str:
-    said = said_of(model, error)
-    words = said.about(".".join(map(str, error["loc"])))
-    line = read.places.lines.get(error["loc"]) if read else None
-    if read and isinstance(given := error["input"], float | bool):  # 42.00 is 42.0 by now
-        words = words.replace(str(given), read.places.written.get(error["loc"], str(given)), 1)
-    return f"{words}{f' (line {line})' if line else ''}{f'. {said.remedy}' if said.remedy else ''}"
+def _in_words(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:
+    problem = said_of(model, error)
+    message = problem.about(".".join(map(str, error["loc"])))
+    line = document.places.lines.get(error["loc"]) if document else None
+    if document and isinstance(value := error["input"], float | bool):  # parsing turned 42.00 into 42.0
+        message = message.replace(str(value), document.places.written.get(error["loc"], str(value)), 1)
+    return f"{message}{f' (line {line})' if line else ''}{f'. {problem.remedy}' if problem.remedy else ''}"
 
 
-def _with_numbers(plain: JsonValue, error: ValidationError) -> JsonValue:
-    """The same with a number in place of each text that is one and where one is needed: options are texts."""
-    mended = deepcopy(plain)
-    for each in error.errors(include_url=False):
-        *way, last = each["loc"] or ("",)
-        inner: Any = mended
-        for name in way:
-            inner = inner[name] if _has(inner, name) else None
-        if each["type"] in ("int_type", "float_type", "bool_type") and _has(inner, last):
-            inner[last] = _as_number(inner[last])
-    return mended
+def _with_numbers(data: JsonValue, error: ValidationError) -> JsonValue:
+    """Convert strings to numbers or booleans where the model needs them, because options arrive as strings."""
+    converted = deepcopy(data)
+    for detail in error.errors(include_url=False):
+        *parents, last = detail["loc"] or ("",)
+        container: Any = converted
+        for name in parents:
+            container = container[name] if _has(container, name) else None
+        if detail["type"] in ("int_type", "float_type", "bool_type") and _has(container, last):
+            container[last] = _as_number(container[last])
+    return converted
 
 
 def _has(value: object, name: str | int) -> bool:
@@ -150,7 +142,7 @@ def _has(value: object, name: str | int) -> bool:
 
 
 def _as_number(text: JsonValue) -> JsonValue:
-    """What a text says where that is exactly how JSON writes it, so that nothing is guessed."""
+    """Parse a string as JSON only if it round-trips exactly; otherwise return it unchanged."""
     with suppress(TypeError, ValueError):
         value: JsonValue = json.loads(str(text))
         if isinstance(text, str) and json.dumps(value) == text:

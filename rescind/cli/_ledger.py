@@ -1,4 +1,4 @@
-"""What the ledger has on record of a saga, found by the workflow's id or the saga's own."""
+"""Finds sagas in the ledger by workflow ID or saga ID."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -9,53 +9,46 @@ from rescind.ledger._report import inner, report_of, workflow_of
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import SagaState
 
-_MANY = 10_000  # sagas of one workflow id that are looked through
+_MANY = 10_000
 
 
 @asynccontextmanager
 async def opened(dsn: str | None) -> AsyncGenerator[Ledger]:
-    """The ledger, with one connection.
-
-    Raises:
-        Stopped: It is not named, does not answer, or is not installed.
-    """
+    """Open the ledger with one connection. Raise `Stopped` if it is unconfigured, unreachable or not installed."""
     if not dsn:
         raise Stopped(
-            "The ledger's address is not known, so nothing can be read from it. `rescind dev` runs one for your "
-            "project's folder; for another, set RESCIND_LEDGER_DSN to its connection string.",
+            "Cannot read the ledger: no DSN is configured. Run `rescind dev` or set RESCIND_LEDGER_DSN.",
             ExitCode.UNREACHABLE,
         )
     try:
         async with Ledger(dsn, connections=1) as ledger:
             yield ledger
     except LedgerError as error:
-        raise Stopped(f"The ledger can't be read: {error}", ExitCode.UNREACHABLE) from None
+        raise Stopped(f"Cannot read the ledger: {error}", ExitCode.UNREACHABLE) from None
 
 
-async def find(ledger: Ledger, named: str, namespace_id: str | None) -> SagaView | None:
-    """The newest saga of this workflow id, or the one saga of this full id; None if there is none.
+async def find(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
+    """Return the newest saga that matches `identifier`, or None.
 
-    Args:
-        ledger: The ledger.
-        named: A workflow id; or workflow id and first run id joined by '/', with the namespace's id before it or not.
-        namespace_id: The namespace to look in; None looks in all.
+    `identifier` is a workflow ID or `[NAMESPACE_ID/]WORKFLOW_ID/FIRST_RUN_ID`. If `namespace_id` is None, all
+    namespaces are searched.
     """
-    whole = await ledger.show(named)
-    if whole is not None:
-        return whole
-    for workflow_id in (named, workflow_of(f"/{named}")):
+    exact_match = await ledger.show(identifier)
+    if exact_match is not None:
+        return exact_match
+    for workflow_id in (identifier, workflow_of(f"/{identifier}")):
         for summary in await ledger.sagas_of(workflow_id, _MANY) if workflow_id else ():
-            here = namespace_id is None or summary.id.startswith(f"{namespace_id}/")
-            if here and named in (workflow_of(summary.id), inner(summary.id)):
+            in_namespace = namespace_id is None or summary.id.startswith(f"{namespace_id}/")
+            if in_namespace and identifier in (workflow_of(summary.id), inner(summary.id)):
                 return await ledger.show(summary.id)
     return None
 
 
 async def recorded(dsn: str | None, named: str) -> SagaReport | None:
-    """The report of a workflow's newest saga, as the ledger has it; None if it has none.
+    """Return the ledger's report of the newest saga with the workflow ID or saga ID `named`, or None.
 
     Raises:
-        Stopped: The ledger can't be read.
+        Stopped: The ledger cannot be read.
     """
     async with opened(dsn) as ledger:
         view = await find(ledger, named, None)
@@ -63,5 +56,5 @@ async def recorded(dsn: str | None, named: str) -> SagaReport | None:
 
 
 def needs_person(summary: SagaSummary) -> bool:
-    """Whether a saga that is not running and not done has effects that stand."""
+    """Return True if the saga is unwinding and has outstanding effects."""
     return summary.state is SagaState.UNWINDING and summary.standing > 0

@@ -1,29 +1,36 @@
-"""The command `rescind`: a project to begin with, its servers, and the operators' commands for any application."""
+"""The `rescind` console script."""
 
 import os
-from typing import NoReturn
+from importlib import metadata
+from typing import Annotated, NoReturn
+
+import typer
 
 from rescind.cli._connection import Server, connect, place, profile
 from rescind.cli._dev import dev
 from rescind.cli._doctor import doctor_command
 from rescind.cli._exit import run
 from rescind.cli._init import init
+from rescind.cli._ledger_admin import ledger_app
 from rescind.cli._operator_app import operators
-from rescind.ledger.__main__ import app as ledger_commands
+from rescind.cli._options import HelpPanel
 from rescind.ledger._discovery import servers_here
 
 
 async def server() -> Server:
-    """The server that the environment names, else the one that runs for this folder, else localhost:7233."""
-    found = servers_here()
+    """Connect to the configured server, or else this directory's dev server, or else localhost:7233."""
+    dev_servers = servers_here()
     client = await connect()
     return Server(
-        client, place(profile()), found.web_ui if found else None, os.environ.get("RESCIND_LEDGER_DSN")
+        client,
+        place(profile()),
+        dev_servers.web_ui if dev_servers else None,
+        os.environ.get("RESCIND_LEDGER_DSN"),
     )
 
 
 def ledger() -> str | None:
-    """The ledger's connection string."""
+    """Return the configured ledger DSN, or else that of this directory's dev server."""
     servers_here()
     return os.environ.get("RESCIND_LEDGER_DSN")
 
@@ -32,16 +39,29 @@ app = operators(
     server,
     ledger=ledger,
     command="rescind",
-    help="Take back what workflows did. `rescind init` makes a project to begin with, `rescind dev` runs its servers; "
-    "the other commands are for the sagas of any application, where TEMPORAL_ADDRESS and RESCIND_LEDGER_DSN say, or of "
-    "what runs for this folder.",
+    help="Inspect, approve and undo sagas on Temporal.\n\nCommands connect to TEMPORAL_ADDRESS and "
+    "RESCIND_LEDGER_DSN, or to the servers that `rescind dev` runs for the current directory.",
 )
-app.command()(init)
-app.command()(dev)
+app.command(rich_help_panel=HelpPanel.DEVELOP)(init)
+app.command(rich_help_panel=HelpPanel.DEVELOP)(dev)
 doctor_command(app, server, ledger)
-app.add_typer(ledger_commands, name="ledger")
+app.add_typer(ledger_app, name="ledger", rich_help_panel=HelpPanel.MAINTAIN)
+
+
+@app.callback(invoke_without_command=True)
+def handle_global_options(
+    context: typer.Context,
+    *,
+    version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False,
+) -> None:
+    """Handle the options that precede the command name."""
+    if version:
+        typer.echo(f"rescind {metadata.version('rescind')}")
+        raise typer.Exit
+    if context.invoked_subcommand is None:
+        context.fail("Missing command.")
 
 
 def main() -> NoReturn:
-    """Run the command that the command line names."""
+    """Run the `rescind` command."""
     run(app)

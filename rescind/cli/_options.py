@@ -1,7 +1,8 @@
-"""What several commands are given, and what they say of it in their help."""
+"""Options and help panels that several commands share."""
 
 import getpass
 from collections.abc import Awaitable, Callable
+from enum import StrEnum
 from typing import Annotated, TypeAlias
 
 import typer
@@ -10,35 +11,30 @@ from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
 
 Connect: TypeAlias = Callable[[], Awaitable[Server]]
-"""Connects to Temporal as the application does; raises `Stopped` when nobody answers."""
+"""Connects to Temporal. Raises `Stopped` if the server is unreachable."""
+
+Saga: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
+AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+Who: TypeAlias = Annotated[str | None, typer.Option(help="Name for the journal. Default: your login name.")]
+Note: TypeAlias = Annotated[str | None, typer.Option(help="Comment for the journal.")]
 
 
-Saga: TypeAlias = Annotated[
-    str, typer.Argument(metavar="SAGA", help="The workflow's id, or the saga's full id.")
-]
+class HelpPanel(StrEnum):
+    """The command groups of `--help`, in display order."""
 
-
-AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON for programs.")]
-
-
-Who: TypeAlias = Annotated[
-    str | None, typer.Option(help="Who says it, for the journal; by default your login name.")
-]
-
-
-Note: TypeAlias = Annotated[str | None, typer.Option(help="What was done, or why.")]
+    DEVELOP = "Get started"
+    RUN = "Run plans and agents"
+    INSPECT = "Inspect sagas"
+    APPROVE = "Approve irreversible steps"
+    RECOVER = "Undo and reconcile"
+    MAINTAIN = "Maintain the deployment"
 
 
 def login() -> str:
-    """The login name of who gives the command.
-
-    Raises:
-        Stopped: It is not known.
-    """
+    """Return the current user's login name, or raise `Stopped` if it is unknown."""
     try:
         return getpass.getuser()
     except (OSError, KeyError):
         raise Stopped(
-            "Your login name is not known, so nobody can see who says it. Nothing was sent. Give --who.",
-            ExitCode.BAD_INPUT,
+            "Cannot determine your login name. Nothing was sent. Pass --who.", ExitCode.BAD_INPUT
         ) from None

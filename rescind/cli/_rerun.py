@@ -1,4 +1,4 @@
-"""Other sagas of one workflow id: what is done already is done again only on purpose, and none is forgotten."""
+"""Finds earlier sagas with the same workflow ID, so that none is repeated or overlooked by accident."""
 
 from __future__ import annotations
 
@@ -17,29 +17,22 @@ from rescind.ledger._report import inner, is_done, of_workflow
 from rescind.protocol._formatting import visible
 from rescind.protocol._states import SagaState
 
-Again = Annotated[
-    bool, typer.Option("--again", help="Start it also where it is done already, and would be done twice.")
-]
+Again = Annotated[bool, typer.Option("--again", help="Run even if this workflow ID has already completed.")]
+"""The `--again` option, for commands that start a saga."""
 
 
 async def agree_to_repeat(server: Server, workflow_id: str, *, command: str) -> None:
-    """Ask whether what is done is to be done again; only a terminal can answer.
-
-    Raises:
-        Stopped: It is done and stands, and nobody has said yes. Nothing was started.
-    """
+    """Raise `Stopped` if the workflow ID has a committed saga, unless the user confirms a rerun on a terminal."""
     done = [saga for saga in await _sagas_of(server, workflow_id) if is_done(saga)]
     if not done:
         return
-    when = f"{done[0].started.astimezone():%Y-%m-%d %H:%M:%S}"
-    known = f"{workflow_id} is done already, since {when}, and stands."
-    if sys.stdin.isatty() and typer.confirm(f"{known} Do it once more?"):
+    started = f"{done[0].started.astimezone():%Y-%m-%d %H:%M:%S}"
+    notice = f"{workflow_id} has already completed (started {started}) and has not been undone."
+    if sys.stdin.isatty() and typer.confirm(f"{notice} Run it again?"):
         return
     undo = command_line(command, "undo", inner(done[0].id))
-    raise Stopped(
-        f"{known} Nothing was started. To do it once more, add --again. To undo it: {undo}",
-        ExitCode.BAD_INPUT,
-    )
+    message = f"{notice} Nothing was started. To run it again, add --again. To undo it: {undo}"
+    raise Stopped(message, ExitCode.BAD_INPUT)
 
 
 async def _sagas_of(server: Server, workflow_id: str) -> list[SagaSummary]:
@@ -49,22 +42,24 @@ async def _sagas_of(server: Server, workflow_id: str) -> list[SagaSummary]:
         async with opened(server.ledger) as ledger:
             return await of_workflow(ledger, await namespace_id(server.client), workflow_id)
     except (Stopped, RPCError) as error:
-        typer.echo(visible(f"Whether {workflow_id} is done already can't be told: {error}"), err=True)
+        typer.echo(visible(f"Cannot check whether {workflow_id} has already completed: {error}"), err=True)
         return []
 
 
-def others_that_stand(sagas: list[SagaSummary], but: str) -> list[SagaSummary]:
-    """The sagas that are over and of which something stands, without the one that is named."""
+def others_that_stand(sagas: list[SagaSummary], excluded_id: str) -> list[SagaSummary]:
+    """Return the finished sagas, other than `excluded_id`, that have outstanding effects."""
     return [
-        saga for saga in sagas if saga.id != but and saga.standing > 0 and saga.state is not SagaState.OPEN
+        saga
+        for saga in sagas
+        if saga.id != excluded_id and saga.standing > 0 and saga.state is not SagaState.OPEN
     ]
 
 
 def in_words(others: list[SagaSummary], command: str) -> str:
-    """That they stand, and what undoes each."""
+    """List the sagas with the command that undoes each."""
     lines = [
         f"  {command_line(command, 'undo', inner(saga.id))}   (since {saga.started.astimezone():%Y-%m-%d %H:%M:%S}, "
         f"{saga.standing} steps)"
         for saga in others
     ]
-    return "\n".join(["Earlier sagas of the same workflow id still stand. To undo each:", *lines])
+    return "\n".join(["Earlier sagas with this workflow ID are still applied. To undo them:", *lines])

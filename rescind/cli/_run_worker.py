@@ -1,4 +1,4 @@
-"""Runs a worker until it is told to stop, and lets it finish what it has begun."""
+"""Runs a worker with graceful shutdown on SIGTERM and Ctrl-C."""
 
 import asyncio
 import logging
@@ -23,9 +23,12 @@ from rescind.evidence._exception_utils import causes, said
 from rescind.ledger import LedgerError
 from rescind.protocol._formatting import visible
 
+_THREADS = 100  # Temporal's default limit on concurrent activities
+_KILLED = 128  # shells report death by signal as 128 plus the signal number
+
 
 def log_for_people() -> None:
-    """Log warnings and errors to standard error; tracebacks only for what no tool has raised."""
+    """Log warnings and errors to standard error, omitting the tracebacks of activity failures."""
     stream = logging.StreamHandler(sys.stderr)
     stream.setFormatter(_Lines("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
     logging.basicConfig(level=logging.WARNING, handlers=[stream])
@@ -34,27 +37,20 @@ def log_for_people() -> None:
 
 
 class _Lines(logging.Formatter):
-    """Adds where it was, and a failed activity's first cause instead of its traceback."""
+    """Prefixes the workflow and activity IDs, and replaces an activity's traceback with its root cause."""
 
     def format(self, record: logging.LogRecord) -> str:
-        where: dict[str, Any] = getattr(record, "temporal_activity", None) or getattr(
+        context: dict[str, Any] = getattr(record, "temporal_activity", None) or getattr(
             record, "temporal_workflow", {}
         )
-        words = [str(where[name]) for name in ("workflow_id", "activity_id") if name in where]
+        ids = [str(context[name]) for name in ("workflow_id", "activity_id") if name in context]
         line = logging.makeLogRecord(record.__dict__)
-        line.msg, line.args = ": ".join([*words, record.getMessage()]), ()
+        line.msg, line.args = ": ".join([*ids, record.getMessage()]), ()
         if record.exc_info and hasattr(record, "temporal_activity"):
-            first = [*causes(record.exc_info[1])][-1:]
-            line.msg += "".join(f": {type(each).__name__}: {said(each)}" for each in first)
+            root_cause = [*causes(record.exc_info[1])][-1:]
+            line.msg += "".join(f": {type(cause).__name__}: {said(cause)}" for cause in root_cause)
             line.exc_info, line.exc_text = None, None
         return visible(super().format(line))
-
-
-_THREADS = 100
-"""For activities that are no `async def`: as many as Temporal lets run at a time."""
-
-
-_KILLED = 128  # a shell's exit code for "ended by a signal" is this and the signal's number
 
 
 async def serve(
@@ -66,30 +62,29 @@ async def serve(
     console: Console | None = None,
     ready: Callable[[], None] | None = None,
 ) -> ExitCode:
-    """Work until SIGTERM or Ctrl-C, then finish the running steps.
+    """Run a worker until SIGTERM or Ctrl-C, then let running steps finish.
 
-    A second signal ends the process at once: its running steps count as unproven then, and another worker
-    finds out what became of them.
+    A second signal exits immediately. The outcome of running steps is then unknown until another worker settles them.
 
     Args:
-        server: A client that has the plugin, or the server with one.
-        workflows: The workflows to work on.
-        activities: Activities beside those of the tools; those that are no `async def` run in threads.
-        task_queue: The queue to poll.
-        console: Where people are told what goes on.
-        ready: Called when the worker polls; by default it is said that it does.
+        server: A client with the `RescindPlugin`, or a `Server` that holds one.
+        workflows: The workflows to register.
+        activities: Activities to register in addition to those of the tools. Synchronous ones run in threads.
+        task_queue: The task queue to poll.
+        console: The console for status messages.
+        ready: Called once the worker is polling. The default prints a message.
 
     Returns:
         0 after SIGTERM, 130 after Ctrl-C.
 
     Raises:
-        Stopped: The ledger can't be used, or the server will not have this worker.
+        Stopped: The ledger is unusable, or the server rejects the worker.
     """
     log_for_people()
     server = server_of(server) if isinstance(server, Client) else server
     console = console or Console()
     ready = ready or partial(
-        console.print, Text(f"The worker polls the task queue {task_queue!r}. Ctrl-C ends it.")
+        console.print, Text(f"The worker polls the task queue {task_queue!r}. Press Ctrl-C to stop.")
     )
     worker = Worker(
         server.client,
@@ -98,9 +93,9 @@ async def serve(
         activities=activities,
         activity_executor=ThreadPoolExecutor(_THREADS, "activity"),
     )
-    told = _Told(console, worker)
+    signals = _Told(console, worker)
     running = asyncio.ensure_future(worker.run())
-    stopping = asyncio.ensure_future(told.event.wait())
+    stopping = asyncio.ensure_future(signals.event.wait())
     asyncio.get_running_loop().call_later(0, _when_polling, worker, running, ready)
     try:
         await asyncio.wait({running, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -109,16 +104,16 @@ async def serve(
         await running
     except LedgerError as error:
         raise Stopped(
-            f"The worker was not started, since it can't use the ledger: {error}", ExitCode.UNREACHABLE
+            f"Cannot start the worker: the ledger is unusable. {error}", ExitCode.UNREACHABLE
         ) from None
     except RPCError as error:
         raise Stopped(
-            f"The server at {server.where} has no place for this worker: {error.message}",
+            f"The Temporal server at {server.where} rejected the worker: {error.message}",
             ExitCode.UNREACHABLE,
         ) from None
     finally:
         stopping.cancel()
-    return ExitCode.INTERRUPTED if told.first is signal.SIGINT else ExitCode.DONE
+    return ExitCode.INTERRUPTED if signals.first is signal.SIGINT else ExitCode.DONE
 
 
 def _when_polling(worker: Worker, running: asyncio.Future[None], ready: Callable[[], None]) -> None:
@@ -131,7 +126,7 @@ def _when_polling(worker: Worker, running: asyncio.Future[None], ready: Callable
 
 
 class _Told:
-    """What the process was told by signals."""
+    """Sets `event` on the first SIGTERM or SIGINT, and exits the process on the second."""
 
     def __init__(self, console: Console, worker: Worker) -> None:
         self.event = asyncio.Event()
@@ -143,16 +138,10 @@ class _Told:
 
     def _hear(self, number: signal.Signals) -> None:
         if self.first is not None:
-            self._console.print(
-                Text("Ended at once. Another worker finds out what became of the running steps.")
-            )
+            self._console.print(Text("Exiting immediately. Another worker will settle the running steps."))
             leave(_KILLED + number)
         self.first = number
         seconds = self._patience.total_seconds()
-        self._console.print(
-            Text(
-                f"Finishing the running steps, which takes {seconds:.0f} s at most; a second signal ends at once."
-            ),
-            soft_wrap=True,
-        )
+        message = f"Finishing the running steps (up to {seconds:.0f} s). A second signal exits immediately."
+        self._console.print(Text(message), soft_wrap=True)
         self.event.set()

@@ -1,4 +1,4 @@
-"""Starts one saga, if somebody is there to work on it."""
+"""Starts a saga's workflow after checking that a worker is available."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -19,17 +19,17 @@ from rescind.protocol._formatting import in_markdown
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A saga to be started.
+    """The workflow that `start` runs, and its options.
 
     Attributes:
-        workflow: The workflow's run method, or its name.
-        argument: Its one argument.
-        workflow_id: Its id.
-        task_queue: Where its workers poll.
-        summary: One line that the Web UI shows for it.
-        details: Markdown that the Web UI shows for it.
-        again: Whether it is started although another saga of this id is done and stands. False asks on a terminal, and
-            refuses elsewhere, with the word that the program has an option `--again`; None does not look.
+        workflow: The workflow's run method or type name.
+        argument: The workflow's only argument.
+        workflow_id: The workflow ID.
+        task_queue: The task queue to run on.
+        summary: A one-line summary for the Web UI.
+        details: Markdown details for the Web UI.
+        again: Whether to start even if the workflow ID has a committed saga. False prompts on a terminal, and
+            otherwise fails with a hint to pass `--again`. True and None skip the check.
     """
 
     workflow: Any
@@ -42,39 +42,39 @@ class Order:
 
 
 async def start(server: Server, order: Order, console: Console, *, command: str) -> ExitCode:
-    """Start a workflow with a saga, if a worker is there for it, and follow it to its end.
+    """Start a workflow and show its saga's progress until it ends.
 
     Args:
-        server: The server.
-        order: The saga.
-        console: Where it is shown.
-        command: This program, as a person would call it.
+        server: The Temporal connection.
+        order: The workflow and its options.
+        console: The console for progress and the final report.
+        command: How users invoke the program, for printed hints.
 
     Returns:
-        The exit code, as `follow` gives it.
+        0 if the saga completed, 1 if it was undone, 3 if it was not fully undone, or 130 after Ctrl-C.
 
     Raises:
-        Stopped: Nothing was started, or nobody has taken it up; the message says which.
+        Stopped: The workflow was not started, no worker picked it up, or the connection was lost.
     """
-    again = watch_again(command, order.workflow_id)
+    watch_command = watch_again(command, order.workflow_id)
     await require_worker(server, order.task_queue)
     if order.again is False:
         await agree_to_repeat(server, order.workflow_id, command=command)
-    handle = await _started(server, order, again)
+    handle = await _started(server, order, watch_command)
     console.print(Text(f"Started {handle.id} on the task queue {order.task_queue!r}."), soft_wrap=True)
-    return await follow(server, handle, console, again, command=command)
+    return await follow(server, handle, console, watch_command, command=command)
 
 
 def watch_again(command: str, workflow_id: str) -> str:
-    """The command that watches a saga again."""
+    """Return the shell command that watches the workflow."""
     return command_line(command, "watch", workflow_id)
 
 
 async def require_worker(server: Server | Client, task_queue: str) -> None:
-    """Refuse to begin what nobody would work on.
+    """Check that a worker is polling the task queue.
 
     Raises:
-        Stopped: No worker polls this queue, or the server can't tell. Nothing was started.
+        Stopped: The queue has no workflow poller or no activity poller, or the server cannot be queried.
     """
     if isinstance(server, Client):
         server = server_of(server)
@@ -82,48 +82,46 @@ async def require_worker(server: Server | Client, task_queue: str) -> None:
         idle = await queues_left_idle(server.client, task_queue)
     except RPCError as error:
         raise Stopped(
-            f"The Temporal server at {server.where} can't tell who polls {task_queue!r}: {error.message}. Nothing was "
-            "started.",
+            f"Cannot check for workers on {task_queue!r} at {server.where}: {error.message}. Nothing was started.",
             ExitCode.UNREACHABLE,
         ) from None
     if idle:
         raise Stopped(
             f"No worker polls the task queue {task_queue!r} at {server.where} for {' or '.join(idle)} tasks. Nothing "
-            "was started. Start a worker of this queue, or name the one that yours polls.",
+            "was started. Start a worker on this queue, or use the queue that your worker polls.",
             ExitCode.UNREACHABLE,
         )
 
 
-async def _started(server: Server, order: Order, again: str) -> WorkflowHandle[Any, Any]:
+async def _started(server: Server, options: Order, watch_command: str) -> WorkflowHandle[Any, Any]:
     try:
         return await server.client.start_workflow(
-            order.workflow,
-            order.argument,
-            id=order.workflow_id,
-            task_queue=order.task_queue,
-            static_summary=short(in_markdown(order.summary)),
-            static_details=order.details,
+            options.workflow,
+            options.argument,
+            id=options.workflow_id,
+            task_queue=options.task_queue,
+            static_summary=short(in_markdown(options.summary)),
+            static_details=options.details,
             rpc_timeout=RPC_LIMIT,
         )
     except WorkflowAlreadyStartedError:
         raise Stopped(
-            f"{order.workflow_id} runs already at {server.where}. Nothing was started, and the running one was left "
-            f"alone. To watch it: {again}",
+            f"{options.workflow_id} is already running at {server.where}. Nothing was started, and the running "
+            f"workflow is unaffected. To watch it: {watch_command}",
             ExitCode.BAD_INPUT,
         ) from None
     except RPCError as error:
-        raise _not_started(server, error, again) from None
+        raise _not_started(server, error, watch_command) from None
 
 
-def _not_started(server: Server, error: RPCError, again: str) -> Stopped:
+def _not_started(server: Server, error: RPCError, watch_command: str) -> Stopped:
     if error.status in AWAY:
         return Stopped(
-            f"The Temporal server at {server.where} did not answer when the saga was started: it may have been started "
-            f"or not. To see: {again}",
+            f"The Temporal server at {server.where} did not respond to the start request. The workflow may have "
+            f"started. To check: {watch_command}",
             ExitCode.UNREACHABLE,
         )
-    kind = "refused" if error.status is RPCStatusCode.INVALID_ARGUMENT else "did not take"
     return Stopped(
-        f"The Temporal server at {server.where} {kind} it: {error.message}. Nothing was started.",
+        f"The Temporal server at {server.where} rejected the workflow: {error.message}. Nothing was started.",
         ExitCode.BAD_INPUT if error.status is RPCStatusCode.INVALID_ARGUMENT else ExitCode.UNREACHABLE,
     )

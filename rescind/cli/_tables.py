@@ -1,4 +1,4 @@
-"""A saga's report as a person reads it in a terminal."""
+"""Renders saga reports, saga lists and undo previews for the terminal."""
 
 from collections.abc import Mapping, Sequence
 
@@ -19,20 +19,15 @@ from rescind.recovery._preview_workflow import Preview, UndoPreview
 _STYLES = {"high": "yellow", "critical": "bold red"}
 
 
-def foreseen(preview: Preview, *, part: bool) -> RenderableType:
-    """The steps in the order in which they would be undone, and what would be left.
-
-    Args:
-        preview: What was foreseen.
-        part: Whether only a part of the saga would be undone.
-    """
-    undone, of_all = len([step for step in preview.steps if not step.left]), len(preview.steps)
-    count = "1 step" if undone == of_all == 1 else f"{undone} steps"
-    count = count if undone == of_all else f"{undone} of {of_all} steps"
+def foreseen(preview: Preview, *, is_partial: bool) -> RenderableType:
+    """Render the steps in undo order, followed by the effects that would remain."""
+    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
+    count = "1 step" if undone == total == 1 else f"{undone} steps"
+    count = count if undone == total else f"{undone} of {total} steps"
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("step", "state", "risk", "can be undone"):
         table.add_column(name, no_wrap=True)
-    table.add_column("what", overflow="fold")
+    table.add_column("details", overflow="fold")
     for step in preview.steps:
         table.add_row(
             Text(step.step),
@@ -41,30 +36,26 @@ def foreseen(preview: Preview, *, part: bool) -> RenderableType:
             _window(step),
             _what(step),
         )
-    parts: list[RenderableType] = [Text(f"Its undo takes back {count}, in this order:", "bold"), table]
-    if part and preview.untouched:
-        parts.append(Text(f"Left alone: {', '.join(preview.untouched)}.", "dim"))
+    parts: list[RenderableType] = [Text(f"This undoes {count}, in this order:", "bold"), table]
+    if is_partial and preview.untouched:
+        parts.append(Text(f"Not affected: {', '.join(preview.untouched)}.", "dim"))
     if preview.takes_agreement:
-        parts.append(
-            Text("It waits until a second person agrees: what is critical is undone by nobody alone.", "bold")
-        )
+        parts.append(Text("Undoing a critical step requires approval from a second operator.", "bold"))
     left = [step for step in preview.steps if step.left]
     if left:
-        parts += [Text(""), Text("Would be left in the world:", "bold red")]
+        parts += [Text(""), Text("Would remain applied:", "bold red")]
         parts += [Text(f"  {step.step}: {step.left}") for step in left]
     return Group(*parts)
 
 
 def already_undone(report: SagaReport, step: str | None) -> RenderableType:
-    """That there is nothing to do, and what became of the saga."""
+    """Render the message for a saga or step that has nothing left to undo."""
+    message = f"Nothing to undo: {step or 'the saga'} is already undone or had no effect."
     if step is not None:
-        return Text(
-            f"Nothing of {step} stands: it is undone already, or took no effect. Nothing was touched."
-        )
-    words = "Nothing of it stands: it is undone already, or changed nothing. Nothing was touched."
+        return Text(message)
     if report.outcome is Outcome.LEFT:
-        words = "It is closed already, with something left standing by a person's word. Nothing was touched."
-    return Group(Text(words), Text(""), ending(report))
+        message = "Nothing to undo: the saga is closed, and an operator waived its remaining effects."
+    return Group(Text(message), Text(""), ending(report))
 
 
 def _window(step: UndoPreview) -> Text:
@@ -73,7 +64,7 @@ def _window(step: UndoPreview) -> Text:
     if step.window_left is None:
         return Text("at any time", "dim")
     if step.window_left < 0:
-        return Text(f"no more, for {in_time(-step.window_left)}", "red")
+        return Text(f"expired {in_time(-step.window_left)} ago", "red")
     return Text(f"for {in_time(step.window_left)} more")
 
 
@@ -100,26 +91,21 @@ _MARKS: Mapping[RecordState, tuple[str, str]] = {
 
 HEADLINES: Mapping[Outcome, tuple[str, str]] = {
     Outcome.RUNNING: ("running", "yellow"),
-    Outcome.COMPLETED: ("done: every step stands", "green"),
-    Outcome.UNDONE: ("undone: every step that took effect was taken back", "cyan"),
-    Outcome.CANCELED: ("cancelled: every step that took effect was taken back", "cyan"),
-    Outcome.INCOMPLETE: ("NOT CLEAN: something needs a person", "bold red"),
-    Outcome.LEFT: ("NOT CLEAN: closed, and something was left standing by a person's word", "bold red"),
+    Outcome.COMPLETED: ("done: all steps are applied", "green"),
+    Outcome.UNDONE: ("undone: all applied steps were rolled back", "cyan"),
+    Outcome.CANCELED: ("cancelled: all applied steps were rolled back", "cyan"),
+    Outcome.INCOMPLETE: ("NOT FULLY UNDONE: an operator is needed", "bold red"),
+    Outcome.LEFT: ("NOT FULLY UNDONE: closed after an operator waived some steps", "bold red"),
 }
 
 
 def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
-    """One row for each step, with what went wrong or was restored below what it does.
-
-    Args:
-        report: The report.
-        remarks: More about a step that is under way, by its name.
-    """
+    """Render one row per step. `remarks` maps the names of running steps to progress notes."""
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     table.add_column("")
     table.add_column("step", no_wrap=True)
     table.add_column("state", no_wrap=True)
-    table.add_column("what", overflow="fold")
+    table.add_column("details", overflow="fold")
     for step in report.steps:
         mark, style = _MARKS[step.state]
         table.add_row(
@@ -129,24 +115,24 @@ def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) ->
             _what_tables(step, (remarks or {}).get(step.step)),
         )
     if report.counts is None:
-        return table if report.steps else Text("  no step has begun", "dim")
+        return table if report.steps else Text("  no steps have started", "dim")
     counts = report.counts
-    words = f"  {counts.steps} steps, {counts.standing} standing, {counts.undone} undone; {len(report.steps)} of them:"
-    return Group(Text(words, "dim"), table)
+    message = f"  {counts.steps} steps, {counts.standing} applied, {counts.undone} undone; showing {len(report.steps)}:"
+    return Group(Text(message, "dim"), table)
 
 
 def state(step: StepReport) -> str:
-    """A step's state, and how well it was restored."""
+    """Format a step's state and its restoration grade."""
     name = step.state.value.replace("_", " ")
     return f"{name}: {step.restoration.grade.value}" if step.restoration else name
 
 
 def note(step: StepReport) -> str:
-    """What there is to say about a step beside its state; mostly nothing."""
+    """Return the step's pending approval, error or restoration detail, or an empty string."""
     if step.waits:
-        given, people = len(step.waits.given), step.waits.people
-        how_many = f" by {people} people ({given} have)" if people > 1 else ""
-        return f"waits for approval{how_many} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
+        received, required = len(step.waits.given), step.waits.people
+        progress = f" ({received} of {required} approvers)" if required > 1 else ""
+        return f"waits for approval{progress} until {step.waits.until.astimezone():%Y-%m-%d %H:%M}"
     if step.state is RecordState.RESOLVED and step.restoration and step.restoration.detail:
         return step.restoration.detail
     if step.error and step.state is not RecordState.APPLIED:
@@ -159,31 +145,31 @@ def note(step: StepReport) -> str:
 
 
 def line(step: StepReport, remark: str | None = None) -> str:
-    """A step in one line, for output that is no terminal."""
-    words = f"{_MARKS[step.state][0]} {step.step:<20} {state(step):<16} {step.summary}"
-    more = remark or note(step)
-    return f"{words} ({more})" if more else words
+    """Format a step as one line, for non-terminal output."""
+    message = f"{_MARKS[step.state][0]} {step.step:<20} {state(step):<16} {step.summary}"
+    detail = remark or note(step)
+    return f"{message} ({detail})" if detail else message
 
 
 def ending(report: SagaReport) -> RenderableType:
-    """The whole report: the headline, the first error, every step, and what is left."""
-    words, style = HEADLINES[report.outcome]
+    """Render the outcome, the original error, the steps and any remaining effects."""
+    message, style = HEADLINES[report.outcome]
     if report.outcome is Outcome.COMPLETED and any(step.state is RecordState.UNDONE for step in report.steps):
-        words = "done, and partly undone since: the other steps stand"
-    parts: list[RenderableType] = [Text(words, style)]
+        message = "done, then partly undone: the other steps remain applied"
+    parts: list[RenderableType] = [Text(message, style)]
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(why_undone(report.failed_at, report.error)))
     parts += [Text(""), steps_table(report)]
     if report.left:
-        parts += [Text(""), Text("Left in the world, or nobody knows:", "bold red")]
+        parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
         parts += [
-            Text(f"  {step.step}: {step.summary} is {state(step)}: {note(step) or 'no reason known'}")
+            Text(f"  {step.step}: {step.summary} is {state(step)}: {note(step) or 'reason unknown'}")
             for step in report.left
         ]
     if report.beside and report.outcome in _UNDOING:
         parts += [
             Text(""),
-            Text("Ran in the saga's block, and has no undo here:", "yellow"),
+            Text("Untracked calls in the saga block (not undone):", "yellow"),
             Text(f"  {', '.join(report.beside)}"),
         ]
     return Group(*parts)
@@ -193,31 +179,28 @@ _UNDOING = frozenset({Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE, Outc
 
 
 def sagas_table(sagas: Sequence[tuple[str, str, SagaSummary]]) -> RenderableType:
-    """Sagas by what names them and what they are, newest first.
-
-    No column is cut to the terminal's width: ids are last and whole, to be copied.
-    """
+    """Render (ID, status, summary) rows. The ID comes last and is never truncated, so that it can be copied."""
     rows = [
         (
             f"{saga.started.astimezone():%Y-%m-%d %H:%M:%S}",
-            is_now,
+            status,
             str(saga.effects),
             str(saga.standing),
-            named,
+            identifier,
         )
-        for named, is_now, saga in sagas
+        for identifier, status, saga in sagas
     ]
     widths = [max(map(len, column)) for column in zip(_COLUMNS, *rows, strict=True)]
     lines = (Text(_in_columns(row, widths), "red" if row[1] in _WRONG else "") for row in rows)
     return Group(Text(_in_columns(_COLUMNS, widths), "bold"), *lines)
 
 
-_COLUMNS = ("started", "state", "steps", "standing", "saga")
+_COLUMNS = ("started", "state", "steps", "outstanding", "saga")
 
 
 def _in_columns(row: Sequence[str], widths: Sequence[int]) -> str:
-    started, state, steps, standing, _ = widths
-    return f"{row[0]:{started}}  {row[1]:{state}}  {row[2]:>{steps}}  {row[3]:>{standing}}  {row[4]}"
+    started, state, steps, outstanding, _ = widths
+    return f"{row[0]:{started}}  {row[1]:{state}}  {row[2]:>{steps}}  {row[3]:>{outstanding}}  {row[4]}"
 
 
 _IN_WORDS: Mapping[SagaState, str] = {
@@ -227,16 +210,12 @@ _IN_WORDS: Mapping[SagaState, str] = {
     SagaState.UNWINDING: "being undone",
     SagaState.CLOSED: Shown.UNDONE,
 }
-
-
 _CLOSED_UNCLEAN = "closed, not clean"
-
-
 _WRONG = (Shown.NEEDS_PERSON, _CLOSED_UNCLEAN)
 
 
 def in_words(saga: SagaSummary) -> str:
-    """What a saga is, in the words of the report and of the Web UI's list; `--json` has the ledger's."""
+    """Return the saga's status, using the Web UI's search attribute values. `--json` prints the ledger state."""
     if needs_person(saga):
         return Shown.NEEDS_PERSON
     return _CLOSED_UNCLEAN if saga.left_standing else _IN_WORDS[saga.state]
@@ -244,6 +223,6 @@ def in_words(saga: SagaSummary) -> str:
 
 def _what_tables(step: StepReport, remark: str | None) -> Text:
     text = Text(step.summary)
-    if more := remark or note(step):
-        text.append(f"\n{more}", "red" if step.error and not step.restoration else "dim")
+    if detail := remark or note(step):
+        text.append(f"\n{detail}", "red" if step.error and not step.restoration else "dim")
     return text

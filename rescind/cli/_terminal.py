@@ -1,4 +1,4 @@
-"""What a terminal is told: text of others stays text there, and hints can be pasted into a shell."""
+"""Escapes untrusted text for the terminal and quotes commands for the shell."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from rich import text
 from rescind.protocol._formatting import visible
 
 _PLAIN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
-"""Words that a shell takes as they are; a number sign begins a comment only where a word begins."""
+"""Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
 
 
 class Text(text.Text):
-    """Rich's text, in which control characters are shown and not obeyed, so that none wipes what stands there."""
+    """Rich text that escapes control characters, so that untrusted text cannot overwrite earlier output."""
 
     def __init__(self, text: str = "", *style: Any, **options: Any) -> None:
         super().__init__(visible(text), *style, **options)
 
     def append(self, text: text.Text | str, style: Any = None) -> Self:
-        """Add words in a style of their own."""
+        """Append escaped text with an optional style."""
         super().append(visible(text) if isinstance(text, str) else text, style)
         return self
 
 
-def command_line(command: str, *words: str) -> str:
-    """A command to be pasted: the words are the program's whatever is in them; `command` is as people write it."""
+def command_line(command: str, *args: str) -> str:
+    """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
     return " ".join(
         (
             *([command] if command else []),
-            *(word if _PLAIN.fullmatch(word) else shlex.quote(word) for word in words),
+            *(arg if _PLAIN.fullmatch(arg) else shlex.quote(arg) for arg in args),
         )
     )

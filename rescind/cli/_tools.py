@@ -1,4 +1,4 @@
-"""The command that shows the catalogue, and exports it for models and their hosts."""
+"""The `tools` command, which lists the catalogue or exports it as LLM tool definitions."""
 
 import json
 from collections.abc import Callable, Iterable, Sequence
@@ -11,6 +11,7 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import Risk
@@ -27,14 +28,13 @@ from rescind.plans import (
 )
 
 Tools = Callable[[], Iterable[AnyTool]]
-"""The application's tools, asked for when they are needed: their providers' clients take long to load."""
-
+"""Returns the application's tools. Called lazily because provider clients are slow to import."""
 
 _STYLES = {Risk.LOW: "green", Risk.MEDIUM: "yellow", Risk.HIGH: "red", Risk.CRITICAL: "bold red"}
 
 
 class Form(StrEnum):
-    """Whose form of a tool's definition."""
+    """A format for exported tool definitions."""
 
     OPENAI = "openai"
     ANTHROPIC = "anthropic"
@@ -49,63 +49,56 @@ _FORMS: dict[Form, Callable[[Iterable[CatalogueEntry]], list[dict[str, Any]]]] =
 
 
 def tools_command(app: typer.Typer, tools: Tools, *, grade_of: GradeOf = unverified) -> None:
-    """Give an application the command `tools`."""
+    """Add the `tools` command, which lists or exports the tools, to an application's command line."""
 
-    @app.command(name="tools")
+    @app.command(name="tools", rich_help_panel=HelpPanel.RUN)
     def show(
-        names: Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Only these.")] = None,
+        names: Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Tools to show.")] = None,
         *,
-        as_json: Annotated[bool, typer.Option("--json", help="Print JSON with the schemas.")] = False,
-        form: Annotated[
-            Form | None, typer.Option("--format", help="Print JSON as this kind of host takes tools.")
-        ] = None,
+        as_json: Annotated[bool, typer.Option("--json", help="Print JSON, including schemas.")] = False,
+        form: Annotated[Form | None, typer.Option("--format", help="Export definitions for an API.")] = None,
     ) -> None:
-        """Show the tools that a plan may use, how each is undone, and who has to approve it."""
-        picked = chosen(entries(tools(), grade_of), names or ())
+        """List the available tools, their undo and required approvals."""
+        selected = chosen(entries(tools(), grade_of), names or ())
         if form:
-            typer.echo(json.dumps(_FORMS[form](picked), indent=2))
+            typer.echo(json.dumps(_FORMS[form](selected), indent=2))
         elif as_json:
-            plain = [entry.model_dump(mode="json", by_alias=True) for entry in picked]
-            typer.echo(json.dumps(plain, indent=2))
+            definitions = [entry.model_dump(mode="json", by_alias=True) for entry in selected]
+            typer.echo(json.dumps(definitions, indent=2))
         else:
-            Console().print(_listed(picked))
+            Console().print(_listed(selected))
 
 
 def chosen(catalogue: Sequence[CatalogueEntry], names: Sequence[str]) -> list[CatalogueEntry]:
-    """The tools of these names, or all where none is named.
-
-    Raises:
-        Stopped: There is no such tool; the message has the nearest names.
-    """
+    """Return the named tools, or all tools if `names` is empty. Raise `Stopped` for an unknown name."""
     require_known(catalogue, names)
     known = {entry.name: entry for entry in catalogue}
     return [known[name] for name in names] if names else list(catalogue)
 
 
 def require_known(tools: Iterable[AnyTool | CatalogueEntry], names: Iterable[str]) -> None:
-    """Refuse a name that no tool has.
-
-    Raises:
-        Stopped: There is no such tool; the message has the nearest names.
-    """
+    """Raise `Stopped`, suggesting similar names, if a tool name is unknown."""
     known = {tool.name for tool in tools}
     for name in names:
         if name not in known:
-            words = f"There is no tool {name!r}.{nearest(name, known)} Nothing was started."
-            raise Stopped(words, ExitCode.BAD_INPUT)
+            message = f"There is no tool {name!r}.{nearest(name, known)} Nothing was started."
+            raise Stopped(message, ExitCode.BAD_INPUT)
 
 
 def _listed(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
-    """A line of facts for each tool, and below it what it does and lacks, so that a narrow terminal has room for it."""
+    """Render one row per tool, with its description and warnings underneath to suit narrow terminals."""
     width = max((len(entry.name) for entry in catalogue), default=0)
     parts: list[RenderableType] = [Text(f"{'tool':<{width}}  class          risk      undo", "bold")]
     for entry in catalogue:
         line = Text(f"{entry.name:<{width}}  {entry.tool_class.value:<13}  ")
         line.append(f"{entry.risk.value:<8}", _STYLES[entry.risk])
         check = " Checked before the call." if entry.is_checked else ""
-        does = Text(f"{entry.description}{check}", "dim")
-        lacks = [Text(f"It has {each}.", "yellow") for each in entry.lacks]
-        parts += [line.append(f"  {_undo(entry)}"), *(Padding(each, (0, 0, 0, 4)) for each in (does, *lacks))]
+        description = Text(f"{entry.description}{check}", "dim")
+        warnings = [Text(f"It has {text}.", "yellow") for text in entry.lacks]
+        parts += [
+            line.append(f"  {_undo(entry)}"),
+            *(Padding(text, (0, 0, 0, 4)) for text in (description, *warnings)),
+        ]
     return Group(*parts)
 
 
@@ -113,7 +106,7 @@ def _undo(entry: CatalogueEntry) -> str:
     if entry.tool_class is ToolClass.READ:
         return "not needed"
     if entry.grade is None:
-        return f"none; {'two people are' if entry.approvals > 1 else 'a person is'} asked"
+        return f"none; needs {'two approvals' if entry.approvals > 1 else 'approval'}"
     window = f" for {_days(entry.undo_within)}" if entry.undo_within else ""
     return f"{entry.grade.value}{window}"
 

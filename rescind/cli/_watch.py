@@ -1,4 +1,4 @@
-"""Follows a saga in the terminal until it ends, and says how it ended."""
+"""Shows a saga's progress in the terminal and reports its outcome."""
 
 import asyncio
 import time
@@ -43,19 +43,25 @@ CODES: Mapping[Outcome, ExitCode] = {
     Outcome.LEFT: ExitCode.NOT_CLEAN,
     Outcome.RUNNING: ExitCode.NOT_CLEAN,
 }
-
-
 _NAMED_BY_US = ("SagaUndone", "UndoIncomplete")
+AWAY = (RPCStatusCode.UNAVAILABLE, RPCStatusCode.DEADLINE_EXCEEDED, RPCStatusCode.CANCELLED)
+NOT_NOW = (RPCStatusCode.DEADLINE_EXCEEDED, RPCStatusCode.CANCELLED, RPCStatusCode.FAILED_PRECONDITION)
+QUERY_LIMIT = timedelta(seconds=3)
+TAKE_UP_LIMIT = 6.0  # an idle worker picks up a workflow within 0.1 seconds
+BELIEVED = 2  # a busy worker may miss one query
+PACES = ((15.0, 0.4), (60.0, 1.0))  # (until this many seconds have elapsed, seconds between polls)
+SLOW = 3.0
+_GOES_ON = "a worker is responding; the saga continues"
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """How a saga ended.
+    """The final state of a saga.
 
     Attributes:
-        report: Its report.
-        result: What the workflow returned, as JSON, if it completed.
-        remark: What a person should know beside the report.
+        report: The final report.
+        result: The workflow's result as JSON, if it completed.
+        remark: A warning to print below the report.
     """
 
     report: SagaReport
@@ -64,17 +70,12 @@ class Closed:
 
     @property
     def code(self) -> ExitCode:
-        """The exit code that says it."""
+        """The exit code for the saga's outcome."""
         return CODES[self.report.outcome]
 
 
 async def closed(server: Server, handle: WorkflowHandle[Any, Any]) -> Closed:
-    """Wait until the workflow is closed, and tell how its saga ended.
-
-    Raises:
-        temporalio.service.RPCError: The server does not answer any more.
-        Stopped: It was a plan or an agent, and the worker has refused it.
-    """
+    """Wait for the workflow to close. Raise `Stopped` if the worker rejected its plan or agent input."""
     try:
         result = await handle.result()
     except WorkflowFailureError as error:
@@ -90,13 +91,13 @@ async def _failed(server: Server, handle: WorkflowHandle[Any, Any], cause: BaseE
         try:
             return Closed(SagaReport.model_validate(cause.details[0]))
         except ValidationError:
-            pass  # an older or a newer report; the ledger has it, too
+            pass  # a report from another version; fall back to the ledger
     report = await _on_record(server, handle)
     error = report.error or (deepest(cause) if isinstance(cause, FailureError) else str(cause))
     steps = [step.model_copy(update={"compensation": _compensation(step)}) for step in report.steps]
     outcome = _believed(steps, cause)
-    known = {"outcome": outcome, "error": error, "steps": steps}
-    return Closed(report.model_copy(update=known), remark=_remark(cause, outcome))
+    updates = {"outcome": outcome, "error": error, "steps": steps}
+    return Closed(report.model_copy(update=updates), remark=_remark(cause, outcome))
 
 
 def _compensation(step: StepReport) -> Compensation:
@@ -107,7 +108,7 @@ def _compensation(step: StepReport) -> Compensation:
 
 
 def _believed(steps: list[StepReport], cause: BaseException) -> Outcome:
-    """What is said of a saga whose workflow could not say it: undone only where nothing is known to stand."""
+    """Infer an outcome that the workflow did not report. It is undone only if no effect is outstanding."""
     if any(step.compensation is Compensation.FAILED for step in steps):
         return Outcome.INCOMPLETE
     return Outcome.CANCELED if isinstance(cause, CancelledError) else Outcome.UNDONE
@@ -117,20 +118,23 @@ def _remark(cause: BaseException, outcome: Outcome) -> str | None:
     if outcome is not Outcome.INCOMPLETE:
         return None
     return (
-        f"The workflow was closed before it could undo its steps ({type(cause).__name__}), or somebody else undoes "
-        "them now. The table says what is known to stand."
+        f"The workflow closed before it could undo its steps ({type(cause).__name__}), or another workflow is "
+        "undoing them. The table shows their last known state."
     )
 
 
 async def _on_record(server: Server, handle: WorkflowHandle[Any, Any]) -> SagaReport:
-    """The ledger's report in the history's words; where there is no ledger to read, the history's report."""
-    told = await told_by_history(server, handle, await handle.describe())
-    kept = await _kept(server, told.saga)
-    if kept is None:
-        return told
-    words = {step.step: step.summary for step in told.steps}
-    steps = [step.model_copy(update={"summary": words.get(step.step, step.summary)}) for step in kept.steps]
-    return kept.model_copy(update={"steps": steps})
+    """Return the ledger's report with step summaries from history, or the history's report without a ledger."""
+    from_history = await told_by_history(server, handle, await handle.describe())
+    from_ledger = await _kept(server, from_history.saga)
+    if from_ledger is None:
+        return from_history
+    summaries = {step.step: step.summary for step in from_history.steps}
+    steps = [
+        step.model_copy(update={"summary": summaries.get(step.step, step.summary)})
+        for step in from_ledger.steps
+    ]
+    return from_ledger.model_copy(update={"steps": steps})
 
 
 async def _kept(server: Server, saga: str) -> SagaReport | None:
@@ -140,36 +144,18 @@ async def _kept(server: Server, saga: str) -> SagaReport | None:
         async with opened(server.ledger) as ledger:
             view = await ledger.show(f"{await namespace_id(server.client)}/{saga}")
     except Stopped:
-        return None  # without a ledger the history still tells what was done
+        return None  # the caller falls back to the workflow history
     return report_of(view) if view else None
 
 
 Closing: TypeAlias = Callable[[Server, WorkflowHandle[Any, Any]], Coroutine[Any, Any, Closed]]
 
 
-TAKE_UP_LIMIT = 6.0  # seconds until a worker should have begun; an idle one does within a tenth of one
-
-
-BELIEVED = 2  # looks without an answer before trouble is told: a busy worker may miss one
-
-
-PACES = (
-    (15.0, 0.4),
-    (60.0, 1.0),
-)  # seconds between two looks in the first 15 seconds, and in the first minute
-
-
-SLOW = 3.0
-
-
-AWAY = (RPCStatusCode.UNAVAILABLE, RPCStatusCode.DEADLINE_EXCEEDED, RPCStatusCode.CANCELLED)
-
-
 async def follow(
     server: Server,
     handle: WorkflowHandle[Any, Any],
     console: Console,
-    again: str,
+    watch_command: str,
     *,
     closing: Closing = closed,
     command: str | None = None,
@@ -177,30 +163,28 @@ async def follow(
     """Show a saga until it ends, then print its report.
 
     Args:
-        server: The server.
+        server: The Temporal connection.
         handle: The saga's workflow.
-        console: Where it is shown.
-        again: The command that watches it again.
-        closing: Waits for its end and tells how it ended.
-        command: The program as a person calls it, for the hint how a step that waits for people is approved.
+        console: The console to print to.
+        watch_command: The shell command that resumes watching.
+        closing: Waits for the workflow to close and returns the saga's final state.
+        command: How users invoke the program, for approval hints.
 
     Returns:
-        0 done, 1 undone, 3 not clean, 130 after Ctrl-C: the saga goes on then.
+        The exit code for the outcome, or 130 after Ctrl-C, which leaves the saga running.
 
     Raises:
-        Stopped: No worker has begun with it, there is no such workflow, or the server is gone.
+        Stopped: The workflow does not exist, no worker picked it up, or the server is unreachable.
     """
     try:
-        end = await _watch(server, handle, console, closing, (again, command))
+        result = await _watch(server, handle, console, closing, (watch_command, command))
     except asyncio.CancelledError:
-        console.print(
-            Text(f"\nThe saga goes on without this command. To watch it again: {again}"), soft_wrap=True
-        )
+        console.print(Text(f"\nThe saga keeps running. To watch it again: {watch_command}"), soft_wrap=True)
         return ExitCode.INTERRUPTED
     except RPCError as error:
-        raise _lost(error, handle.id, server, again) from None
-    _tell(server, handle, console, end)
-    return end.code
+        raise _lost(error, handle.id, server, watch_command) from None
+    _tell(server, handle, console, result)
+    return result.code
 
 
 async def _watch(
@@ -210,125 +194,110 @@ async def _watch(
     closing: Closing,
     hints: tuple[str, str | None],
 ) -> Closed:
-    again, command = hints
-    began, unanswered = time.monotonic(), 0
-    end = asyncio.ensure_future(closing(server, handle))
+    watch_command, command = hints
+    started_at, missed_polls = time.monotonic(), 0
+    result = asyncio.ensure_future(closing(server, handle))
     try:
-        with screen(console) as shown:
-            while not end.done():
-                asked_at = time.monotonic()
-                seen = _with_hints(await look(server, handle), handle.id, command)
-                unanswered = unanswered + 1 if seen.trouble else 0
-                shown.show(seen if unanswered >= BELIEVED else replace(seen, trouble=None))
-                if not seen.taken_up and asked_at - began > TAKE_UP_LIMIT and not end.done():
-                    raise _not_taken_up(handle.id, again)
-                await asyncio.wait({end}, timeout=_pace(time.monotonic() - began))
-        return await end
+        with screen(console) as display:
+            while not result.done():
+                polled_at = time.monotonic()
+                progress = _with_hints(await look(server, handle), handle.id, command)
+                missed_polls = missed_polls + 1 if progress.stall_reason else 0
+                display.show(progress if missed_polls >= BELIEVED else replace(progress, stall_reason=None))
+                if not progress.picked_up and polled_at - started_at > TAKE_UP_LIMIT and not result.done():
+                    raise _not_taken_up(handle.id, watch_command)
+                await asyncio.wait({result}, timeout=_pace(time.monotonic() - started_at))
+        return await result
     finally:
-        end.cancel()
+        result.cancel()
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What was seen.
+    """The result of polling a running saga once.
 
     Attributes:
         report: The steps so far.
-        by_worker: Whether a worker has answered; otherwise the steps are those of the history.
-        taken_up: Whether any worker has ever begun to work on the workflow.
-        remarks: What is under way, by step: failed attempts and their errors.
-        trouble: What keeps the saga from going on, for people; mostly None.
+        from_query: Whether a worker responded to the query. Otherwise the steps come from history.
+        picked_up: Whether a worker has ever started a task of this workflow.
+        remarks: The current attempt and last error of each retrying step.
+        stall_reason: Why the saga is not progressing, or None.
     """
 
     report: SagaReport
-    by_worker: bool
-    taken_up: bool
+    from_query: bool
+    picked_up: bool
     remarks: Mapping[str, str] = field(default_factory=dict[str, str])
-    trouble: str | None = None
+    stall_reason: str | None = None
 
 
-def _with_hints(seen: Look, workflow_id: str, command: str | None) -> Look:
-    """The look with the command by which each step that waits for people is approved."""
+def _with_hints(progress: Look, workflow_id: str, command: str | None) -> Look:
+    """Add the `approve` command to the remarks of each step that is waiting for approval."""
     if command is None:
-        return seen
+        return progress
     hints = {
         step.step: f"{note(step)}: {command_line(command, 'approve', workflow_id, '--step', step.step)}"
-        for step in seen.report.steps
+        for step in progress.report.steps
         if step.waits
     }
-    return replace(seen, remarks={**seen.remarks, **hints})
+    return replace(progress, remarks={**progress.remarks, **hints})
 
 
 def _pace(elapsed: float) -> float:
     return next((pause for limit, pause in PACES if elapsed < limit), SLOW)
 
 
-def _tell(server: Server, handle: WorkflowHandle[Any, Any], console: Console, end: Closed) -> None:
-    console.print(ending(end.report))
-    if end.remark:
-        console.print(Text(f"\n{end.remark}", "yellow"), soft_wrap=True)
+def _tell(server: Server, handle: WorkflowHandle[Any, Any], console: Console, result: Closed) -> None:
+    console.print(ending(result.report))
+    if result.remark:
+        console.print(Text(f"\n{result.remark}", "yellow"), soft_wrap=True)
     if page := server.page(handle.id):
         console.print(Text(f"\n{page}"), soft_wrap=True)
 
 
-def _not_taken_up(workflow_id: str, again: str) -> Stopped:
+def _not_taken_up(workflow_id: str, watch_command: str) -> Stopped:
     return Stopped(
-        f"The saga {workflow_id} was started, and no worker has begun with it in {TAKE_UP_LIMIT:.0f} seconds. Nothing "
-        f"has been done yet; it begins as soon as a worker polls its task queue. To watch it then: {again}",
+        f"The saga {workflow_id} was started, but no worker picked it up in {TAKE_UP_LIMIT:.0f} seconds. "
+        f"No step has run yet; it will run once a worker polls its task queue. To watch it: {watch_command}",
         ExitCode.UNREACHABLE,
     )
 
 
-def _lost(error: RPCError, workflow_id: str, server: Server, again: str) -> Stopped:
+def _lost(error: RPCError, workflow_id: str, server: Server, watch_command: str) -> Stopped:
     if error.status is RPCStatusCode.NOT_FOUND:
         return Stopped(
             f"There is no workflow {workflow_id!r} at {server.where}. Nothing was started.",
             ExitCode.BAD_INPUT,
         )
-    what = "does not answer any more" if error.status in AWAY else f"answered with an error: {error.message}"
+    problem = "stopped responding" if error.status in AWAY else f"returned an error: {error.message}"
     return Stopped(
-        f"The Temporal server at {server.where} {what}. The saga {workflow_id} was started; it goes on when the "
-        f"server is back. To watch it again: {again}",
+        f"The Temporal server at {server.where} {problem}. The saga {workflow_id} was started and continues when "
+        f"the server is back. To watch it again: {watch_command}",
         ExitCode.UNREACHABLE,
     )
 
 
-QUERY_LIMIT = timedelta(seconds=3)
-
-
-NOT_NOW = (RPCStatusCode.DEADLINE_EXCEEDED, RPCStatusCode.CANCELLED, RPCStatusCode.FAILED_PRECONDITION)
-
-
-async def look(server: Server, handle: WorkflowHandle[Any, Any], *, ask_worker: bool = True) -> Look:
-    """Look at a saga; nothing is written to its history.
-
-    Args:
-        server: The server.
-        handle: The workflow.
-        ask_worker: Ask a worker first, for three seconds at most.
-
-    Raises:
-        temporalio.service.RPCError: The server does not answer.
-    """
-    described = await handle.describe(rpc_timeout=RPC_LIMIT)
-    taken_up = _taken_up(described)
-    report, answered = await _told_by_worker(handle) if ask_worker and taken_up else (None, False)
-    trouble = None if answered else await _trouble(server, described)
+async def look(server: Server, handle: WorkflowHandle[Any, Any]) -> Look:
+    """Query the saga's progress, falling back to its history. Polling adds no history events."""
+    description = await handle.describe(rpc_timeout=RPC_LIMIT)
+    picked_up = _taken_up(description)
+    report, responded = await _told_by_worker(handle) if picked_up else (None, False)
+    stall_reason = None if responded else await _trouble(server, description)
     return Look(
-        report=report or await told_by_history(server, handle, described),
-        by_worker=answered,
-        taken_up=taken_up,
-        remarks=_remarks(described),
-        trouble=trouble,
+        report=report or await told_by_history(server, handle, description),
+        from_query=responded,
+        picked_up=picked_up,
+        remarks=_remarks(description),
+        stall_reason=stall_reason,
     )
 
 
 async def _told_by_worker(handle: WorkflowHandle[Any, Any]) -> tuple[SagaReport | None, bool]:
-    """The report, and whether a worker has answered at all."""
+    """Return the queried report, if any, and whether a worker responded."""
     try:
         return await handle.query(QUERY, result_type=SagaReport, rpc_timeout=QUERY_LIMIT), True
     except WorkflowQueryFailedError:
-        return None, True  # it has not come to its saga yet
+        return None, True  # the workflow has not entered its saga yet
     except RPCError as error:
         if error.status in NOT_NOW:
             return None, False
@@ -336,56 +305,55 @@ async def _told_by_worker(handle: WorkflowHandle[Any, Any]) -> tuple[SagaReport 
 
 
 async def told_by_history(
-    server: Server, handle: WorkflowHandle[Any, Any], described: WorkflowExecutionDescription
+    server: Server, handle: WorkflowHandle[Any, Any], description: WorkflowExecutionDescription
 ) -> SagaReport:
-    """What the history tells of a saga's steps."""
-    first_run = described.raw_description.workflow_execution_info.first_run_id
-    saga = f"{described.id}/{first_run or described.run_id}"
+    """Build a saga report from the workflow history."""
+    first_run = description.raw_description.workflow_execution_info.first_run_id
+    saga = f"{description.id}/{first_run or description.run_id}"
     steps = await steps_in_history(handle, server.client.data_converter)
-    return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[each.report for each in steps])
+    return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[step.report for step in steps])
 
 
-def _taken_up(described: WorkflowExecutionDescription) -> bool:
-    pending = described.raw_description.pending_workflow_task
+def _taken_up(description: WorkflowExecutionDescription) -> bool:
+    pending = description.raw_description.pending_workflow_task
     waiting = pending.state == PendingWorkflowTaskState.PENDING_WORKFLOW_TASK_STATE_SCHEDULED
-    return described.history_length > 2 or not (waiting and pending.attempt <= 1)
+    return description.history_length > 2 or not (waiting and pending.attempt <= 1)
 
 
-async def _trouble(server: Server, described: WorkflowExecutionDescription) -> str | None:
-    """Why no worker answers, so far as the server knows."""
-    pending = described.raw_description.pending_workflow_task
+async def _trouble(server: Server, description: WorkflowExecutionDescription) -> str | None:
+    """Explain why no worker responds, as far as the server knows."""
+    pending = description.raw_description.pending_workflow_task
     if pending.attempt > 1:
         return (
-            f"the workflow's own code does not go on (attempt {pending.attempt}): a bug, or a worker of another "
-            "version. Nothing is undone by it; mend the code and the saga goes on"
+            f"the workflow task keeps failing (attempt {pending.attempt}) because of a bug or an incompatible worker "
+            "version. This causes no rollback; deploy a fix to continue"
         )
-    if idle := await idle_queues(server.client, described.task_queue):
-        return f"no worker polls the task queue {described.task_queue!r} for {' or '.join(idle)} tasks"
-    return f"no worker of the task queue {described.task_queue!r} answers"
+    if idle := await idle_queues(server.client, description.task_queue):
+        return f"no worker polls the task queue {description.task_queue!r} for {' or '.join(idle)} tasks"
+    return f"no worker on the task queue {description.task_queue!r} is responding"
 
 
-def _remarks(described: WorkflowExecutionDescription) -> dict[str, str]:
+def _remarks(description: WorkflowExecutionDescription) -> dict[str, str]:
     return {
-        each.activity_id.partition("/")[0]: f"try {each.attempt}: {first_words(each.last_failure)}"
-        for each in described.raw_description.pending_activities
-        if each.attempt > 1 and each.HasField("last_failure")
+        pending.activity_id.partition("/")[
+            0
+        ]: f"attempt {pending.attempt}: {first_words(pending.last_failure)}"
+        for pending in description.raw_description.pending_activities
+        if pending.attempt > 1 and pending.HasField("last_failure")
     }
 
 
-_GOES_ON = "a worker answers; the saga goes on"
-
-
 class Screen(Protocol):
-    """Where looks at a saga are shown."""
+    """Displays a saga's progress."""
 
-    def show(self, look: Look) -> None:
-        """Show what was seen last."""
+    def show(self, progress: Look) -> None:
+        """Display the latest progress."""
         ...
 
 
 @contextmanager
 def screen(console: Console) -> Generator[Screen]:
-    """A live table where the console is a terminal, else lines."""
+    """Yield a live table on a terminal, or a line-based display otherwise."""
     if not console.is_terminal:
         yield _Lines(console)
         return
@@ -397,31 +365,30 @@ class _Table:
     def __init__(self, live: Live) -> None:
         self._live = live
 
-    def show(self, look: Look) -> None:
-        self._live.update(_picture(look), refresh=True)
+    def show(self, progress: Look) -> None:
+        self._live.update(_picture(progress), refresh=True)
 
 
 class _Lines:
     def __init__(self, console: Console) -> None:
         self._console = console
-        self._said = {"trouble": _GOES_ON}
+        self._said = {"stall": _GOES_ON}
 
-    def show(self, look: Look) -> None:
-        for step in look.report.steps:
-            self._say(step.step, _as_line(step, look))
-        self._say("trouble", look.trouble or _GOES_ON)
+    def show(self, progress: Look) -> None:
+        for step in progress.report.steps:
+            self._say(step.step, line(step, progress.remarks.get(step.step)))
+        self._say("stall", progress.stall_reason or _GOES_ON)
 
-    def _say(self, about: str, words: str) -> None:
-        """Say it unless it was the last that was said about this."""
-        if self._said.get(about) != words:
-            self._said[about] = words
-            self._console.print(Text(words), soft_wrap=True)
-
-
-def _as_line(step: StepReport, look: Look) -> str:
-    return line(step, look.remarks.get(step.step))
+    def _say(self, key: str, message: str) -> None:
+        if self._said.get(key) != message:
+            self._said[key] = message
+            self._console.print(Text(message), soft_wrap=True)
 
 
-def _picture(look: Look) -> RenderableType:
-    below = Text(f"\n{look.trouble}; the saga waits, nothing is lost", "yellow") if look.trouble else Text("")
-    return Group(steps_table(look.report, look.remarks), below)
+def _picture(progress: Look) -> RenderableType:
+    warning = (
+        f"\n{progress.stall_reason}; the saga is waiting and no progress is lost"
+        if progress.stall_reason
+        else ""
+    )
+    return Group(steps_table(progress.report, progress.remarks), Text(warning, "yellow"))
