@@ -1,1 +1,1 @@
-"""The demo: four agents in real systems, to success and to failures at their steps, and the world compared."""
+"""Runs the example sagas against local services, injects failures and verifies each rollback."""

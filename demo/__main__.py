@@ -1,4 +1,4 @@
-"""The demo's command line: `python -m demo` runs it, `python -m demo up` keeps everything running to look at."""
+"""Entry point: `python -m demo` runs the demo, and `python -m demo up` keeps its services running."""
 
 from demo.commands import app
 from rescind.cli import run

@@ -1,4 +1,4 @@
-"""What `make demo` and `make up` run."""
+"""The commands behind `make demo` and `make up`."""
 
 import shlex
 import signal
@@ -21,179 +21,166 @@ from rescind.ledger import install
 from rescind_dev.processes import Leashed
 
 LEDGER_LOGIN = "rescind_ledger_worker"
-QUICK_DEATH = 5.0  # seconds; a worker that ends sooner again and again can't work at all
-QUICK_DEATHS = 3
+MIN_UPTIME_SECONDS = 5.0  # a worker that keeps exiting sooner than this is in a crash loop
+MAX_CONSECUTIVE_CRASHES = 3
+COMPARISON_TITLE = "Comparison: a hand-written saga and the same saga with Rescind"
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
-Folder = Annotated[
-    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Where the stand-ins keep their data.")
+DirectoryOption = Annotated[
+    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Data directory of the local services.")
 ]
-DIRECTORY = Path(".rescind")
+DEFAULT_DIRECTORY = Path(".rescind")
 
 
 @app.callback(invoke_without_command=True)
 def demo(
     context: typer.Context,
     *,
-    directory: Folder = DIRECTORY,
-    runs: Annotated[
-        int | None, typer.Option(min=1, help="Only the first so many of the agents' runs.")
-    ] = None,
-    every: Annotated[
-        bool, typer.Option("--every", help="Also a failure at every step of the agents.")
-    ] = False,
+    directory: DirectoryOption = DEFAULT_DIRECTORY,
+    runs: Annotated[int | None, typer.Option(min=1, help="Run only the first N scenarios.")] = None,
+    every: Annotated[bool, typer.Option("--every", help="Run additional failure scenarios.")] = False,
 ) -> None:
-    """Write one saga twice, by hand and with Rescind, and compare; then run four agents in real systems."""
+    """Run the example sagas with injected failures, then compare Rescind with a hand-written saga."""
     if context.invoked_subcommand is not None:
         return
-    with _refusals():
-        code = _demo(Console(), directory, runs, every=every)
+    with _exit_on_service_error():
+        code = _run_demo(Console(highlight=False), directory, runs, every=every)
     raise typer.Exit(code)
 
 
 @app.command()
 def up(
     *,
-    directory: Folder = DIRECTORY,
+    directory: DirectoryOption = DEFAULT_DIRECTORY,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="The Web UI's port; 0 takes any free one. [default: 8233 if it is free]"),
+        typer.Option(help="Web UI port; 0 picks a free port. Default: 8233 if free."),
     ] = None,
 ) -> None:
-    """Keep the stand-ins and a worker running until Ctrl-C, on the data of the demo."""
-    signal.signal(signal.SIGTERM, _interrupt)
+    """Run the local services and a worker on the demo's data until Ctrl-C."""
+    signal.signal(signal.SIGTERM, _raise_keyboard_interrupt)
     console = Console()
-    with _refusals():
+    with _exit_on_service_error():
         try:
-            _keep_up(console, directory, ui_port)
+            _supervise_services(console, directory, ui_port)
         except KeyboardInterrupt:
-            console.print("All is stopped; the data is kept.")
+            console.print("Stopped all services. The data is kept.")
 
 
 @app.command()
-def order(name: str, *, directory: Folder = DIRECTORY) -> None:
-    """Enter an order and its customer in the running stand-ins, and say how to have it fulfilled."""
-    from demo.business import enter_order  # noqa: PLC0415  (as in _demo)
+def order(name: str, *, directory: DirectoryOption = DEFAULT_DIRECTORY) -> None:
+    """Create an order in the running local services and print the command that fulfils it."""
+    from demo.business_scenarios import create_order  # noqa: PLC0415  (slow import)
 
-    with _refusals():
-        found = running(directory)
-        if found is None:
-            raise StandInError("No stand-ins run here. Start them with `make up`.")
-        options = enter_order(environment(found), name)
+    with _exit_on_service_error():
+        services = running(directory)
+        if services is None:
+            raise StandInError("No local services are running. Start them with `make up`.")
+        options = create_order(environment(services), name)
     typer.echo(f"The order {name} is on hold. To fulfil it:\n\npython starter.py order {shlex.join(options)}")
 
 
-def _interrupt(_number: int, _frame: FrameType | None) -> None:
+def _raise_keyboard_interrupt(_number: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt
 
 
 @contextmanager
-def _refusals() -> Generator[None]:
+def _exit_on_service_error() -> Generator[None]:
     try:
         yield
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
 
 
-def _demo(console: Console, directory: Path, runs: int | None, *, every: bool) -> int:
-    began = time.monotonic()
-    console.print(f"Starting Temporal, PostgreSQL and stand-ins for S3, mail and more in {directory}")
-    with _stand_ins(directory) as stack, ExitStack() as scripted:
-        # The providers' clients take long to import, and `up` needs none of them.
-        from demo.case import Place  # noqa: PLC0415
-        from demo.cases import cases, with_revoked_webhook  # noqa: PLC0415
-        from demo.story import summary, tell  # noqa: PLC0415
-        from demo.workers import start_worker, stop_worker  # noqa: PLC0415
+def _run_demo(console: Console, directory: Path, runs: int | None, *, every: bool) -> int:
+    started_at = time.monotonic()
+    console.print("Starting Temporal, PostgreSQL and fake services (S3, Stripe, email, ...).")
+    with _start_or_reuse_services(directory) as stack, ExitStack() as cleanup:
+        # Provider clients are slow to import, and `up` needs none of them.
+        from demo.processes import start_worker, stop_worker  # noqa: PLC0415
+        from demo.runner import run_scenarios  # noqa: PLC0415
+        from demo.scenario import DemoContext  # noqa: PLC0415
+        from demo.scenarios import build_scenarios, with_revoked_webhook  # noqa: PLC0415
         from embedded.scripted_model import scripted_model  # noqa: PLC0415
 
-        model = scripted.enter_context(scripted_model())
-        place = Place(stack, environment(stack) | model.environment(), model)
-        install(place.environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-        better = _compare(console, place.environment, stack.directory)
-        worker = start_worker(stack, with_revoked_webhook(place.environment))
+        model = cleanup.enter_context(scripted_model())
+        context = DemoContext(stack, environment(stack) | model.environment(), model)
+        install(context.environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+        console.print(Text("\n".join([f"Temporal Web UI: {stack.web_ui}", *stack.notes])))
+        console.print("Each rollback is verified against a snapshot taken before the saga started.")
+        worker = start_worker(stack, with_revoked_webhook(context.environment))
         try:
-            _introduce_agents(console, stack)
-            told = tell(place, cases(stack.containers.name, every=every)[:runs], console)
+            failed = run_scenarios(
+                context, build_scenarios(stack.containers.name, every=every)[:runs], console
+            )
         finally:
             stop_worker(worker)
+        if not _run_comparison(console, context.environment, stack.directory):
+            failed.append(COMPARISON_TITLE)
+    _print_verdict(console, failed, seconds=time.monotonic() - started_at)
+    return ExitCode.NOT_CLEAN if failed else ExitCode.DONE
+
+
+def _run_comparison(console: Console, environment: Mapping[str, str], directory: Path) -> bool:
+    """Print the comparison and return whether the Rescind saga passed every fault test."""
+    from demo.orders.compare import check_both_sagas, render_comparison  # noqa: PLC0415
+
     console.print()
-    console.print(summary(told))
-    right = better and all(one.right for one in told)
-    _close(console, right=right, seconds=time.monotonic() - began)
-    return ExitCode.DONE if right else ExitCode.NOT_CLEAN
-
-
-def _compare(console: Console, environment: Mapping[str, str], directory: Path) -> bool:
-    """The same saga by hand and with Rescind; whether the latter is right at every point."""
-    from demo.orders.compare import compare, side_by_side  # noqa: PLC0415
-
-    console.print(Rule(Text("First: one saga, written twice", "bold"), align="left"))
+    console.print(Rule(Text(COMPARISON_TITLE, "bold"), align="left"))
     console.print(
-        "Reserve a chair, charge the card, ship it; or none of it. With the same activities:\n"
-        "    demo/orders/by_hand.py        plain Temporal, with a list of undos\n"
-        "    demo/orders/with_rescind.py   a block around the same calls\n"
-        "Each runs 13 times, and each time something else goes wrong ..."
+        "Reserve a chair, charge a card, ship. Both use the same activities and lookups:\n"
+        "  demo/orders/by_hand.py       plain Temporal with a list of compensations\n"
+        "  demo/orders/with_rescind.py  a Saga block around the same calls\n"
+        "Injecting 4 kinds of fault at each of the 3 steps ...\n"
     )
-    checks = compare(environment, directory)
-    console.print()
-    console.print(side_by_side(checks))
-    console.print("Try your own saga so, with or without Rescind: docs/testing-your-saga.md")
+    checks = check_both_sagas(environment, directory)
+    console.print(render_comparison(checks))
+    console.print("Test your own saga, with or without Rescind: rescind.testing.check_saga")
     return not checks["with Rescind"].wrong
 
 
-def _introduce_agents(console: Console, stack: Description) -> None:
-    console.print()
-    console.print(
-        Text("Now four agents, each in several systems; the model of the last one is a script.", "bold")
-    )
-    console.print(f"Watch them in Temporal's Web UI: {stack.web_ui}", highlight=False)
-    for note in stack.notes:
-        console.print(Text(note), soft_wrap=True)
-
-
 @contextmanager
-def _stand_ins(directory: Path) -> Generator[Description]:
-    """The stand-ins of the folder: those that run already, or new ones on any free port."""
+def _start_or_reuse_services(directory: Path) -> Generator[Description]:
+    """Reuse the services that are running in `directory`, or start them on free ports."""
     try:
         with Stack(directory, ui_port=0) as started:
             yield started.description
     except AlreadyRunningError:
-        found = running(directory)
-        if found is None:
+        services = running(directory)
+        if services is None:
             raise
-        yield found
+        yield services
 
 
-def _introduce(console: Console, stack: Description, worker: Leashed) -> None:
-    console.print(_places(stack, worker))
+def _print_services(console: Console, stack: Description, worker: Leashed) -> None:
+    console.print(_render_services(stack, worker))
     for note in stack.notes:
         console.print(Text(note), soft_wrap=True)
 
 
-def _places(stack: Description, worker: Leashed) -> Table:
-    table = Table(title=f"What runs, with its data in {stack.directory}", title_justify="left")
-    for heading in ("what", "where", "pid"):
+def _render_services(stack: Description, worker: Leashed) -> Table:
+    table = Table(title=f"Running services (data in {stack.directory})", title_justify="left")
+    for heading in ("service", "location", "PID"):
         table.add_column(heading, overflow="fold")
     for name, service in stack.services.items():
         table.add_row(name, service.address, str(service.process.pid))
     table.add_row("git", str(stack.directory / "git" / "app.git"), "")
     table.add_row("containers", f"{stack.containers.name}: {stack.containers.why}", "")
-    table.add_row("worker", f"its log is {worker.service.log}", str(worker.service.process.pid))
-    table.add_row("Temporal's Web UI", stack.web_ui, "", style="bold")
+    table.add_row("worker", f"log: {worker.service.log}", str(worker.service.process.pid))
+    table.add_row("Temporal Web UI", stack.web_ui, "", style="bold")
     return table
 
 
-def _close(console: Console, *, right: bool, seconds: float) -> None:
-    if right:
-        words, style = "What failed was undone, and what is not as before is named above", "green"
+def _print_verdict(console: Console, failed: list[str], *, seconds: float) -> None:
+    if failed:
+        console.print(Text("\n  ".join(["\nUNEXPECTED RESULTS in:", *failed]), "bold red"))
     else:
-        words, style = "NOT as it should be: the tables say where", "bold red"
-    console.print(Text(f"\n{words} ({seconds:.0f} s).", style))
-    console.print("\nTo see them in Temporal's Web UI, and to break them by hand (docs/example.md):")
+        console.print(Text(f"\nAll scenarios ended as expected ({seconds:.0f} s).", "green"))
+    console.print("To browse these sagas in the Temporal Web UI and start your own:")
     console.print("    make up")
 
 
-def _keep_up(console: Console, directory: Path, ui_port: int | None) -> None:
-    from demo.workers import start_worker, stop_worker  # noqa: PLC0415
+def _supervise_services(console: Console, directory: Path, ui_port: int | None) -> None:
+    from demo.processes import start_worker, stop_worker  # noqa: PLC0415
 
     with Stack(directory, ui_port=ui_port) as started:
         stack = started.description
@@ -201,34 +188,34 @@ def _keep_up(console: Console, directory: Path, ui_port: int | None) -> None:
         install(settings["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
         worker = start_worker(stack, settings)
         try:
-            _introduce(console, stack, worker)
-            console.print("Ctrl-C finishes the running steps, stops all, and keeps the data.")
-            console.print("In a second terminal (docs/example.md has more):")
+            _print_services(console, stack, worker)
+            console.print("Ctrl-C finishes the running steps, stops all services and keeps the data.")
+            console.print("Try this in a second terminal:")
             console.print(
                 "    . .venv/bin/activate && python starter.py provision --name green", highlight=False
             )
-            deaths = 0
+            crashes = 0
             while True:
-                began = time.monotonic()
-                code = _until_ended(stack, worker)
-                deaths = deaths + 1 if time.monotonic() - began < QUICK_DEATH else 0
-                if deaths >= QUICK_DEATHS:
-                    raise StandInError(f"The worker ends again and again. See {worker.service.log}.")
-                old = worker.service.process.pid
+                started_at = time.monotonic()
+                code = _wait_for_worker_exit(stack, worker)
+                crashes = crashes + 1 if time.monotonic() - started_at < MIN_UPTIME_SECONDS else 0
+                if crashes >= MAX_CONSECUTIVE_CRASHES:
+                    raise StandInError(f"The worker keeps exiting. See {worker.service.log}.")
+                old_pid = worker.service.process.pid
                 worker = start_worker(stack, settings)
                 console.print(
-                    f"The worker {old} has ended (exit code {code}); process {worker.service.process.pid} goes on."
+                    f"Worker {old_pid} exited with code {code}; restarted as {worker.service.process.pid}."
                 )
         finally:
             stop_worker(worker)
 
 
-def _until_ended(stack: Description, worker: Leashed) -> int:
-    """The worker's exit code, once it has ended; raises `StandInError` when a server has."""
+def _wait_for_worker_exit(stack: Description, worker: Leashed) -> int:
+    """Return the worker's exit code. Raise `StandInError` if a server exits first."""
     while (code := worker.leash.poll()) is None:
         if dead := stack.dead():
             raise StandInError(
-                f"Ended by itself: {', '.join(dead)}. All is stopped. See {stack.directory}/log."
+                f"{', '.join(dead)} exited unexpectedly. Stopped all services. See {stack.directory}/log."
             )
         time.sleep(0.5)
     return code

@@ -1,4 +1,4 @@
-"""The demo: it ends well by itself, and one leftover in the world makes it fail."""
+"""The demo passes on its own and fails if external state differs after a rollback."""
 
 import os
 import subprocess
@@ -23,12 +23,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @contextmanager
-def demo(directory: Path, *words: str) -> Generator[subprocess.Popen[str]]:
+def demo(directory: Path, *args: str) -> Generator[subprocess.Popen[str]]:
     """The demo as a process; killed at the end if it still runs."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "demo", "--directory", str(directory), *words],
+        [sys.executable, "-m", "demo", "--directory", str(directory), *args],
         cwd=ROOT,
-        env=isolated(os.environ, directory) | {"COLUMNS": "100", "PYTHONUNBUFFERED": "1"},
+        env=isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -45,37 +45,46 @@ def no_container_stays() -> Iterator[None]:
 
 
 def test_ends_well(tmp_path: Path) -> None:
-    """One saga is compared as the README shows it; ten of twelve runs are undone, and leftovers are named."""
+    """Ten of twelve scenarios roll back, residue is reported, and the hand-written saga fails only on termination."""
     with demo(tmp_path, "--every") as process:
-        said, _ = process.communicate()
-        assert process.returncode == 0, said
-    table = text("README.md").partition("What is left behind when ...\n")[2].partition("```")[0]
-    assert "12 of 12" in table
-    assert table in said
-    assert "rejected by you: not before Monday" in said
-    told = " ".join(said.partition("What came of it")[0].split())
-    assert told.count("The systems now, compared value by value: ") == 10
-    assert "as before, but the airline keeps 12.00 EUR for the cancellation; the hotel supplier keeps" in told
-    assert "is kept as a void one; operations have been told of it." in told
-    assert "make up" in said.splitlines()[-1]
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
+    rows = [[cell.strip() for cell in line.split("│")[2:4]] for line in output.splitlines() if "│" in line]
+    assert rows == [
+        *[["nothing", "nothing"]] * 3,
+        ["chair, payment, parcel", "nothing"],
+        ["9 of 12", "12 of 12"],
+    ]
+    assert max(map(len, output.splitlines())) <= 80
+    first = output.partition("\n1/12 ")[2].partition("\n2/12 ")[0]
+    assert first.startswith("Infrastructure")
+    assert "not before Monday" in " ".join(first.split())
+    assert first.count("create_bucket") == 1
+    assert first.count(" undone ") == 4
+    assert output.count("\nVerified ") == 10
+    assert "12.00 EUR" in output.partition("\nResidue ")[2].partition("\nNotified ")[0]
+    assert "\nNotified " in output
+    assert "make up" in output.splitlines()[-1]
     assert running(tmp_path) is None
     with fresh_stack(tmp_path) as again:
         world = snapshot(environment(again.description))
     assert len(world.buckets) == 1  # of the scripted model that went another way
     assert not world.bookings
     assert [invoice.status for invoice in world.invoices.values()] == ["open"]
+    table = text("README.md").partition("What is left behind when ...\n")[2].partition("```")[0]
+    assert "9 of 12" in table
+    assert table in output
 
 
 def test_one_leftover(tmp_path: Path) -> None:
     """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
-        until(process, "1 of 1")
-        until(process, "Started provision-demo-")
+        until(process, "provision-demo-")
         plant(environment(stack.description))
-        said, _ = process.communicate()
-        assert process.returncode == 3, said
-    assert "NOT AS BEFORE" in said
-    assert "planted-by-hand" in said
+        output, _ = process.communicate()
+        assert process.returncode == 3, output
+    assert "\nDIFFERENT " in output
+    assert "planted-by-hand" in output
 
 
 def plant(settings: dict[str, str]) -> None:
@@ -94,13 +103,13 @@ def plant(settings: dict[str, str]) -> None:
 def test_up(tmp_path: Path) -> None:
     """`up` prints addresses and pids, replaces a worker that was killed, and stops all on SIGTERM with 0."""
     with demo(tmp_path, "up", "--directory", str(tmp_path), "--ui-port", "0") as process:
-        said = until(process, "Ctrl-C finishes")
+        output = until(process, "Ctrl-C finishes")
         found = running(tmp_path)
         assert found is not None
-        assert found.web_ui in said
-        worker = next(line for line in said.splitlines() if " worker " in line).split("│")[3].strip()
+        assert found.web_ui in output
+        worker = next(line for line in output.splitlines() if " worker " in line).split("│")[3].strip()
         os.kill(int(worker), 9)
-        assert f"The worker {worker} has ended" in until(process, "goes on")
+        assert f"Worker {worker} exited" in until(process, "restarted as")
         process.terminate()
         rest, _ = process.communicate(timeout=90)
         assert process.returncode == 0, rest

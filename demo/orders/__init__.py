@@ -1,1 +1,1 @@
-"""One saga written twice, on the same activities: by hand, and with Rescind."""
+"""The same saga written twice: on plain Temporal and with Rescind."""

@@ -1,43 +1,67 @@
-"""The saga by hand, as one writes it on plain Temporal: a list of undos, which runs backwards when a step fails."""
+"""The saga on plain Temporal, written carefully. It cannot handle termination, which runs no workflow code."""
 
 import asyncio
 from collections.abc import Callable
 from datetime import timedelta
+from typing import TypeVar
 
-from temporalio import workflow
+from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import FailureError
 
 with workflow.unsafe.imports_passed_through():
-    from demo.orders.shop import call_back, charge, refund, release, reserve, ship
+    from demo.orders.shop import call_back, charge, find_parcel, find_payment, refund, release, reserve, ship
 
-SOON = timedelta(seconds=10)
-TRIES = RetryPolicy(maximum_attempts=3)
+ResultT = TypeVar("ResultT")
+TIMEOUT = timedelta(seconds=10)
+
+
+@activity.defn
+def refund_if_charged(customer: str) -> None:
+    """Look up the payment, whose ID the workflow may never have received, and refund it."""
+    if payment := find_payment(customer):
+        refund(payment)
+
+
+@activity.defn
+def recall_if_shipped(customer: str) -> None:
+    """Look up the parcel and recall it."""
+    if parcel := find_parcel(customer):
+        call_back(parcel)
 
 
 @workflow.defn(name="ByHand")
 class PlaceOrder:
-    """Reserve, charge and ship; or none of it."""
+    """Reserves, charges and ships, or rolls back."""
 
     @workflow.run
     async def run(self, customer: str) -> str:
-        """Answer with the parcel's number."""
-        undos: list[tuple[Callable[[str], None], str]] = []
+        """Place the order and return the parcel ID."""
+        # Register each compensation first: a step can take effect and still fail.
+        compensations: list[Callable[[str], None]] = []
         try:
-            undos.append((release, customer))
-            await workflow.execute_activity(
-                reserve, customer, start_to_close_timeout=SOON, retry_policy=TRIES
-            )
-            payment = await workflow.execute_activity(
-                charge, customer, start_to_close_timeout=SOON, retry_policy=TRIES
-            )
-            undos.append((refund, payment))
-            parcel = await workflow.execute_activity(
-                ship, customer, start_to_close_timeout=SOON, retry_policy=TRIES
-            )
-            undos.append((call_back, parcel))
+            compensations.append(release)
+            await _run_step(reserve, customer)
+            compensations.append(refund_if_charged)
+            await _run_step(charge, customer)
+            compensations.append(recall_if_shipped)
+            return await _run_step(ship, customer)
         except (FailureError, asyncio.CancelledError):
-            for undo, argument in reversed(undos):
-                await workflow.execute_activity(undo, argument, start_to_close_timeout=SOON)
+            for compensation in reversed(compensations):
+                await workflow.execute_activity(compensation, customer, start_to_close_timeout=TIMEOUT)
             raise
-        return parcel
+
+
+async def _run_step(step: Callable[[str], ResultT], customer: str) -> ResultT:
+    result = await workflow.execute_activity(
+        step,
+        customer,
+        start_to_close_timeout=TIMEOUT,
+        retry_policy=RetryPolicy(maximum_attempts=3),
+        # Otherwise a cancelled activity could take effect after its compensation.
+        cancellation_type=workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
+    )
+    # An activity that completes despite the cancellation request swallows it.
+    if workflow.cancellation_reason() is not None:
+        raise asyncio.CancelledError
+    return result

@@ -1,4 +1,4 @@
-"""What a shop does for an order, and what takes it back: ordinary activities, as both sagas use them."""
+"""The activities and lookups that both sagas use. Nothing here depends on Rescind."""
 
 import sqlite3
 from collections.abc import Callable
@@ -9,70 +9,70 @@ from typing import Any
 from temporalio import activity
 
 FILE = Path("shop.sqlite")
-"""The outside world: what was done, for which order. The demo keeps it beside its other data."""
+"""The SQLite database that acts as the external system. The demo puts it in its data directory."""
 
 
 def ask(statement: str, *values: str) -> list[tuple[str]]:
-    """Ask the world, or change it."""
+    """Execute a SQL statement on the shop's database and return its rows."""
     with closing(sqlite3.connect(FILE, timeout=30)) as shop, shop:
         shop.execute("create table if not exists did (number text primary key, what text, customer text)")
         return shop.execute(statement, values).fetchall()
 
 
-def do(what: str, customer: str) -> str:
-    """Do it once, however often it is asked for."""
-    ask("insert or ignore into did values (?, ?, ?)", f"{what}-{customer}", what, customer)
-    return f"{what}-{customer}"
+def create_record(kind: str, customer: str) -> str:
+    """Create a record idempotently and return its ID."""
+    ask("insert or ignore into did values (?, ?, ?)", f"{kind}-{customer}", kind, customer)
+    return f"{kind}-{customer}"
 
 
 def stands(customer: str) -> list[str]:
-    """What there is for a customer."""
-    return [what for (what,) in ask("select what from did where customer = ? order by number", customer)]
+    """Return the kinds of record that exist for a customer."""
+    return [kind for (kind,) in ask("select what from did where customer = ? order by number", customer)]
 
 
 @activity.defn
 def reserve(customer: str) -> None:
     """Reserve a chair."""
-    do("chair", customer)
+    create_record("chair", customer)
 
 
 @activity.defn
 def release(customer: str) -> None:
-    """Give the chair back."""
+    """Release the reservation, if there is one."""
     ask("delete from did where what = 'chair' and customer = ?", customer)
 
 
 @activity.defn
 def charge(customer: str) -> str:
-    """Charge the customer's card; answers with the payment's number."""
-    return do("payment", customer)
+    """Charge the customer's card and return the payment ID."""
+    return create_record("payment", customer)
 
 
 @activity.defn
 def refund(payment: str) -> None:
-    """Pay it back."""
+    """Refund a payment."""
     ask("delete from did where number = ?", payment)
 
 
 @activity.defn
 def ship(customer: str) -> str:
-    """Hand the chair to a courier; answers with the parcel's number."""
-    return do("parcel", customer)
+    """Ship the chair and return the parcel ID."""
+    return create_record("parcel", customer)
 
 
 @activity.defn
 def call_back(parcel: str) -> None:
-    """Call the parcel back."""
+    """Recall a parcel from the courier."""
     ask("delete from did where number = ?", parcel)
 
 
 def find_payment(customer: str) -> str | None:
-    """The payment's number, if the card was charged."""
+    """Return the payment ID, or None if the card was not charged."""
     return f"payment-{customer}" if "payment" in stands(customer) else None
 
 
 def find_parcel(customer: str) -> str | None:
-    """The parcel's number, if there is one."""
+    """Return the parcel ID, or None if nothing was shipped."""
     return f"parcel-{customer}" if "parcel" in stands(customer) else None
 
 

@@ -1,4 +1,4 @@
-"""The same saga with Rescind: a line for each activity that can be undone, and a block around the same calls."""
+"""The saga with Rescind: declare how to undo each activity, then call the activities in a `Saga` block."""
 
 from datetime import timedelta
 
@@ -10,28 +10,27 @@ from rescind import Saga, undoable
 with workflow.unsafe.imports_passed_through():
     from demo.orders.shop import call_back, charge, find_parcel, find_payment, refund, release, reserve, ship
 
+# If an activity's outcome is unknown, `lookup` finds its result. `release` is safe to call either way.
 undoable(reserve, undo=release, undo_if_unsure=True)
 undoable(charge, undo=refund, undo_args=lambda _, payment: [payment], lookup=find_payment)
 undoable(ship, undo=call_back, undo_args=lambda _, parcel: [parcel], lookup=find_parcel)
 
-SOON = timedelta(seconds=10)
-TRIES = RetryPolicy(maximum_attempts=3)
+OPTIONS = workflow.ActivityConfig(
+    start_to_close_timeout=timedelta(seconds=10),
+    retry_policy=RetryPolicy(maximum_attempts=3),
+)
 
 
 @workflow.defn(name="WithRescind")
 class PlaceOrder:
-    """Reserve, charge and ship; or none of it."""
+    """Reserves, charges and ships, or rolls back."""
 
     @workflow.run
     async def run(self, customer: str) -> str:
-        """Answer with the parcel's number."""
-        async with Saga() as saga:
-            await workflow.execute_activity(
-                reserve, customer, start_to_close_timeout=SOON, retry_policy=TRIES
-            )
-            await workflow.execute_activity(charge, customer, start_to_close_timeout=SOON, retry_policy=TRIES)
-            parcel = await workflow.execute_activity(
-                ship, customer, start_to_close_timeout=SOON, retry_policy=TRIES
-            )
+        """Place the order and return the parcel ID."""
+        async with Saga() as saga:  # leaving without a commit undoes every step
+            await workflow.execute_activity(reserve, customer, **OPTIONS)
+            await workflow.execute_activity(charge, customer, **OPTIONS)
+            parcel = await workflow.execute_activity(ship, customer, **OPTIONS)
             await saga.commit()
         return parcel
