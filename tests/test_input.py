@@ -143,10 +143,10 @@ def test_what_can_not_be(command: str, plain: Any, said: str) -> None:
     [
         (
             ("order", "--file", "it.json", "--amount", "9900", "--email", "b@example.com"),
-            "--email, --amount can't stand",
+            "--email, --amount cannot be combined",
         ),
-        (("trip", "--file", "it.json", "--nights", "2"), "--nights can't stand beside --file"),
-        (("provision", "--file", "it.json", "--name", "blue"), "--name can't stand beside --file"),
+        (("trip", "--file", "it.json", "--nights", "2"), "--nights cannot be combined with --file"),
+        (("provision", "--file", "it.json", "--name", "blue"), "--name cannot be combined with --file"),
         (("provision", "--name", "a..b"), "env-a..b has two dots"),
         (("provision", "--name", "b", "--bucket", "192.168.5.4"), "192.168.5.4 looks like an IP address"),
         (("provision", "--name", "b", "--bucket", "xn--b"), "S3 keeps names with xn--"),
@@ -183,14 +183,14 @@ def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
     """`-` reads what is piped in, and is named so."""
     monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(json.dumps({**ORDER, "amount": 1.5}).encode())))
     ran = CliRunner().invoke(app, ["order", "--file", "-"], input=json.dumps({**ORDER, "amount": 1.5}))
-    assert "Standard input does not say what is needed:\n  - amount: 1.5 leaves open" in str(ran.exception)
+    assert "Standard input is invalid:\n  - amount: 1.5 leaves open" in str(ran.exception)
 
 
 def test_an_unfilled_text() -> None:
     """A placeholder that nobody fills in is told of."""
     Path("it.json").write_text(json.dumps({**ORDER, "description": "Your {{ product.name }}"}))
     ran = CliRunner().invoke(app, ["order", "--file", "it.json"])
-    assert "Note: description has {{ product.name }}, which nobody fills in" in ran.stderr
+    assert "Note: description contains {{ product.name }}, which is used literally" in ran.stderr
 
 
 @pytest.mark.parametrize(

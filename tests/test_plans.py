@@ -182,7 +182,7 @@ async def test_announced_too_early(client: Client, application: Application) -> 
     assert isinstance(failed.value.cause, ApplicationError)
     assert failed.value.cause.type == "UndoIncomplete"
     after = application.world()
-    assert [each.text for each in after.messages if f"{name} is there" in each.text] != []
+    assert [each.text for each in after.messages if f"{name} is ready" in each.text] != []
     assert (after.git, after.buckets, after.clusters) == (before.git, before.buckets, before.clusters)
     assert after.databases == before.databases
     alert = f"CRITICAL: The environment {name}"
@@ -194,7 +194,7 @@ async def test_announced_too_early(client: Client, application: Application) -> 
         return any(alert in each for each in chat) and any(alert in each for each in mails)
 
     await until(told)
-    assert running.id in application.run("starter.py", "desk", "--limit", "500").out
+    assert running.id in application.run("starter.py", "unresolved", "--limit", "500").out
 
 
 async def waits(application: Application, workflow_id: str) -> bool:
@@ -315,4 +315,4 @@ def test_by_the_command_line(application: Application, tmp_path: Path) -> None:
     words = ("--pre-approve", "chat.notify", "--task-queue", application.task_queue)
     done = application.run("starter.py", "plan", str(file), *words)
     assert done.code == 0, done
-    assert "done: every step stands" in done.out
+    assert "done: all steps are applied" in done.out

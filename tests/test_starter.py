@@ -43,7 +43,7 @@ def test_options(application: Application, name: str) -> None:
     """With a name alone everything is made, the steps are shown, and the code is 0."""
     ran = application.provision("--name", name)
     assert ran.code == 0, ran
-    assert "done: every step stands" in ran.out
+    assert "done: all steps are applied" in ran.out
     assert f"env-{name}" in application.world().buckets
 
 
@@ -84,7 +84,7 @@ def test_not_clean(application: Application, name: str) -> None:
     down = f'{only_once}; DROP TABLE "{table}"; DROP SEQUENCE "{table}_tries"'
     ran = application.provision("--name", name, "--up", up, "--down", down, "--webhook", "revoked")
     assert ran.code == 3, ran
-    assert "NOT CLEAN" in ran.out
+    assert "NOT FULLY UNDONE" in ran.out
     assert "migrate#1" in ran.out
     assert f"public.{table}" in application.world().databases["app"].relations
 
@@ -127,7 +127,7 @@ def test_nobody_has_approved(application: Application, name: str) -> None:
         assert f"provision-{name}" in application.run("starter.py", "approvals").out
         approved = application.run("starter.py", *command.split())
         assert approved.code == 0, approved
-        assert "done: every step stands" in running.stdout.read()
+        assert "done: all steps are applied" in running.stdout.read()
         assert running.wait(30) == 0
 
 
@@ -145,7 +145,7 @@ def test_finds_stand_ins(application: Application, stack: Description, name: str
     ran = bare.provision("--name", name, RESCIND_DIRECTORY=str(stack.directory))
     assert ran.code == 0, ran
     assert f"Temporal: {stack.services['temporal'].address}" in ran.err
-    assert f"the stand-ins in {stack.directory}" in ran.err
+    assert f"local services in {stack.directory}" in ran.err
     assert stack.web_ui in ran.out
 
 

@@ -57,7 +57,7 @@ async def test_an_order(application: Application, sandbox: Sandbox, name: str) -
     """0: it is confirmed, and its customer has one mail."""
     ran = await order(application, sandbox, name)
     assert ran.code == 0, ran
-    assert "done: every step stands" in ran.out
+    assert "done: all steps are applied" in ran.out
     assert (await sandbox.order(name))["status"] == "confirmed"
     assert len(await sandbox.mails(f"{name}@example.com")) == 1
 

@@ -64,7 +64,9 @@ def test_an_undone_saga(application: Application, stack: Description, page: Page
     ):
         expect(page.get_by_text(words).first).to_be_attached()
     summary, _, current = metadata(page)
-    expect(summary.get_by_text(f"Provision env/{name}: all five steps, or none")).to_be_visible()
+    expect(
+        summary.get_by_text(f"Provision env/{name}: branch, bucket, schema, deployment and notification")
+    ).to_be_visible()
     expect(current.get_by_role("row").filter(has_text="create_bucket#1")).to_contain_text("undone: exact")
 
 
@@ -101,7 +103,7 @@ def test_approving_by_the_form(application: Application, stack: Description, pag
         show(page, f"{stack.web_ui}/namespaces/default/workflows/provision-{name}")
         _, _, current = metadata(page)
         expect(row(current, "chat.notify (risk high,")).to_be_attached()
-        expect(row(current, f"The environment {name} is there.").last).to_contain_text("text")
+        expect(row(current, f"The environment {name} is ready.").last).to_contain_text("text")
         word = json.loads(current.locator("code").last.inner_text())
         choose(page, "approve")
         send(page, word | {"step": 7})
@@ -109,7 +111,7 @@ def test_approving_by_the_form(application: Application, stack: Description, pag
         send(page, word | {"who": "anna"})
         expect(page.get_by_role("button", name="Submit")).to_have_count(0)
         said, _ = starter.communicate(timeout=60)
-        assert "done: every step stands" in said
+        assert "done: all steps are applied" in said
         page.reload()
         _, _, current = metadata(page)
         expect(row(current, "notify#1")).to_contain_text("applied")

@@ -64,7 +64,8 @@ def test_second_worker_finds_the_stand_ins(idle_application: Application, stack:
     with bare.started("worker.py", "--directory", str(stack.directory)) as worker:
         said = until(worker, "polls the task queue 'rescind'")
     assert (
-        f"{stack.services['temporal'].address}, namespace default, the stand-ins in {stack.directory}" in said
+        f"{stack.services['temporal'].address}, namespace default, local services in {stack.directory}"
+        in said
     )
 
 

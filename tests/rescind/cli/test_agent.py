@@ -71,8 +71,8 @@ def stopped(ran: Result, code: ExitCode) -> str:
         (["--yes", "--model", "anthropic:x"], {}, "pydantic-ai-slim[anthropic]"),
         (["--yes", "--tools", "toy.make_thin"], {}, "Nearest: toy.make_thing"),
         (["--yes", "--pre-approve", "toy.tell"], {}, "Nearest: toy.tell_world"),
-        (["--dry-run", "--save", "README.md"], {}, "README.md is there already"),
-        ([], {}, "Nobody can be asked here"),
+        (["--dry-run", "--save", "README.md"], {}, "README.md already exists"),
+        ([], {}, "Cannot ask for confirmation"),
     ],
     ids=["model", "key", "empty key", "unknown", "made up", "client", "tool", "approval", "file", "nobody"],
 )
@@ -89,7 +89,7 @@ def test_without_the_extra(unattended: Program, model: Scripted, monkeypatch: py
     """Where the planner is not installed, the command says how it is."""
     monkeypatch.setitem(sys.modules, "rescind.planner", None)
     said = stopped(run(unattended, model, "--dry-run"), ExitCode.BAD_INPUT)
-    assert said.endswith("with its extra `planner`.")
+    assert said.endswith("with the `planner` extra.")
 
 
 @pytest.mark.slow
@@ -112,15 +112,15 @@ def test_a_dry_run(unattended: Program, model: Scripted, tmp_path: Path) -> None
     assert "\x1b" not in ran.stdout
     assert "\u202e" not in ran.stdout
     assert "undo: unmake_thing (unverified)" in ran.stdout
-    assert ran.stdout.rstrip().endswith("A dry run: nothing was started.")
+    assert ran.stdout.rstrip().endswith("Dry run: nothing was started.")
     kept = json.loads(file.read_text())
     assert (kept["goal"], kept["steps"]) == ("make things", [step])
     assert [tool["name"] for tool in model.said(0)["tools"]] == ["toy.make_thing"]
 
 
 NO_PLAN: list[tuple[list[Any], ExitCode, str]] = [
-    ([{"steps": [make("a", "nobody")]}] * 4, ExitCode.BAD_INPUT, "no sound plan in 4 answers"),
-    ([{"steps": [], "declined": "No\x1b[2K way."}], ExitCode.BAD_INPUT, r"no plan for this: No\u001b[2K way."),
+    ([{"steps": [make("a", "nobody")]}] * 4, ExitCode.BAD_INPUT, "no valid plan in 4 attempts"),
+    ([{"steps": [], "declined": "No\x1b[2K way."}], ExitCode.BAD_INPUT, r"declined to plan this goal: No\u001b[2K way."),
     ([Http(401, KEY)], ExitCode.BAD_INPUT, "the key is not taken"),
     ([Http(400)], ExitCode.UNREACHABLE, "answered with HTTP 400"),
 ]  # fmt: skip
@@ -156,17 +156,17 @@ def test_a_plan_that_is_run(program: Program, model: Scripted, workflow_id: str)
         program.task_queue,
     )
     done = program.run(*words, **model.environment())
-    assert (done.code, "done: every step stands" in done.out) == (0, True), done
+    assert (done.code, "done: all steps are applied" in done.out) == (0, True), done
     undone = program.run(*words, **model.environment())
-    assert (undone.code, "undone: every step that took effect" in undone.out) == (1, True), undone
+    assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "code", "said", "recorded"),
     [
-        ("y\n", 0, "done: every step stands", 0),
-        ("n\n", 2, "You said no. Nothing was run.", 2),
+        ("y\n", 0, "done: all steps are applied", 0),
+        ("n\n", 2, "Plan declined. Nothing was run.", 2),
         ("\x04", 130, "Interrupted. Nothing was run.", 2),
     ],
     ids=["yes", "no", "end of input"],

@@ -60,7 +60,7 @@ def test_with_options_of_a_plan(unattended: Program, model: Scripted) -> None:
     """It is said that there is no plan to show or to keep, before anybody is asked."""
     model.asked = []
     refused = unattended.run("agent", "make things", "--steps", "--dry-run", **model.environment())
-    assert (refused.code, "--steps makes no plan" in refused.err) == (2, True), refused
+    assert (refused.code, "--steps creates no plan" in refused.err) == (2, True), refused
     assert model.asked == []
 
 
@@ -78,6 +78,6 @@ def test_ctrl_c(program: Program, model: Scripted, workflow_id: str) -> None:
     process.send_signal(signal.SIGINT)
     shown, _ = process.communicate(timeout=60)
     free.set()
-    assert (process.returncode, "all that it did is undone in half a minute" in shown) == (130, True), shown
+    assert (process.returncode, "will be undone in 30 seconds" in shown) == (130, True), shown
     watched = program.run("watch", workflow_id)
-    assert (watched.code, "undone: every step that took effect" in watched.out) == (1, True), watched
+    assert (watched.code, "undone: all applied steps" in watched.out) == (1, True), watched

@@ -53,7 +53,7 @@ def test_approve(program: Program, workflow_id: str) -> None:
         assert approved.code == 0, approved
         assert "tell_world#1 is approved by anna: go ahead" in approved.out
         assert making.stdout is not None
-        assert "done: every step stands" in making.stdout.read()
+        assert "done: all steps are applied" in making.stdout.read()
         assert making.wait(30) == 0
     again = program.run("approve", workflow_id)
     assert again.code == 2, again

@@ -18,7 +18,7 @@ def test_done(program: Program, workflow_id: str) -> None:
     """A saga that succeeds shows its steps and ends with 0."""
     ran = program.make(f"a-{workflow_id}", f"b-{workflow_id}", workflow_id=workflow_id)
     assert ran.code == 0, ran
-    assert "done: every step stands" in ran.out
+    assert "done: all steps are applied" in ran.out
     assert "make_thing#2" in ran.out
     assert ran.err == ""
 
@@ -35,7 +35,7 @@ def test_not_clean(program: Program, workflow_id: str) -> None:
     """A saga that can't take back a step ends with 3 and says what is left."""
     ran = program.make("theirs", "refused", workflow_id=workflow_id)
     assert ran.code == 3, ran
-    assert "NOT CLEAN" in ran.out
+    assert "NOT FULLY UNDONE" in ran.out
     assert "theirs is somebody else's now" in ran.out
 
 
@@ -89,7 +89,7 @@ async def test_worker_was_just_killed(unattended: Program, workflow_id: str, cli
         worker.wait()
         ran = lonely.make("a", workflow_id=workflow_id)
     assert ran.code == 4, ran
-    assert f"{workflow_id} was started, and no worker has begun" in ran.err
+    assert f"{workflow_id} was started, but no worker picked it up" in ran.err
 
 
 @pytest.mark.slow
@@ -119,7 +119,7 @@ def test_runs_already(program: Program, workflow_id: str) -> None:
     first.send_signal(signal.SIGINT)
     said, _ = first.communicate()
     assert second.code == 2, second
-    assert "runs already" in second.err
+    assert "is already running" in second.err
     assert first.returncode == 130
     assert f"toy watch {workflow_id}" in said
 
@@ -140,7 +140,7 @@ async def test_interrupted_and_watched(program: Program, workflow_id: str, clien
     await handle.cancel()
     watched = program.run("watch", workflow_id)
     assert watched.code == 1, watched
-    assert "cancelled: every step that took effect was taken back" in watched.out
+    assert "cancelled: all applied steps were rolled back" in watched.out
     assert "undone: exact" in watched.out
 
 
@@ -155,5 +155,5 @@ async def test_terminated(program: Program, workflow_id: str, client: Client) ->
     await client.get_workflow_handle(workflow_id).terminate()
     said, _ = first.communicate()
     assert first.returncode == 3, said
-    assert "NOT CLEAN" in said
+    assert "NOT FULLY UNDONE" in said
     assert "make_thing#1: toy.make_thing" in said

@@ -90,7 +90,7 @@ def test_a_dry_run(tmp_path: Path) -> None:
     assert "if it fails: undone are a" in last
     assert "and tell is left: toy.tell_world can't be undone; a person has to deal with it" in last
     assert any(line.startswith("Note: /steps/0: tell can't be undone and comes before b") for line in last)
-    assert last[-1] == "A dry run: nothing was started."
+    assert last[-1] == "Dry run: nothing was started."
 
 
 def test_a_dry_run_as_json(tmp_path: Path) -> None:
@@ -134,9 +134,9 @@ def test_a_plan_that_is_run(program: Program, workflow_id: str, tmp_path: Path) 
     """The command follows it to its end and says by its exit code how it ended."""
     words = ("--workflow-id", workflow_id, "--task-queue", program.task_queue)
     done = program.run("plan", written(tmp_path, make("a"), make("b", "a")), *words)
-    assert (done.code, "done: every step stands" in done.out) == (0, True), done
+    assert (done.code, "done: all steps are applied" in done.out) == (0, True), done
     undone = program.run("plan", written(tmp_path, make("c"), make("refused", "c")), *words, "--again")
-    assert (undone.code, "undone: every step that took effect" in undone.out) == (1, True), undone
+    assert (undone.code, "undone: all applied steps" in undone.out) == (1, True), undone
 
 
 @pytest.mark.slow
@@ -147,8 +147,8 @@ def test_the_same_plan_again(program: Program, tmp_path: Path, workflow_id: str)
     assert program.run(*words).code == 0
     refused = program.run(*words)
     assert refused.code == 2, refused
-    assert f"{workflow_id} is done already" in refused.err
-    assert "Nothing was started. To do it once more, add --again. To undo it: toy undo" in refused.err
+    assert f"{workflow_id} has already completed" in refused.err
+    assert "Nothing was started. To run it again, add --again. To undo it: toy undo" in refused.err
     assert program.run(*words, "--again").code == 0
     for answer, code in (("n", 2), ("y", 0)):
         terminal, theirs = pty.openpty()

@@ -67,14 +67,14 @@ def test_the_doctor_finds_what_runs(folder: Path, nothing_named: dict[str, str])
     inner = folder / "deep" / "inside"
     inner.mkdir(parents=True)
     code, said = run(inner, nothing_named, "doctor")
-    lines = dict(line.split(": ", 1) for line in said.splitlines() if line.startswith(("ok ", "WRONG ")))
+    lines = dict(line.split(": ", 1) for line in said.splitlines() if line.startswith(("ok ", "FAIL ")))
     assert code == 3
     assert [each.split(maxsplit=1)[1] for each in lines if each.startswith("ok")] == [
         "Temporal",
         "search attributes",
         "ledger",
         "clocks",
-        "ledger's login",
+        "ledger role",
     ]
     assert "Start a worker whose client has the RescindPlugin" in said
 
@@ -98,7 +98,7 @@ def test_nothing_runs(folder: Path, nothing_named: dict[str, str]) -> None:
     """The doctor says so of both, and what to do."""
     code, said = run(folder, nothing_named | {"TEMPORAL_ADDRESS": "127.0.0.1:1"}, "doctor")
     assert code == 3
-    assert "was not reached" in said
+    assert "Cannot reach the Temporal server" in said
     assert "RESCIND_LEDGER_DSN" in said
 
 

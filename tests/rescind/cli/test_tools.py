@@ -26,7 +26,7 @@ def test_the_table() -> None:
     """Each tool with its class, its risk and its undo, and below it what it does and lacks."""
     lines = run().stdout.splitlines()
     at = next(number for number, line in enumerate(lines) if line.startswith("toy.tell_world"))
-    assert lines[at].split(maxsplit=3)[1:] == ["irreversible", "high", "none; a person is asked"]
+    assert lines[at].split(maxsplit=3)[1:] == ["irreversible", "high", "none; needs approval"]
     assert lines[at + 1].strip() == "Say something; it can't be unsaid. Checked before the call."
     at = next(number for number, line in enumerate(lines) if line.startswith("toy.make_blind"))
     assert lines[at + 2].strip() == "It has no lookup: a call whose reply is lost is for a person to settle."

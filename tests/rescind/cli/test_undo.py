@@ -27,13 +27,13 @@ def test_undo(program: Program, workflow_id: str) -> None:
     assert program.make("alpha", "beta", workflow_id=workflow_id).code == 0
     ran = program.run("undo", workflow_id, "--note", "regretted", "--who", "anna")
     assert ran.code == 0, ran
-    assert "Its undo takes back 2 steps, in this order:" in ran.out
+    assert "This undoes 2 steps, in this order:" in ran.out
     assert "undone: exact" in ran.out
     told = report(program, workflow_id)
     assert (told.outcome, told.error) == (Outcome.UNDONE, "undone after the fact, anna: regretted")
     again = program.run("undo", workflow_id)
     assert again.code == 0, again
-    assert "Nothing of it stands: it is undone already" in again.out
+    assert "the saga is already undone" in again.out
 
 
 def test_two_sagas_of_one_workflow_id(program: Program, workflow_id: str) -> None:
@@ -48,7 +48,7 @@ def test_two_sagas_of_one_workflow_id(program: Program, workflow_id: str) -> Non
     assert left in program.run("list", "--limit", "500", COLUMNS="200").out
     assert program.run("undo", left).code == 0
     last = program.run("undo", workflow_id)
-    assert (last.code, "still stand" in last.out) == (0, False), last
+    assert (last.code, "still applied" in last.out) == (0, False), last
 
 
 async def test_of_a_server_that_is_gone(program: Program, workflow_id: str, ledger: Ledger) -> None:
@@ -93,7 +93,7 @@ def test_dry_run(program: Program, workflow_id: str) -> None:
         "at any time",
         "Make a thing; it is taken away again",
         "now: it is there",
-        "Nothing was touched.",
+        "Nothing was changed.",
     ):
         assert words in ran.out
     assert report(program, workflow_id) == before
@@ -104,15 +104,15 @@ def test_part(program: Program, workflow_id: str) -> None:
     assert program.make("delta", "epsilon", workflow_id=workflow_id).code == 0
     ran = program.run("undo", workflow_id, "--step", "make_thing#2")
     assert ran.code == 0, ran
-    assert "Left alone: make_thing#1." in ran.out
+    assert "Not affected: make_thing#1." in ran.out
     told = report(program, workflow_id)
     assert [step.state for step in told.steps] == ["applied", "undone"]
-    assert "partly undone since" in program.run("show", workflow_id).out
+    assert "then partly undone" in program.run("show", workflow_id).out
     again = program.run("undo", workflow_id, "--step", "make_thing#2")
-    assert (again.code, "Nothing of make_thing#2 stands" in again.out) == (0, True), again
+    assert (again.code, "make_thing#2 is already undone" in again.out) == (0, True), again
     missing = program.run("undo", workflow_id, "--step", "make_thing#9")
     assert missing.code == 2, missing
-    assert "it has make_thing#1, make_thing#2. Nothing was touched." in missing.err
+    assert "it has make_thing#1, make_thing#2. Nothing was changed." in missing.err
 
 
 def test_conflict(program: Program, workflow_id: str) -> None:
@@ -164,9 +164,9 @@ def test_with_a_point_of_no_return(program: Program, workflow_id: str) -> None:
     )
     ran = program.run("undo", workflow_id, COLUMNS="200")
     assert ran.code == 3, ran
-    assert "takes back 1 of 2 steps" in ran.out
+    assert "undoes 1 of 2 steps" in ran.out
     assert "never" in ran.out
-    assert "left standing by a person's word" in ran.out
+    assert "an operator waived" in ran.out
     assert workflow_id not in program.run("desk").out
     again = program.run("undo", workflow_id)
-    assert (again.code, "It is closed already" in again.out) == (3, True), again
+    assert (again.code, "the saga is closed" in again.out) == (3, True), again

@@ -28,7 +28,7 @@ def test_a_file_in_the_bucket(application: Application) -> None:
     ran = application.provision("--name", name, "--webhook", "revoked")
     assert ran.code == 3, ran
     somebody.join()
-    desk = application.run("starter.py", "desk", "--limit", "500").out
+    desk = application.run("starter.py", "unresolved", "--limit", "500").out
     assert saga in desk
     assert "conflict" in desk
     retried = application.run("starter.py", "retry", saga, "create_bucket#1")
@@ -37,10 +37,7 @@ def test_a_file_in_the_bucket(application: Application) -> None:
     s3.delete_object(Bucket=bucket, Key="notes.txt")
     retried = application.run("starter.py", "retry", saga, "create_bucket#1", "--who", "anna")
     assert retried.code == 0, retried
-    assert (
-        "undone: every step that took effect was taken back"
-        in application.run("starter.py", "show", saga).out
-    )
+    assert "undone: all applied steps were rolled back" in application.run("starter.py", "show", saga).out
     world = application.world()
     assert bucket not in world.buckets
     told = [str(message.body.get("text")) for message in world.messages]

@@ -48,7 +48,7 @@ def test_desk_and_waive(program: Program, conflict: str) -> None:
         "conflict",
         "refused is not allowed",
     )
-    shown = program.run("desk", "--limit", "500").out
+    shown = program.run("unresolved", "--limit", "500").out
     assert conflict in shown
     assert "waive" in shown
     waived = program.run("waive", conflict, "make_thing#1", "--note", "they keep it", "--who", "anna")
@@ -57,12 +57,9 @@ def test_desk_and_waive(program: Program, conflict: str) -> None:
     assert named(program, conflict) is None
     again = program.run("resolve", conflict, "make_thing#1", "--note", "deleted")
     assert again.code == 2, again
-    assert (
-        "does not need a person, it is resolved: residue (left standing, says anna: they keep it)"
-        in again.err
-    )
+    assert "needs no decision: it is resolved: residue (left standing, says anna: they keep it)" in again.err
     report = program.run("show", conflict).out
-    assert "NOT CLEAN: closed, and something was left standing" in report
+    assert "NOT FULLY UNDONE: closed" in report
     assert "they keep it" in report
     assert json.loads(program.run("show", conflict, "--json").out)["outcome"] == "left"
 
@@ -74,8 +71,8 @@ def test_retry_and_resolve(program: Program, conflict: str) -> None:
     assert f"somebody else's now; retry by {getpass.getuser()}" in retried.out
     resolved = program.run("resolve", conflict, "make_thing#1", "--note", "deleted")
     assert resolved.code == 3, resolved
-    assert "Taken, but its lookup still finds it" in resolved.out
-    assert "NOT CLEAN" in program.run("show", conflict).out
+    assert "Accepted, but its lookup still finds it" in resolved.out
+    assert "NOT FULLY UNDONE" in program.run("show", conflict).out
 
 
 def test_confirm(program: Program, doubt: str) -> None:
@@ -89,7 +86,7 @@ def test_confirm(program: Program, doubt: str) -> None:
     right = program.run("confirm", doubt, "make_blind#1", "--result", '{"name": "doubtful"}')
     assert right.code == 0, right
     assert "undone: " in right.out
-    assert "undone: every step that took effect was taken back" in program.run("show", doubt).out
+    assert "undone: all applied steps were rolled back" in program.run("show", doubt).out
 
 
 def test_absent(program: Program, doubt: str) -> None:

@@ -10,7 +10,7 @@ from rescind.cli._exit import _outcome
     ("ends_with", "code", "said"),
     [
         (Stopped("no server", ExitCode.UNREACHABLE), 4, "no server"),
-        (KeyboardInterrupt(), 130, "Interrupted. A workflow that was started goes on"),
+        (KeyboardInterrupt(), 130, "Interrupted. Any workflow that was started keeps running"),
         (KeyError("order"), 70, "KeyError: 'order'"),
     ],
 )
