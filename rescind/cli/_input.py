@@ -38,7 +38,7 @@ def read_input(path: Path, model: type[M]) -> M:
         Stopped: The file is unreadable or its content is invalid.
     """
     document = read_file(path)
-    return _checked(document.plain, model, source=called(path), read=document)
+    return _checked(document.plain, model, source=called(path), document=document)
 
 
 def read_file(path: Path) -> Document:
@@ -65,7 +65,7 @@ def checked(plain: JsonValue, model: type[M], *, source: str) -> M:
     Raises:
         Stopped: The value is invalid. The message names `source` and lists the problems.
     """
-    return _checked(plain, model, source=source, read=None)
+    return _checked(plain, model, source=source, document=None)
 
 
 def refuse_beside_file(context: typer.Context, *taken: str) -> None:
