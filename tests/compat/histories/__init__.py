@@ -1,6 +1,7 @@
 """Histories of real runs of the toy and the SDK's own workflows, which every later version of the SDK has to replay."""
 
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -30,3 +31,10 @@ def recorded(name: str) -> WorkflowHistory:
     history: dict[str, Any] = json.loads((FOLDER / f"{name}.json").read_text())
     started = history["events"][0]["workflowExecutionStartedEventAttributes"]
     return WorkflowHistory.from_json(started.get("workflowId", name), history)
+
+
+def strip_local_paths(history: str) -> str:
+    """Remove the locations of this checkout and of Python from a history's stack traces."""
+    for prefix in (str(FOLDER.parents[2]), sys.prefix, sys.base_prefix):
+        history = history.replace(f"{prefix}/", "")
+    return history

@@ -1,130 +1,168 @@
-"""Writes down what programs can be written against: `python -m tests.compat.released.inventory > tests/compat/released/0.1.0.json`.
+"""Describe the public Python API: modules, names, members and signatures."""
 
-Run it once for each release, on that release; the test compares every later state of the code with it.
-"""
-
+import ast
 import dataclasses
+import dis
 import enum
 import importlib
 import inspect
-import json
-import sys
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
+from pathlib import PurePath
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
-import click
-import typer
 from pydantic import BaseModel
 
-MODULES = (
-    "rescind",
-    "rescind.approvals",
-    "rescind.cli",
-    "rescind.evidence",
-    "rescind.evidence.aws",
-    "rescind.evidence.docker",
-    "rescind.evidence.http",
-    "rescind.evidence.postgres",
-    "rescind.evidence.smtp",
-    "rescind.evidence.stripe",
-    "rescind.ledger",
-    "rescind.planner",
-    "rescind.plans",
-    "rescind.reconciliation",
-    "rescind.recovery",
-    "rescind.saga",
-    "rescind.testing",
-    "embedded",
-    "activities.catalogue",
-)
+from tests.compat.discovery import PACKAGES, is_product_class, parse_modules
 
 
-def parameters(function: Any) -> dict[str, str]:
-    """How each parameter can be given: by place, by name, and whether it can be left out."""
+def format_default(value: object) -> str:
+    """Return ` = VALUE` for a simple default, and nothing for prose or an arbitrary object."""
+    if isinstance(value, enum.Enum):
+        value = value.value
+    if isinstance(value, PurePath) and not value.is_absolute():
+        value = value.as_posix()
+    is_simple = (
+        isinstance(value, int | float | timedelta | None)
+        or (isinstance(value, str) and " " not in value)
+        or (isinstance(value, tuple | list | dict) and not value)
+    )
+    return f" = {value!r}" if is_simple else ""
+
+
+def describe_parameters(function: Any) -> dict[str, str]:
+    """Return the kind and default of each parameter."""
     try:
-        found = inspect.signature(function).parameters.values()
+        parameters = inspect.signature(function).parameters
     except (TypeError, ValueError):
         return {}
     return {
-        each.name: f"{each.kind.name}{'' if each.default is each.empty else ' optional'}" for each in found
+        name: parameter.kind.name
+        + ("" if parameter.default is parameter.empty else f" optional{format_default(parameter.default)}")
+        for name, parameter in parameters.items()
     }
 
 
-def members(kind: type) -> dict[str, Any]:
-    """A class's public methods with their parameters, and its fields."""
-    if issubclass(kind, enum.Enum):
-        return {each.name: each.value for each in kind}
-    told: dict[str, Any] = {}
-    if issubclass(kind, BaseModel):
-        told |= {
-            name: "required" if field.is_required() else "field" for name, field in kind.model_fields.items()
-        }
-    elif dataclasses.is_dataclass(kind):
-        told |= {field.name: "field" for field in dataclasses.fields(kind)}
-    for name, value in inspect.getmembers(kind):
-        if name.startswith("_") or getattr(value, "__module__", "rescind").partition(".")[0] in {
-            "pydantic",
-            "builtins",
-        }:
-            continue
-        if name not in told and not hasattr(BaseModel, name):
-            told[name] = parameters(value) if callable(value) else "attribute"
-    return told
+def describe_current_api(released: Mapping[str, Iterable[str]]) -> dict[str, Any]:
+    """Describe the names of a release as they are now, wherever they are defined. Missing ones are omitted."""
+    api, describer = {}, _Describer()
+    for path, names in released.items():
+        try:
+            module = importlib.import_module(path)
+        except ModuleNotFoundError as error:
+            if error.name != path:
+                raise
+        else:
+            api[path] = {
+                name: describer.describe(getattr(module, name)) for name in names if hasattr(module, name)
+            }
+    return api
 
 
-def described(value: Any) -> Any:
-    """What of a public name a program can rely on."""
-    if isinstance(value, type):
-        return {"made of": parameters(value), "members": members(value)}
-    return {"called with": parameters(value)} if callable(value) else "value"
-
-
-def names(module: str) -> dict[str, Any]:
-    """The public names of a module."""
-    found = importlib.import_module(module)
-    public = getattr(found, "__all__", None) or [
-        name
-        for name, value in vars(found).items()
-        if not name.startswith("_")
-        and getattr(value, "__module__", module) == module
-        and not inspect.ismodule(value)
-    ]
-    return {name: described(getattr(found, name)) for name in sorted(public)}
-
-
-def commands(group: click.Command, path: str = "starter.py") -> dict[str, Any]:
-    """Each command with its arguments and options."""
-    told = {
-        path: {
-            option: "required" if parameter.required else "optional"
-            for parameter in group.params
-            for option in (
-                parameter.opts if parameter.param_type_name == "option" else [f"<{parameter.name}>"]
-            )
-        }
+def snapshot_api() -> dict[str, Any]:
+    """Describe every public module, for a new release's snapshot."""
+    modules = {
+        path: _public_values(path, tree)
+        for path, tree in parse_modules(*PACKAGES).items()
+        if "._" not in path
     }
-    for name, command in getattr(group, "commands", {}).items():
-        told |= commands(command, f"{path} {name}")
-    return told
-
-
-def inventory() -> dict[str, Any]:
-    """All of it."""
-    starter = importlib.import_module("starter")
-    catalogue = importlib.import_module("activities.catalogue")
-    tools = {
-        tool.name: {
-            "request": tool.request_type.model_json_schema(),
-            "result": tool.result_type.model_json_schema(),
-        }
-        for tool in catalogue.CATALOGUE
-    }
-    app = next(value for value in vars(starter).values() if isinstance(value, typer.Typer))
+    classes = {value for values in modules.values() for value in values.values() if is_product_class(value)}
+    describer = _Describer(is_recording=True, public_classes=frozenset(classes))
     return {
-        "modules": {module: names(module) for module in MODULES},
-        "commands": commands(typer.main.get_command(app)),
-        "tools": tools,
+        path: {name: describer.describe(value) for name, value in values.items()}
+        for path, values in modules.items()
     }
 
 
-if __name__ == "__main__":
-    json.dump(inventory(), sys.stdout, indent=1)
+def _public_values(path: str, tree: ast.Module) -> dict[str, Any]:
+    module = importlib.import_module(path)
+    names = set(getattr(module, "__all__", ()))
+    for node in tree.body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            names.add(node.name)
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+            names |= {
+                name.id for target in targets for name in ast.walk(target) if isinstance(name, ast.Name)
+            }
+        elif isinstance(node, ast.ImportFrom) and node.module and node.names[0].name == "*":
+            names |= set(_public_values(node.module, parse_modules(*PACKAGES)[node.module]))
+    values = {name: getattr(module, name) for name in sorted(names) if not name.startswith("_")}
+    return {name: value for name, value in values.items() if not isinstance(value, TypeVar)}
+
+
+@dataclasses.dataclass(frozen=True)
+class _Describer:
+    is_recording: bool = False
+    """Omit details that come from Python or a dependency, because they vary by version."""
+    public_classes: frozenset[type] = frozenset()
+    """Classes that have their own entry and need not be repeated as return types."""
+
+    def describe(self, value: Any) -> Any:
+        if isinstance(value, type):
+            members = self._describe_members(value)
+            entry: dict[str, Any] = {"members": members}
+            if not self.is_recording or _has_own_constructor(value):
+                entry["made of"] = describe_parameters(value)
+            if issubclass(value, BaseException):
+                entry["caught as"] = [
+                    base.__name__ for base in value.__mro__[:-2] if not is_product_class(base)
+                ]
+            for name in members:
+                if returned := self._describe_return(inspect.getattr_static(value, name, None)):
+                    entry[f"{name} returns"] = returned
+            return entry
+        if not (inspect.isfunction(value) if self.is_recording else callable(value)):
+            return "value"
+        entry = {"called with": describe_parameters(value)}
+        if inspect.iscoroutinefunction(value):
+            entry["async"] = True
+        if returned := self._describe_return(value):
+            entry["returns"] = returned
+        return entry
+
+    def _describe_return(self, function: Any) -> dict[str, str]:
+        function = function.fget if isinstance(function, property) else function
+        try:
+            annotation = get_type_hints(function).get("return") if inspect.isfunction(function) else None
+        except (NameError, TypeError):  # The annotation is valid only for type checkers.
+            return {}
+        classes = [cls for cls in _iter_classes(annotation) if cls not in self.public_classes]
+        return {name: "attribute" for cls in classes for name in self._describe_members(cls)}
+
+    def _describe_members(self, cls: type) -> dict[str, Any]:
+        if issubclass(cls, enum.Enum):
+            return {name: member.value for name, member in cls.__members__.items()}
+        bases = [base for base in cls.__mro__ if is_product_class(base)]
+        members: dict[str, Any] = {name: "attribute" for base in bases for name in _instance_attributes(base)}
+        for name, value in inspect.getmembers(cls):
+            is_foreign = self.is_recording and not any(name in vars(base) for base in bases)
+            if not (name.startswith("_") or is_foreign or hasattr(BaseModel, name)):
+                members[name] = describe_parameters(value) if callable(value) else "attribute"
+        if issubclass(cls, BaseModel):
+            for name, field in cls.model_fields.items():
+                members[name] = "required" if field.is_required() else f"field{format_default(field.default)}"
+        elif dataclasses.is_dataclass(cls):
+            members |= {field.name: "field" for field in dataclasses.fields(cls)}
+        return {name: entry for name, entry in members.items() if not name.startswith("_")}
+
+
+def _has_own_constructor(cls: type) -> bool:
+    if issubclass(cls, BaseModel) or getattr(cls, "_is_protocol", False):
+        return False  # A model's fields already describe its constructor.
+    return issubclass(cls, tuple) or any(
+        "__init__" in vars(base) for base in cls.__mro__ if is_product_class(base)
+    )
+
+
+def _instance_attributes(cls: type) -> list[str]:
+    constructor = inspect.unwrap(vars(cls).get("__init__", object))
+    code = dis.get_instructions(constructor) if inspect.isfunction(constructor) else ()
+    return [instruction.argval for instruction in code if instruction.opname == "STORE_ATTR"]
+
+
+def _iter_classes(annotation: Any) -> Iterator[type]:
+    if is_product_class(cls := get_origin(annotation) or annotation):
+        yield cls
+    for argument in get_args(annotation):
+        yield from _iter_classes(argument)

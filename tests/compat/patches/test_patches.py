@@ -1,0 +1,64 @@
+"""Every patch has a history that replays, and that stops replaying if the patch is renamed."""
+
+import ast
+import gzip
+import json
+
+import pytest
+from temporalio import workflow
+from temporalio.client import WorkflowHistory
+from temporalio.worker import Replayer
+
+from rescind import RescindPlugin
+from tests.compat.discovery import find_patch_ids, find_product_patch_ids, is_product_class, iter_globals
+from tests.compat.patches import FOLDER
+from tests.compat.patches.scenarios import TOOLS, ReachPatch
+
+RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz"))
+
+
+async def replay(patch: str) -> None:
+    history = json.loads(gzip.decompress((FOLDER / f"{patch}.json.gz").read_bytes()))
+    started = history["events"][0]["workflowExecutionStartedEventAttributes"]
+    classes = [ReachPatch, *filter(is_product_class, iter_globals("rescind", "workflows"))]
+    by_name = {
+        definition.name: cls for cls in classes if (definition := workflow._Definition.from_class(cls))
+    }
+    plugin = RescindPlugin(TOOLS, ledger="dbname=never_opened")
+    replayer = Replayer(workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin])
+    await replayer.replay_workflow(WorkflowHistory.from_json(started["workflowId"], history))
+
+
+def test_every_patch_has_a_history() -> None:
+    """For a new patch, add a scenario and run `python -m tests.compat.patches.record`."""
+    assert sorted(find_product_patch_ids()) == RECORDED
+
+
+@pytest.mark.parametrize("patch", RECORDED)
+async def test_history_replays(patch: str) -> None:
+    await replay(patch)
+
+
+@pytest.mark.parametrize("patch", RECORDED)
+async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    patched = workflow.patched
+    monkeypatch.setattr(workflow, "patched", lambda name: patched("renamed" if name == patch else name))
+    with pytest.raises(workflow.NondeterminismError, match=patch):
+        await replay(patch)
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("workflow.patched('new')", {"new"}),
+        ("patched(id=CONSTANT)", {"constant"}),
+        ("def f(kind: Literal['a', 'b']): workflow.patched(f'new-{kind}')", {"new-a", "new-b"}),
+    ],
+)
+def test_a_new_patch_is_discovered(source: str, expected: set[str]) -> None:
+    assert find_patch_ids(ast.parse(source), {"CONSTANT": "constant"}) == expected
+
+
+def test_a_computed_patch_id_is_an_error() -> None:
+    with pytest.raises(NameError):
+        find_patch_ids(ast.parse("def f(name: str): workflow.patched(name)"), {})

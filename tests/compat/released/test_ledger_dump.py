@@ -1,0 +1,45 @@
+"""The current code reads a version 4 ledger that 0.2.0 wrote. `test_pending_work.py` continues the same sagas."""
+
+import gzip
+
+import psycopg
+import pytest
+
+from rescind.ledger import Ledger, install
+from tests.compat.released.compare import FOLDER, find_breaks, load_snapshot
+from tests.compat.released.workers import create_environment, describe_ledger_commands
+from tests.rescind.ledger.conftest import admin_dsn, server
+from tests.rescind.ledger.postgres import Server
+
+__all__ = ["admin_dsn", "server"]
+
+
+@pytest.fixture(scope="module")
+def environment(server: Server, admin_dsn: str, stack_environment: dict[str, str]) -> dict[str, str]:
+    """Restore and upgrade the dump. `admin_dsn` creates the roles that it refers to."""
+    environment = create_environment(server, "restored_dump", stack_environment["TEMPORAL_ADDRESS"])
+    with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
+        connection.execute(gzip.decompress((FOLDER / "0.2.0/ledger.sql.gz").read_bytes()))
+        assert connection.execute("select max(version) from rescind.installed").fetchone() == (4,)
+    install(environment["RESCIND_LEDGER_ADMIN_DSN"])
+    return environment
+
+
+async def test_sagas_are_shown_and_verified(environment: dict[str, str]) -> None:
+    async with Ledger(environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+        views = [await ledger.show(saga.id) for saga in await ledger.sagas("", 10)]
+        verified = await ledger.verify()
+    assert {
+        view.id.split("/")[1]: (view.state, [effect.state for effect in view.effects]) for view in views
+    } == {
+        "committed": ("committed", ["applied"] * 3),
+        "waiting": ("open", ["applied"]),
+        "stuck": ("unwinding", ["stuck", "undone", "absent"]),
+    }
+    assert (verified.sagas, verified.differences) == (3, [])
+
+
+def test_commands_print_the_same_json_fields(environment: dict[str, str]) -> None:
+    assert (
+        find_breaks(load_snapshot("0.2.0/ledger_commands.json"), describe_ledger_commands(environment)) == []
+    )

@@ -1,0 +1,123 @@
+"""The current code continues the sagas and approval requests that a 0.2.0 worker left behind."""
+
+import asyncio
+import hashlib
+from pathlib import Path
+
+import psycopg
+import pytest
+from temporalio.client import Client
+
+from rescind.ledger import Ledger
+from tests.compat.discovery import ROOT
+from tests.compat.released.compare import FOLDER
+from tests.compat.released.workers import (
+    QUEUE,
+    Handle,
+    create_environment,
+    create_sagas,
+    run_worker,
+    start_saga,
+    wait_for_approval_request,
+)
+from tests.rescind.ledger.conftest import server
+from tests.rescind.ledger.postgres import Server
+from tests.rescind.namespaces import new_namespace
+
+__all__ = ["server"]
+
+pytestmark = pytest.mark.slow
+
+PLAN = {
+    "plan": {"steps": [{"id": "a", "tool": "warehouse.store", "arguments": {"name": "invalid"}}]},
+    "continuing": {
+        "ask": {"goal": "store it", "model": "test", "tools": ["warehouse.store"]},
+        "task_queue": QUEUE,
+    },
+}
+MANY_ITEMS = [f"item-{number}" for number in range(31)]
+"""One more than an approval request lists, so that "and 1 more" is part of its digest."""
+
+
+def saga_id(handle: Handle) -> str:
+    return f"{handle.id}/{handle.first_execution_run_id}"
+
+
+def expected_key(handle: Handle, step: str) -> str:
+    return "rsc-" + hashlib.sha256(f"{saga_id(handle)}/{step}".encode()).hexdigest()[:32]
+
+
+def expected_request_digest(name: str) -> str:
+    fields = f'"name":"{name}","count":1,"longest_shown":"{"é" * 40}","too_long":"{"x" * 41}","weight":1.5'
+    return hashlib.sha256(f'["warehouse.store",{{{fields}}}]'.encode()).hexdigest()
+
+
+async def request_undo(client: Client, handle: Handle, steps: list[str] | None = None) -> Handle:
+    await handle.result()
+    saga = saga_id(handle)
+    params = {
+        "saga": saga,
+        "who": "anna",
+        "why": "returned",
+        "committed": True,
+        "steps": steps,
+        "task_queue": QUEUE,
+    }
+    return await client.start_workflow(
+        "rescind.UndoSaga", params, id=f"rescind-undo/{saga}", task_queue="rescind-operations"
+    )
+
+
+async def decide_and_finish(handle: Handle, update: str, **fields: str) -> None:
+    await handle.execute_update(update, {"who": "ben", **fields})
+    await handle.result()
+
+
+async def test_pending_work_survives_an_upgrade(
+    server: Server, stack_environment: dict[str, str], tmp_path: Path
+) -> None:
+    """A step, a replan, and a full and a partial undo are approved by their old digests; a stuck undo is retried."""
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    client = await Client.connect(address, namespace=await new_namespace(address, "upgrade"))
+    environment = create_environment(server, "pending_work", address, client.namespace)
+
+    async with run_worker("warehouse.py", QUEUE, environment, FOLDER / "rescind-0.2.0.zip", tmp_path):
+        large = await start_saga(client, "large", *MANY_ITEMS)
+        replan = await client.start_workflow("rescind.ExecutePlan", PLAN, id="replan", task_queue=QUEUE)
+        committed, waiting, stuck = await create_sagas(client, tmp_path)
+        partial_undo = await request_undo(client, committed, ["store#2", "store#3"])
+        pending = [waiting, replan, partial_undo, await request_undo(client, large)]
+        digests = [await wait_for_approval_request(handle) for handle in pending]
+    assert list_items(tmp_path) == {"first", "second", "third", "packed", "locked", *MANY_ITEMS}
+
+    (tmp_path / "locked.lock").unlink()
+    reconciliation = client.get_workflow_handle(f"rescind-reconcile/{saga_id(stuck)}")
+    # If a digest has changed, its Update fails, or the undo requests approval again and times out here.
+    async with run_worker("warehouse.py", QUEUE, environment, ROOT, tmp_path), asyncio.timeout(90):
+        await asyncio.gather(
+            decide_and_finish(reconciliation, "retry", step="store#1"),
+            *(
+                decide_and_finish(handle, "approve", digest=digest)
+                for handle, digest in zip(pending, digests, strict=True)
+            ),
+        )
+
+    assert list_items(tmp_path) == {"first", "packed", "shipped", "replanned"}
+    keys = {  # Each pair has one key from each release.
+        "packed": expected_key(waiting, "store#1"),
+        "shipped": expected_key(waiting, "ship#1"),
+        "unlocked.removed": expected_key(stuck, "store#2/undo"),
+        "locked.removed": expected_key(stuck, "store#1/undo"),
+    }
+    assert {name: (tmp_path / name).read_text() for name in keys} == keys
+    with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
+        recorded = {digest for (digest,) in connection.execute("select digest from rescind.effect")}
+    assert {expected_request_digest("packed"), expected_request_digest("replanned")} <= recorded
+    async with Ledger(environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+        verified = await ledger.verify()
+        assert (verified.sagas, verified.differences) == (5, [])
+        assert (await ledger.gates(limit=10), await ledger.desk(limit=10)) == ([], [])
+
+
+def list_items(folder: Path) -> set[str]:
+    return {path.name for path in folder.iterdir() if not path.suffix}
