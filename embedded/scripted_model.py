@@ -1,4 +1,4 @@
-"""An OpenAI-compatible model on a real socket, which answers what a test has written."""
+"""A fake OpenAI-compatible HTTP server that returns scripted responses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from rescind_dev.errors import StandInError
 
 @dataclass(frozen=True, slots=True)
 class Http:
-    """An answer that is none of a model: a status, a body, and how long to wait before the next try."""
+    """A raw HTTP response. `wait` sets the Retry-After header."""
 
     status: int
     body: str = "{}"
@@ -31,21 +31,21 @@ class Http:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """An answer in words, where a call of the tool was asked for."""
+    """A text response without tool calls."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Raw:
-    """A call of the tool whose arguments are this text."""
+    """Tool call arguments that are sent verbatim, even if malformed."""
 
     arguments: str
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """An answer that is given when it is set free."""
+    """A response that is delayed until the `free` event is set."""
 
     answer: Any
     free: threading.Event
@@ -53,7 +53,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Calls:
-    """An answer with these calls side by side: each a function's name, and its arguments, as data or `Raw`."""
+    """A response with parallel tool calls, each a function name and its arguments (a JSON value or `Raw`)."""
 
     calls: tuple[tuple[str, Any], ...]
 
@@ -63,7 +63,7 @@ HANG = "hang"
 
 @dataclass
 class Scripted:
-    """The model: the answers that are left, and every request that it got."""
+    """The fake model: queued responses (`answers`), received requests (`asked`) and their API keys (`keys`)."""
 
     answers: list[Any] = field(default_factory=list[Any])
     asked: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
@@ -71,98 +71,104 @@ class Scripted:
     url: str = ""
 
     def environment(self) -> dict[str, str]:
-        """What a command's environment says of it."""
+        """Return the environment variables that point a process at this model."""
         return {
             "RESCIND_MODEL": "openai-chat:scripted",
             "OPENAI_BASE_URL": self.url,
             "OPENAI_API_KEY": KEY,
-            "OPENAI_AGENTS_DISABLE_TRACING": "1",  # it would send what it did to OpenAI itself
+            "OPENAI_AGENTS_DISABLE_TRACING": "1",  # otherwise the SDK uploads traces to OpenAI
         }
 
     def said(self, number: int) -> dict[str, Any]:
-        """What the user's message of a request says, as the data that it is."""
-        told = [each["content"] for each in self.asked[number]["messages"] if each["role"] == "user"]
-        (content,) = told
+        """Return the user message of the request at index `number`, parsed as JSON."""
+        contents = [
+            message["content"] for message in self.asked[number]["messages"] if message["role"] == "user"
+        ]
+        (content,) = contents
         text = content if isinstance(content, str) else "".join(part["text"] for part in content)
         return dict(json.loads(text))
 
     def heard(self, number: int = -1) -> list[str]:
-        """What a request tells of the calls in the answer before it."""
-        told: list[str] = []
-        for each in reversed(self.asked[number]["messages"]):
-            if each["role"] == "assistant":
+        """Return the tool outputs that follow the last assistant message in the request at index `number`."""
+        contents: list[str] = []
+        for message in reversed(self.asked[number]["messages"]):
+            if message["role"] == "assistant":
                 break
-            told.append(each["content"])
-        return told[::-1]
+            contents.append(message["content"])
+        return contents[::-1]
 
     async def respond(self, request: Request) -> Response:
-        """Answer as `POST /responses` does, which says the same in other words."""
+        """Handle `POST /responses` by translating to and from Chat Completions."""
         body = await request.json()
         items = (
             body["input"] if isinstance(body["input"], list) else [{"role": "user", "content": body["input"]}]
         )
-        tools = [{"type": "function", "function": each} for each in body.get("tools", ())]
-        answer = await self._answer(request, body | {"messages": [*map(_message, items)], "tools": tools})
-        if answer.status_code != 200:
-            return answer
-        message = json.loads(bytes(answer.body))["choices"][0]["message"]
+        tools = [{"type": "function", "function": tool} for tool in body.get("tools", ())]
+        response = await self._answer(request, body | {"messages": [*map(_message, items)], "tools": tools})
+        if response.status_code != 200:
+            return response
+        message = json.loads(bytes(response.body))["choices"][0]["message"]
         return JSONResponse(_RESPONSE | {"output": _output(message)})
 
     async def complete(self, request: Request) -> Response:
-        """Answer as `POST /chat/completions` does."""
+        """Handle `POST /chat/completions`."""
         return await self._answer(request, await request.json())
 
     async def _answer(self, request: Request, body: dict[str, Any]) -> Response:
         self.asked.append(body)
         self.keys.append(request.headers.get("authorization", ""))
-        if unasked := _unasked(body["messages"]):
-            return JSONResponse({"error": {"message": f"{unasked} answers no call"}}, 400)
-        answer = self.answers.pop(0) if self.answers else Http(500)
-        if answer == HANG:
-            while not await request.is_disconnected():  # noqa: ASYNC110  (nothing tells of a client that went)
+        if orphans := _unasked(body["messages"]):
+            return JSONResponse({"error": {"message": f"Tool results {orphans} match no tool call"}}, 400)
+        response = self.answers.pop(0) if self.answers else Http(500)
+        if response == HANG:
+            while not await request.is_disconnected():  # noqa: ASYNC110  (there is no disconnect event to await)
                 await asyncio.sleep(0.05)
             return Response()
-        if isinstance(answer, Held):
-            while not answer.free.is_set():  # noqa: ASYNC110  (another thread sets it free)
+        if isinstance(response, Held):
+            while not response.free.is_set():  # noqa: ASYNC110  (a threading.Event cannot be awaited)
                 await asyncio.sleep(0.05)
-            answer = answer.answer
-        if isinstance(answer, Http):
-            headers = {"retry-after": answer.wait} if answer.wait else None
-            return Response(answer.body, answer.status, headers, "application/json")
-        if isinstance(answer, Words):
-            return _completion({"content": answer.text}, "stop")
+            response = response.answer
+        if isinstance(response, Http):
+            headers = {"retry-after": response.wait} if response.wait else None
+            return Response(response.body, response.status, headers, "application/json")
+        if isinstance(response, Words):
+            return _completion({"content": response.text}, "stop")
         calls = (
-            answer.calls if isinstance(answer, Calls) else ((body["tools"][0]["function"]["name"], answer),)
+            response.calls
+            if isinstance(response, Calls)
+            else ((body["tools"][0]["function"]["name"], response),)
         )
-        called = [_call(f"call-{len(self.asked)}-{number}", *each) for number, each in enumerate(calls, 1)]
-        return _completion({"content": None, "tool_calls": called}, "tool_calls")
+        tool_calls = [
+            _call(f"call-{len(self.asked)}-{number}", *call) for number, call in enumerate(calls, 1)
+        ]
+        return _completion({"content": None, "tool_calls": tool_calls}, "tool_calls")
 
 
 KEY = "sk-not-to-be-told-to-anybody"
 
 
 def calls(*each: tuple[str, Any]) -> Calls:
-    """An answer that calls these functions."""
+    """Return a response that calls these functions."""
     return Calls(each)
 
 
-def _call(name: str, function: str, arguments: Any) -> dict[str, Any]:
+def _call(call_id: str, function: str, arguments: Any) -> dict[str, Any]:
     text = arguments.arguments if isinstance(arguments, Raw) else json.dumps(arguments)
-    return {"id": name, "type": "function", "function": {"name": function, "arguments": text}}
+    return {"id": call_id, "type": "function", "function": {"name": function, "arguments": text}}
 
 
 def _unasked(messages: list[dict[str, Any]]) -> list[str]:
-    """The answers to calls that no message has; OpenAI refuses them."""
-    calls = {call["id"] for each in messages for call in each.get("tool_calls") or ()}
+    """Return the IDs of tool results that match no call. OpenAI rejects these."""
+    calls = {call["id"] for message in messages for call in message.get("tool_calls") or ()}
     return [
-        each["tool_call_id"]
-        for each in messages
-        if each["role"] == "tool" and each["tool_call_id"] not in calls
+        message["tool_call_id"]
+        for message in messages
+        if message["role"] == "tool" and message["tool_call_id"] not in calls
     ]
 
 
 def _message(item: dict[str, Any]) -> dict[str, Any]:
-    """An item of the other API as a message of this one."""
+    """Convert a Responses API item to a Chat Completions message."""
     if item.get("type") == "function_call":
         return {"role": "assistant", "tool_calls": [{"id": item["call_id"]}]}
     if item.get("type") == "function_call_output":
@@ -190,32 +196,32 @@ _RESPONSE: dict[str, Any] = {
 
 
 def _output(message: dict[str, Any]) -> list[dict[str, Any]]:
-    done = {"status": "completed"}
-    if words := message["content"]:
-        text: dict[str, Any] = {"type": "output_text", "text": words, "annotations": []}
-        return [{"type": "message", "id": "message-1", "role": "assistant", "content": [text], **done}]
+    status = {"status": "completed"}
+    if content := message["content"]:
+        text: dict[str, Any] = {"type": "output_text", "text": content, "annotations": []}
+        return [{"type": "message", "id": "message-1", "role": "assistant", "content": [text], **status}]
     return [
         {
             "type": "function_call",
-            "id": f"item-{each['id']}",
-            "call_id": each["id"],
-            **each["function"],
-            **done,
+            "id": f"item-{call['id']}",
+            "call_id": call["id"],
+            **call["function"],
+            **status,
         }
-        for each in message["tool_calls"]
+        for call in message["tool_calls"]
     ]
 
 
 def _completion(message: dict[str, Any], reason: str) -> Response:
     choice = {"index": 0, "finish_reason": reason, "message": {"role": "assistant", **message}}
     usage = {"prompt_tokens": 10, "completion_tokens": 10, "total_tokens": 20}
-    plain = {"id": "chat-1", "object": "chat.completion", "created": 1, "model": "scripted"}
-    return JSONResponse({**plain, "choices": [choice], "usage": usage})
+    envelope = {"id": "chat-1", "object": "chat.completion", "created": 1, "model": "scripted"}
+    return JSONResponse({**envelope, "choices": [choice], "usage": usage})
 
 
 @contextmanager
 def scripted_model() -> Generator[Scripted]:
-    """A model on a port of its own, for as long as the block runs."""
+    """Serve a fake model on a free port for the duration of the block."""
     model = Scripted()
     routes = [
         Route("/v1/chat/completions", model.complete, methods=["POST"]),

@@ -1,4 +1,4 @@
-"""Agents whose tool calls are steps of a saga: Rescind's own, and a module for each framework, with an extra."""
+"""LLM agents whose tool calls are saga steps: a built-in agent loop, and one optional module per framework."""
 
 from rescind.agents._messages import AgentDone, AgentOrder, Function
 from rescind.agents._tool_calls import AgentCalls, CallFailed, GivenUp, Limits

@@ -1,4 +1,4 @@
-"""The activity that a worker registers for agents."""
+"""The activity that redacts tool output before a model sees it."""
 
 from __future__ import annotations
 
@@ -14,11 +14,15 @@ from rescind.plans._redaction import without_secrets
 
 
 def agent_activities() -> list[Callable[..., Any]]:
-    """It knows the secrets in the worker's environment."""
+    """Return the activities that agent workflows need."""
 
     @activity.defn(name=WITHOUT_SECRETS)
-    async def clean(answer: Said) -> JsonValue:
-        told = without_secrets(answer.said)  # first: of a secret that is cut in two, a half would be told
-        return told_error(told, answer.longest) if isinstance(told, str) else cut(told, answer.longest)
+    async def redact(params: Said) -> JsonValue:
+        redacted = without_secrets(params.said)  # before truncating, which could leave half of a secret
+        return (
+            told_error(redacted, params.longest)
+            if isinstance(redacted, str)
+            else cut(redacted, params.longest)
+        )
 
-    return [clean]
+    return [redact]

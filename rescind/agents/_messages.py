@@ -1,4 +1,4 @@
-"""What the workflow of an agent, its worker, and whoever asks the model tell each other."""
+"""Inputs and results of the agent workflow and its activities. Field names are stored in histories."""
 
 from __future__ import annotations
 
@@ -10,23 +10,16 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
 WITHOUT_SECRETS = "rescind.without_secrets"
-
-
-RUN_AGENT = "rescind.RunAgent"
-"""The name of the workflow in which a model works towards a goal, step by step."""
-
-
-AGENT_REFUSED = "AgentRefused"
-"""The type of the failure of an agent that was refused before anything was begun."""
-
-
-def refused(why: str, remedy: str) -> ApplicationError:
-    """An agent that can't run as it is; nothing of it was begun."""
-    return ApplicationError(f"{why}. Nothing was begun. {remedy}", type=AGENT_REFUSED, non_retryable=True)
-
-
 THINK = "rescind.think"
-"""The name of the activity that asks the model what to do next."""
+RUN_AGENT = "rescind.RunAgent"
+AGENT_REFUSED = "AgentRefused"
+
+
+def refused(reason: str, remedy: str) -> ApplicationError:
+    """Return the error for a misconfigured agent."""
+    return ApplicationError(
+        f"{reason}. No step was started. {remedy}", type=AGENT_REFUSED, non_retryable=True
+    )
 
 
 class _Told(BaseModel):
@@ -34,40 +27,40 @@ class _Told(BaseModel):
 
 
 class Said(_Told):
-    """What others have said, and how many bytes of it a model hears at most."""
+    """Tool output (`said`) and the maximum size in bytes to send to the model (`longest`)."""
 
     said: JsonValue
     longest: int
 
 
-async def cleaned(said: JsonValue, longest: int) -> JsonValue:
-    """What others have said, cut, and without the secrets that workers know: the model's provider is somebody else.
+async def cleaned(output: JsonValue, max_bytes: int) -> JsonValue:
+    """Redact and truncate tool output before it is sent to the model provider.
 
-    Only a worker knows its secrets, so this is a local activity: one event in the history, and no queue.
+    Only the worker knows its secrets, so this uses a local activity, which costs one history event.
     """
-    told: JsonValue = await workflow.execute_local_activity(
+    redacted: JsonValue = await workflow.execute_local_activity(
         WITHOUT_SECRETS,
-        Said(said=said, longest=longest),
+        Said(said=output, longest=max_bytes),
         start_to_close_timeout=timedelta(seconds=10),
-        summary="take secrets out of what a model is told",
+        summary="redact secrets from model input",
     )
-    return told
+    return redacted
 
 
 class AgentOrder(_Told):
-    """Asks for a goal to be reached by a model that sees what came of each step before it decides on the next.
+    """The input of `RunAgent`.
 
     Attributes:
-        goal: What is to be done, in a person's words.
-        model: The model as pydantic-ai names it, `provider:name`.
-        tools: Names of the tools that it may call; every other one is unknown to it.
-        pre_approved: Those of them that can't be undone and may run without asking anybody.
-        approval_within: How long people may take, each time that they are asked.
-        task_queue: Where the worker polls that asks the model, and has the provider's key; None for the workflow's own.
-        requests: How often the model is asked at most; then everything is undone.
-        calls: Calls of tools at most; then everything is undone.
-        returns: How often the model may take a part back, and try another way.
-        patience: Seconds that one answer may take.
+        goal: The goal in natural language.
+        model: A pydantic-ai model name, `provider:name`.
+        tools: Names of the tools that the model may call. It sees no others.
+        pre_approved: Irreversible tools that may run without further approval.
+        approval_within: Timeout for each approval request.
+        task_queue: Task queue of the worker that has the model's API key. Defaults to the workflow's.
+        requests: Maximum number of model requests. Exceeding it undoes the saga.
+        calls: Maximum number of tool calls. Exceeding it undoes the saga.
+        returns: Maximum number of rollbacks to a savepoint.
+        patience: Timeout for one model response, in seconds.
     """
 
     goal: str = Field(min_length=1, max_length=2_000)
@@ -83,11 +76,11 @@ class AgentOrder(_Told):
 
 
 class AgentDone(_Told):
-    """An agent that has said that the goal is reached; everything that it did stands.
+    """The result of `RunAgent`: the model reported success and the saga was committed.
 
     Attributes:
-        words: Its last words, which nobody has checked.
-        requests: How often it was asked.
+        words: The model's final summary. It is not verified.
+        requests: Number of model requests made.
     """
 
     words: str
@@ -95,14 +88,14 @@ class AgentDone(_Told):
 
 
 class Function(_Told):
-    """One function as a model is shown it.
+    """A function definition that is sent to the model.
 
     Attributes:
-        name: Its name, without dots.
-        description: What it does, and how it is undone.
-        parameters: The JSON schema of its arguments.
-        strict: Whether the schema has the form of OpenAI's strict mode.
-        alone: Whether nothing else may run beside it: it has no undo, or it undoes.
+        name: Function name, without dots.
+        description: What the function does and how it is undone.
+        parameters: JSON Schema of the arguments.
+        strict: Whether the schema conforms to OpenAI's strict mode.
+        alone: Whether the function must run exclusively, because it is irreversible or controls undo.
     """
 
     name: str
@@ -113,13 +106,7 @@ class Function(_Told):
 
 
 class Called(_Told):
-    """A call in a model's answer.
-
-    Attributes:
-        call: Its id.
-        function: The function's name, as the model wrote it.
-        arguments: Its arguments, in the model's own JSON.
-    """
+    """A tool call as the model wrote it: its ID (`call`), function name and raw JSON arguments."""
 
     call: str
     function: str
@@ -127,7 +114,7 @@ class Called(_Told):
 
 
 class Heard(_Told):
-    """What the model hears of one call; without a call it is said by the program."""
+    """The output (`words`) of a tool call. If `call` is empty, it is sent as a user message."""
 
     call: str = ""
     function: str = ""
@@ -135,14 +122,14 @@ class Heard(_Told):
 
 
 class Turn(_Told):
-    """An answer of the model as its client keeps it, and what the model has heard since."""
+    """A serialized model response (`said`) and the results of its tool calls (`heard`)."""
 
     said: JsonValue
     heard: list[Heard]
 
 
 class Thinking(_Told):
-    """Asks the model what to do next."""
+    """The conversation so far. `patience` is the response timeout in seconds."""
 
     goal: str
     model: str
@@ -152,13 +139,7 @@ class Thinking(_Told):
 
 
 class Thought(_Told):
-    """What the model wants.
-
-    Attributes:
-        said: The whole answer, as its client keeps it.
-        words: What it says beside its calls.
-        calls: What it calls for.
-    """
+    """A serialized model response (`said`), with its text (`words`) and tool calls extracted."""
 
     said: JsonValue
     words: str

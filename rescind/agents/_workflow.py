@@ -1,4 +1,4 @@
-"""The workflow in which a model works towards a goal: it sees what came of a step, and decides on the next."""
+"""The built-in agent loop: request tool calls from a model, run them, and send back the results."""
 
 from __future__ import annotations
 
@@ -31,117 +31,117 @@ from rescind.saga._interceptor import catalogue_here
 from rescind.saga._saga import Saga
 
 _LONGEST = 400_000
-"""Bytes of a conversation at most: each question has all of it, and a workflow's history holds 50 MB."""
+"""Every request carries the whole conversation, and a workflow history is limited to 50 MB."""
 
 
 _SILENT = 3
-"""Answers in a row at most that call for nothing."""
+"""Consecutive responses without a tool call."""
 
 
 _TAKEN_UP = timedelta(seconds=20)
-"""Until then somebody has to take a question up, where the key is with somebody who may have left."""
+"""Applies to a separate task queue, whose worker has the API key and may have exited."""
 
 
 _RETRIES = RetryPolicy(initial_interval=timedelta(seconds=1), maximum_attempts=5)
-"""For an endpoint that is away or busy for a moment."""
+"""Covers brief outages and rate limits."""
 
 
 _FINISH = own_function(
     "finish",
-    "End, and let everything stand that you did. Call it alone, when the goal is reached and you have seen it.",
+    "Commit all of your steps and stop. Call this on its own, once results confirm that the goal is reached.",
     summary="What was done, in one or two sentences.",
 )
 
 
-_NOT_FINISHED = "You have not finished: call this alone, when you have seen what came of everything else."
+_NOT_FINISHED = "You have not finished: review the other calls' results, then call `finish` on its own."
 
 
 @workflow.defn(name=RUN_AGENT, failure_exception_types=[ValidationError])
 class RunAgent:
-    """Everything that a model does for a goal, or nothing: it stands only if the model has said that it is done."""
+    """A workflow that runs an LLM agent in a saga, and commits only if the model calls `finish`."""
 
     @workflow.run
     async def run(self, order: AgentOrder) -> AgentDone:
-        """Let the model work.
+        """Run the agent until it finishes or gives up.
 
         Raises:
-            ApplicationError: Of type `AgentRefused`: it names a tool that this worker does not have. Nothing was begun.
-            SagaUndone: The model gave up, could not be asked or reached a limit, and every step was undone.
-            UndoIncomplete: Something stands or may stand; the report says what.
+            ApplicationError: With type `AgentRefused` if the worker lacks a named tool. No step was started.
+            SagaUndone: The model gave up, was unavailable or reached a limit, and every step was undone.
+            UndoIncomplete: Some effects may remain. The report lists them.
         """
         tools = _tools(order)
         async with Saga(
             approved=order.pre_approved, approval_within=order.approval_within, reference=order.goal
         ) as saga:
             limits = Limits(calls=order.calls, returns=order.returns)
-            done = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).end()
+            result = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).end()
             await saga.commit()
-        return done
+        return result
 
 
-def _tools(order: AgentOrder) -> list[AnyTool]:
+def _tools(params: AgentOrder) -> list[AnyTool]:
     known = {tool.name: tool for tool in catalogue_here()}
-    if missing := sorted({*order.tools, *order.pre_approved} - known.keys()):
-        raise refused(f"this worker has no tool {', '.join(missing)}", "Name some of its catalogue")
-    return [known[name] for name in dict.fromkeys(order.tools)]
+    if missing := sorted({*params.tools, *params.pre_approved} - known.keys()):
+        raise refused(f"this worker has no tool {', '.join(missing)}", "Use tools from its catalogue")
+    return [known[name] for name in dict.fromkeys(params.tools)]
 
 
 class _Conversation:
-    def __init__(self, order: AgentOrder, calls: AgentCalls) -> None:
-        self._order, self._calls = order, calls
+    def __init__(self, params: AgentOrder, calls: AgentCalls) -> None:
+        self._order, self._calls = params, calls
         self._functions = [*calls.functions, _FINISH]
         self._turns: list[Turn] = []
         self._size = self._silent = 0
 
     async def end(self) -> AgentDone:
-        """Ask and do, until the model says that it is done."""
+        """Alternate model requests and tool calls until the model finishes."""
         for number in range(1, self._order.requests + 1):
-            thought = await self._think(number)
-            self._show(number, thought)
-            if (words := _finished(thought.calls)) is not None:
-                return AgentDone(words=words, requests=number)
-            self._keep(Turn(said=thought.said, heard=await self._answers(thought.calls)))
-        raise GivenUp(f"it was asked {self._order.requests} times, and has not finished")
+            response = await self._think(number)
+            self._show(number, response)
+            if (summary := _finished(response.calls)) is not None:
+                return AgentDone(words=summary, requests=number)
+            self._keep(Turn(said=response.said, heard=await self._answers(response.calls)))
+        raise GivenUp(f"it did not finish within {self._order.requests} model requests")
 
     async def _think(self, number: int) -> Thought:
-        order = self._order
-        limit = timedelta(seconds=order.patience + 10)
-        thought: Thought = await workflow.execute_activity(
+        params = self._order
+        timeout = timedelta(seconds=params.patience + 10)
+        response: Thought = await workflow.execute_activity(
             THINK,
             Thinking(
-                goal=order.goal,
-                model=order.model,
+                goal=params.goal,
+                model=params.model,
                 functions=self._functions,
                 turns=self._turns,
-                patience=order.patience,
+                patience=params.patience,
             ),
             result_type=Thought,
             activity_id=f"think-{number}",
-            task_queue=order.task_queue,
-            summary=short(f"ask {order.model} what to do next, question {number}"),
-            start_to_close_timeout=limit,
-            schedule_to_start_timeout=_TAKEN_UP if order.task_queue else None,
-            heartbeat_timeout=heartbeat_timeout(limit),
+            task_queue=params.task_queue,
+            summary=short(f"request the next action from {params.model}, turn {number}"),
+            start_to_close_timeout=timeout,
+            schedule_to_start_timeout=_TAKEN_UP if params.task_queue else None,
+            heartbeat_timeout=heartbeat_timeout(timeout),
             retry_policy=_RETRIES,
         )
-        return thought
+        return response
 
     async def _answers(self, calls: Sequence[Called]) -> list[Heard]:
         if not calls:
             self._silent += 1
             if self._silent == _SILENT:
-                raise GivenUp(f"it has called for nothing {_SILENT} times")
+                raise GivenUp(f"it made no tool call in {_SILENT} consecutive responses")
             return [Heard(words="Nothing was called. Call `finish` if the goal is reached, or `give_up`.")]
         self._silent = 0
-        done = ((each.function, each.arguments) for each in calls if each.function != _FINISH.name)
-        heard = iter(await self._calls.heard_of_all(done))
+        tool_calls = ((call.function, call.arguments) for call in calls if call.function != _FINISH.name)
+        outputs = iter(await self._calls.heard_of_all(tool_calls))
         return [
             Heard(
-                call=each.call,
-                function=each.function,
-                words=_NOT_FINISHED if each.function == _FINISH.name else next(heard),
+                call=call.call,
+                function=call.function,
+                words=_NOT_FINISHED if call.function == _FINISH.name else next(outputs),
             )
-            for each in calls
+            for call in calls
         ]
 
     def _keep(self, turn: Turn) -> None:
@@ -150,20 +150,20 @@ class _Conversation:
         if self._size > _LONGEST:
             raise GivenUp(f"the conversation has more than {_LONGEST} bytes")
 
-    def _show(self, number: int, thought: Thought) -> None:
-        """Say in the Web UI what the model does now; the table of steps stands below it."""
-        wanted = ", ".join(each.function for each in thought.calls[:10]) or "nothing"
+    def _show(self, number: int, response: Thought) -> None:
+        """Show the current turn in the Web UI, above the step table."""
+        names = ", ".join(call.function for call in response.calls[:10]) or "nothing"
         lines = [
             f"Goal: {in_markdown(self._order.goal)}",
-            f"Answer {number} calls for {in_markdown(visible(wanted))}.",
+            f"Turn {number} calls {in_markdown(visible(names))}.",
         ]
-        if thought.words:
-            lines.append(f"It says: {in_markdown(visible(thought.words[:500]))}")
+        if response.words:
+            lines.append(f"Model message: {in_markdown(visible(response.words[:500]))}")
         workflow.set_current_details("\n\n".join(lines))
 
 
 def _finished(calls: Sequence[Called]) -> str | None:
-    """The model's last words; None where it goes on, also where it calls for more beside its end."""
+    """Return the model's summary if `finish` is its only call, otherwise None."""
     if len(calls) != 1 or calls[0].function != _FINISH.name:
         return None
     with suppress(CallFailed):

@@ -1,4 +1,4 @@
-"""Tools for graphs of LangGraph, in a workflow with Temporal's integration: `add_tools`, and `run_graph`."""
+"""Runs LangGraph and LangChain tool calls as saga steps, using Temporal's LangGraph integration."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ _State = Mapping[str, Any]
 
 
 def functions(tools: Iterable[AnyTool]) -> list[dict[str, Any]]:
-    """What a model is shown, for `model.bind_tools(functions(TOOLS))`."""
+    """Return function definitions for `model.bind_tools(functions(TOOLS))`."""
     return [
         {
             "type": "function",
             "function": {
-                "name": each.name,
-                "description": each.description,
-                "parameters": each.parameters,
-                "strict": each.strict,
+                "name": function.name,
+                "description": function.description,
+                "parameters": function.parameters,
+                "strict": function.strict,
             },
         }
-        for each in functions_of(tools)
+        for function in functions_of(tools)
     ]
 
 
@@ -48,21 +48,20 @@ def add_tools(
     then: str = END,
     limits: Limits | None = None,
 ) -> None:
-    """Add the node `tools`, in which each call of the model's last message is a step of the workflow's saga.
+    """Add a `tools` node that runs each tool call in the model's last message as a saga step.
 
-    The model's node goes there when it calls for something, also for something that can't be read, and the node goes
-    back to it. LangGraph's `interrupt()` has no place in such a graph: its node would run again from its start. A step
-    that people have to approve waits for them by itself.
+    The model node routes to `tools` whenever it makes a call, even a malformed one, and `tools` routes back.
+    Do not use LangGraph's `interrupt()`, which reruns its node. Steps that require approval wait automatically.
 
     Args:
-        graph: The graph, whose state has `messages`.
-        tools: What the model may call.
-        model: The model's node.
-        then: Where that goes when it calls for nothing.
-        limits: How much the model may do in one saga.
+        graph: A graph whose state has `messages`.
+        tools: The tools that the model may call.
+        model: Name of the model node.
+        then: The next node if the model makes no tool call.
+        limits: Limits on calls, rollbacks and output size, per saga.
     """
     catalogue = tuple(tools)
-    calls_of: WeakKeyDictionary[Saga, AgentCalls] = WeakKeyDictionary()
+    calls_by_saga: WeakKeyDictionary[Saga, AgentCalls] = WeakKeyDictionary()
 
     async def node(state: Any) -> dict[str, list[AnyMessage]]:
         saga = saga_of_this_workflow()
@@ -70,16 +69,16 @@ def add_tools(
             raise refused(
                 "the node `tools` has run outside of a saga", "Run the graph in `async with Saga()`"
             )
-        if saga not in calls_of:
-            calls_of[saga] = AgentCalls(saga, catalogue, limits=limits)
-        said = _last(state)
-        asked = _asked(said)
-        heard = await calls_of[saga].heard_of_all((each["name"], each["args"]) for each in asked)
-        answers = [
-            ToolMessage(words, tool_call_id=each["id"], id=_new_id())
-            for each, words in zip(asked, heard, strict=True)
+        if saga not in calls_by_saga:
+            calls_by_saga[saga] = AgentCalls(saga, catalogue, limits=limits)
+        response = _last(state)
+        tool_calls = _asked(response)
+        outputs = await calls_by_saga[saga].heard_of_all((call["name"], call["args"]) for call in tool_calls)
+        results = [
+            ToolMessage(output, tool_call_id=call["id"], id=_new_id())
+            for call, output in zip(tool_calls, outputs, strict=True)
         ]
-        return {"messages": [*_made_readable(said, asked), *answers]}
+        return {"messages": [*_made_readable(response, tool_calls), *results]}
 
     async def calls_tools(state: Any) -> str:
         return "tools" if _asked(_last(state)) else then
@@ -90,46 +89,46 @@ def add_tools(
 
 
 def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = None) -> list[BaseTool]:
-    """Tools for LangChain's `create_agent`, all of which runs in the workflow; its model has to ask by an activity.
+    """Return tools for LangChain's `create_agent`. It runs in the workflow, so model requests must use an activity.
 
     Args:
         saga: The open saga.
-        tools: What the model may call.
-        limits: How much it may do.
+        tools: The tools that the model may call.
+        limits: Limits on calls, rollbacks and output size.
     """
     calls = AgentCalls(saga, tools, limits=limits)
-    return [_tool(calls, each) for each in calls.functions]
+    return [_tool(calls, function) for function in calls.functions]
 
 
 async def run_graph(
     graph: str | Pregel[Any, Any, Any, Any], state: str | _State, config: RunnableConfig | None = None
 ) -> dict[str, Any]:
-    """Run a graph in the workflow, and answer with its last state.
+    """Run a graph in the workflow and return its final state.
 
     Args:
-        graph: Its name at Temporal's `LangGraphPlugin`, or an agent of `create_agent`.
-        state: The goal in words, or the graph's first state.
-        config: As LangGraph takes it, such as `{"recursion_limit": 50}`.
+        graph: A name registered with Temporal's `LangGraphPlugin`, or an agent from `create_agent`.
+        state: The goal in natural language, or the initial state.
+        config: LangGraph configuration, such as `{"recursion_limit": 50}`.
 
     Raises:
-        ApplicationError: Of type `AgentRefused`: the graph can't run in a workflow. Nothing was begun.
-        GivenUp: The model's last call was not taken up, or the graph waits for somebody; everything is undone.
+        ApplicationError: With type `AgentRefused` if the graph cannot run in a workflow. No step was started.
+        GivenUp: The graph was interrupted or left a tool call unhandled. The saga undoes all steps.
     """
     compiled = _compiled(graph) if isinstance(graph, str) else graph
-    ended = cast("dict[str, Any]", await compiled.ainvoke(_with_ids(state), config))
-    if "__interrupt__" in ended:
+    final_state = cast("dict[str, Any]", await compiled.ainvoke(_with_ids(state), config))
+    if "__interrupt__" in final_state:
         raise GivenUp(
-            "its graph has stopped at `interrupt()`, which nobody answers here; a step that people have to approve "
-            "waits for them by itself"
+            "its graph stopped at `interrupt()`, which is not supported. Remove it: steps that require approval "
+            "wait automatically"
         )
-    last = ended["messages"][-1] if ended.get("messages") else None
+    last = final_state["messages"][-1] if final_state.get("messages") else None
     if isinstance(last, AIMessage) and _asked(last):
-        raise GivenUp("its last call could not be read, or was not taken up")
-    return ended
+        raise GivenUp("its last tool call was malformed or not handled")
+    return final_state
 
 
 class _Forgetful(dict[str, Any]):
-    """A cache that keeps nothing: the integration's own would answer for a node that gets the same input again."""
+    """Disables the integration's cache, which would skip a node that receives the same input twice."""
 
     def __bool__(self) -> bool:
         return True
@@ -142,24 +141,24 @@ def _compiled(name: str) -> Pregel[Any, Any, Any, Any]:
     graph = registered(name, cache=_Forgetful())
     for node, branches in graph.branches.items():
         for path, branch in branches.items():
-            if getattr(branch.path, "func", None):  # an `async def` alone stands elsewhere
+            if getattr(branch.path, "func", None):  # set only for synchronous conditions
                 raise refused(
-                    f"the condition {path} after the node {node} is a `def`, which LangGraph runs in a thread, and a "
-                    "workflow has none",
+                    f"the condition {path} after the node {node} is a `def`, which LangGraph runs in a thread, but "
+                    "workflows cannot use threads",
                     "Make it an `async def`",
                 )
     return cast("Pregel[Any, Any, Any, Any]", graph.compile())
 
 
 def _with_ids(state: str | _State) -> _State:
-    """The state with an id for each message: LangGraph makes up others, and at each replay new ones."""
+    """Give each message a deterministic ID. LangGraph's random IDs would differ on replay."""
     if isinstance(state, str):
         return {"messages": [HumanMessage(state, id=_new_id())]}
     if "messages" not in state:
         return state
-    given: list[Any] | str | BaseMessage = state["messages"]
-    several = given if isinstance(given, list) else [given]
-    return {**state, "messages": [_with_id(each) for each in convert_to_messages(several)]}
+    value: list[Any] | str | BaseMessage = state["messages"]
+    messages = value if isinstance(value, list) else [value]
+    return {**state, "messages": [_with_id(message) for message in convert_to_messages(messages)]}
 
 
 def _with_id(message: BaseMessage) -> BaseMessage:
@@ -171,7 +170,7 @@ def _new_id() -> str:
 
 
 class _Asked(TypedDict):
-    """A call in a model's message; its arguments are text where they can't be read."""
+    """A tool call from a model message. `args` is a string if it could not be parsed."""
 
     id: str
     name: str
@@ -184,7 +183,7 @@ def _last(state: Any) -> Any:
 
 
 def _asked(message: BaseMessage) -> list[_Asked]:
-    """The calls of a message; those that can't be read have another place after their way through an activity."""
+    """Return all of a message's tool calls. Activity serialization moves invalid ones to `additional_kwargs`."""
     if not isinstance(message, AIMessage):
         return []
     calls: list[Any] = [
@@ -192,22 +191,22 @@ def _asked(message: BaseMessage) -> list[_Asked]:
         *message.invalid_tool_calls,
         *message.additional_kwargs.get("invalid_tool_calls", ()),
     ]
-    return [_Asked(id=each["id"] or "", name=each["name"] or "", args=each["args"] or {}) for each in calls]
+    return [_Asked(id=call["id"] or "", name=call["name"] or "", args=call["args"] or {}) for call in calls]
 
 
-def _made_readable(said: AIMessage, asked: Sequence[_Asked]) -> list[AnyMessage]:
-    """The model's message in place of itself where a call can't be read: providers refuse an answer without a call."""
-    if all(isinstance(each["args"], dict) for each in asked):
+def _made_readable(response: AIMessage, tool_calls: Sequence[_Asked]) -> list[AnyMessage]:
+    """Return a replacement message if a call is malformed. Providers reject tool results that match no call."""
+    if all(isinstance(call["args"], dict) for call in tool_calls):
         return []
     calls = [
         ToolCall(
-            id=each["id"],
-            name=each["name"],
-            args=each["args"] if isinstance(each["args"], dict) else {"unreadable": each["args"]},
+            id=call["id"],
+            name=call["name"],
+            args=call["args"] if isinstance(call["args"], dict) else {"unreadable": call["args"]},
         )
-        for each in asked
+        for call in tool_calls
     ]
-    return [AIMessage(said.content, id=said.id, tool_calls=calls)]
+    return [AIMessage(response.content, id=response.id, tool_calls=calls)]
 
 
 def _tool(calls: AgentCalls, function: Function) -> BaseTool:

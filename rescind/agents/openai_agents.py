@@ -1,28 +1,23 @@
-"""Tools for an agent of the OpenAI Agents SDK, in a workflow with Temporal's integration: `saga_tools(saga, tools)`."""
+"""Runs OpenAI Agents SDK tool calls as saga steps, using Temporal's integration."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from importlib import import_module
-from typing import Any
 
 from agents import FunctionTool, Tool
 from agents.tool_context import ToolContext
 
+from rescind._temporal_compat import patch_openai_model_input
 from rescind.agents._messages import Function
 from rescind.agents._tool_calls import AgentCalls, Limits
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 
-# Since openai 3.67 Pydantic reads a user's text as an iterator that fails; the model takes the plain JSON as it is.
-_asking = import_module("temporalio.openai_agents._invoke_model_activity")
-for _name in ("ActivityModelInput", "StreamingActivityModelInput"):
-    if _input := getattr(_asking, _name, None):
-        _input.__annotations__["input"] = str | list[Any]
+patch_openai_model_input()
 
 
 def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = None) -> list[Tool]:
-    """The tools of an agent that is made in the workflow while a saga is open; each call is a step of it.
+    """Return agent tools that run each call as a step of `saga`. Create the agent in workflow code.
 
     ```python
     async with Saga() as saga:
@@ -32,11 +27,11 @@ def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = 
 
     Args:
         saga: The open saga.
-        tools: What the model may call.
-        limits: How much it may do.
+        tools: The tools that the model may call.
+        limits: Limits on calls, rollbacks and output size.
     """
     calls = AgentCalls(saga, tools, limits=limits)
-    return [_tool(calls, each) for each in calls.functions]
+    return [_tool(calls, function) for function in calls.functions]
 
 
 def _tool(calls: AgentCalls, function: Function) -> FunctionTool:

@@ -1,4 +1,4 @@
-"""Tools for an agent of pydantic-ai, in a workflow with Temporal's integration: `SagaToolset(saga, tools)`."""
+"""Runs pydantic-ai tool calls as saga steps, using its Temporal integration."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rescind.agents._tool_calls import AgentCalls, CallFailed, Limits
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 
-# pydantic-ai would import these in the workflow otherwise, where Temporal's sandbox breaks the clients' libraries.
+# Import these early: pydantic-ai would import them inside the workflow sandbox, which breaks the client libraries.
 _CLIENTS = (
     "pydantic_ai.mcp",
     "pydantic_ai.models.openai",
@@ -31,7 +31,7 @@ _OBJECT = SchemaValidator(core_schema.dict_schema(core_schema.str_schema()))
 
 
 class SagaToolset(AbstractToolset[Any]):
-    """The tools that an agent may use while a saga is open; each call is a step of it.
+    """A toolset that runs each call as a step of an open saga.
 
     ```python
     async with Saga() as saga:
@@ -39,12 +39,12 @@ class SagaToolset(AbstractToolset[Any]):
         await saga.commit()
     ```
 
-    pydantic-ai's integration runs other people's toolsets in the workflow, where steps are made.
+    pydantic-ai's Temporal integration runs custom toolsets in workflow code, as saga steps require.
 
     Args:
         saga: The open saga.
-        tools: What the model may call.
-        limits: How much it may do.
+        tools: The tools that the model may call.
+        limits: Limits on calls, rollbacks and output size.
     """
 
     def __init__(self, saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = None) -> None:
@@ -56,28 +56,28 @@ class SagaToolset(AbstractToolset[Any]):
         return "rescind"
 
     async def get_tools(self, ctx: RunContext[Any]) -> dict[str, ToolsetTool[Any]]:
-        """The functions as pydantic-ai shows them to the model."""
+        """Return the tool definitions to send to the model."""
         del ctx
         return {
-            each.name: ToolsetTool(
+            function.name: ToolsetTool(
                 toolset=self,
                 tool_def=ToolDefinition(
-                    name=each.name,
-                    description=each.description,
-                    parameters_json_schema=each.parameters,
-                    strict=each.strict or None,
-                    sequential=each.alone,
+                    name=function.name,
+                    description=function.description,
+                    parameters_json_schema=function.parameters,
+                    strict=function.strict or None,
+                    sequential=function.alone,
                 ),
                 max_retries=3,
                 args_validator=_OBJECT,
             )
-            for each in self._calls.functions
+            for function in self._calls.functions
         }
 
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
     ) -> str:
-        """Do what the model calls for."""
+        """Run one tool call as a saga step."""
         del ctx, tool
         try:
             return await self._calls.call(name, tool_args)

@@ -1,4 +1,4 @@
-"""Reads what people, programs and models bring, as plain data, and says in plain words what is wrong with it."""
+"""Strict JSON and YAML parsing for user and model input, with readable error messages."""
 
 from rescind.parsing._decoding import STANDARD_INPUT, Unreadable
 from rescind.parsing._document import Document, deeper_than, document, read_document

@@ -1,4 +1,4 @@
-"""A text as plain data, whatever it is written in, with the lines on which its values stand."""
+"""Detects and parses JSON or YAML documents."""
 
 from __future__ import annotations
 
@@ -15,19 +15,17 @@ from rescind.parsing._source_map import Places, places_of
 from rescind.parsing._string_checks import refuse_halves
 
 DEEPEST = 100
-"""Levels of nesting at most."""
-
 _BEGINS_AS_JSON = re.compile(r'\s*(\{\s*["}]|\[)')
 
 
 @dataclass(frozen=True)
 class Document:
-    """What was read.
+    """A parsed document.
 
     Attributes:
-        plain: Its plain data.
-        text: It as it was written.
-        is_json: Whether that is JSON; YAML otherwise.
+        plain: The parsed JSON value.
+        text: The source text.
+        is_json: True if the source is JSON, False if it is YAML.
     """
 
     plain: JsonValue
@@ -36,47 +34,45 @@ class Document:
 
     @cached_property
     def places(self) -> Places:
-        """Where its values stand; this reads the text again, for a message."""
+        """The source position of each value, for error messages. The first access parses the text again."""
         if self.is_json:
             return places_of(json_tokens(self.text))
-        from rescind.parsing._yaml import yaml_tokens  # noqa: PLC0415  (only who reads YAML has it)
+        from rescind.parsing._yaml import yaml_tokens  # noqa: PLC0415  (PyYAML is optional)
 
         return places_of(yaml_tokens(self.text))
 
 
 def read_document(path: File) -> Document:
-    """The JSON or YAML in a file, or from standard input where the path is `-`.
+    """Parse a JSON or YAML file, or standard input if the path is `-`.
 
     Raises:
-        Unreadable: It can't be read as either; the message says on which line, and what to write instead.
+        Unreadable: The input cannot be read or parsed.
     """
     return document(text_in(path), is_json=True if path.suffix.lower() == ".json" else None)
 
 
 def document(text: str, *, is_json: bool | None = None) -> Document:
-    """A text as plain data; JSON is known by its beginning where nobody says what it is.
+    """Parse JSON or YAML. If `is_json` is None, detect the format from the first characters.
 
     Raises:
-        Unreadable: It can't be read, is nested too deep, or has a text that is no Unicode.
+        Unreadable: The text is malformed, is nested too deeply or contains invalid Unicode.
     """
     try:
-        made = _read(without_fence(text), is_json=is_json)
+        parsed = _read(without_fence(text), is_json=is_json)
     except Unreadable as error:
-        fenced = (
-            ". There is text around a Markdown fence: leave only what is inside of it"
-            if "```" in text
-            else ""
+        hint = (
+            ". There is text around a Markdown fence; keep only the fenced content" if "```" in text else ""
         )
-        raise Unreadable(f"{error}{fenced}") from None
-    if deeper_than(made.plain, DEEPEST):
-        raise Unreadable(f"it is nested more than {DEEPEST} levels deep")
-    refuse_halves(made.plain)
-    return made
+        raise Unreadable(f"{error}{hint}") from None
+    if deeper_than(parsed.plain, DEEPEST):
+        raise Unreadable(f"the input is nested more than {DEEPEST} levels deep")
+    refuse_halves(parsed.plain)
+    return parsed
 
 
 def _read(text: str, *, is_json: bool | None) -> Document:
     if not text.strip():
-        raise Unreadable("it is empty")
+        raise Unreadable("the input is empty")
     if not (is_json or (is_json is None and _BEGINS_AS_JSON.match(text))):
         return _from_yaml(text)
     try:
@@ -84,26 +80,26 @@ def _read(text: str, *, is_json: bool | None) -> Document:
     except Unreadable as error:
         if is_json or isinstance(error, HasComments):
             raise
-        refused = error
+        json_error = error
     try:
-        return _from_yaml(text)  # which has braces and brackets, too
+        return _from_yaml(text)  # YAML flow style also starts with a brace or bracket
     except Unreadable:
-        raise refused from None
+        raise json_error from None
 
 
 def _from_yaml(text: str) -> Document:
     try:
-        from rescind.parsing._yaml import from_yaml  # noqa: PLC0415  (only who reads YAML has it)
+        from rescind.parsing._yaml import from_yaml  # noqa: PLC0415  (PyYAML is optional)
     except ImportError:
-        raise Unreadable("no reader for YAML is installed. Install PyYAML, or write JSON") from None
+        raise Unreadable("no YAML parser is installed. Install PyYAML, or use JSON") from None
     return Document(from_yaml(text), text, is_json=False)
 
 
 def deeper_than(value: JsonValue, depth: int) -> bool:
-    """Whether plain data has more levels than this."""
+    """Return whether a JSON value is nested more than `depth` levels deep."""
     level: list[JsonValue] = [value]
     for _ in range(depth):
-        level = [inner for each in level if isinstance(each, dict | list) for inner in _inner(each)]
+        level = [child for item in level if isinstance(item, dict | list) for child in _inner(item)]
     return bool(level)
 
 

@@ -1,4 +1,4 @@
-"""Says in plain words what a model has against a value, with an example in place of a pattern."""
+"""Formats Pydantic validation errors for users, with examples instead of regular expressions."""
 
 from __future__ import annotations
 
@@ -11,37 +11,35 @@ from pydantic import BaseModel
 from pydantic.errors import PydanticUserError
 from pydantic_core import ErrorDetails
 
+from rescind.parsing._schema_walker import Schema, walk_schemas
 from rescind.parsing._source_map import Path
 from rescind.parsing._suggestions import nearest as _nearest
 
 _LONGEST = 60
-"""Characters of a refused value that are shown."""
 
 _NEEDED = {
-    "string_type": "a text is needed",
-    "int_type": "a whole number is needed",
-    "int_from_float": "a whole number is needed",
-    "float_type": "a number is needed",
-    "bool_type": "true or false is needed",
-    "list_type": "a list is needed",
-    "dict_type": "an object is needed",
-    "model_type": "an object is needed",
-    "model_attributes_type": "an object is needed",
+    "string_type": "expected a string",
+    "int_type": "expected an integer",
+    "int_from_float": "expected an integer",
+    "float_type": "expected a number",
+    "bool_type": "expected true or false",
+    "list_type": "expected a list",
+    "dict_type": "expected an object",
+    "model_type": "expected an object",
+    "model_attributes_type": "expected an object",
 }
-"""What is said for Pydantic's kinds of errors."""
-
 
 _MISSING, _EMPTY = "is missing", "is empty"
 
 
 class Said(NamedTuple):
-    """What is wrong with a value, and what to do about it; both without a full stop."""
+    """A validation error (`wrong`) and its fix (`remedy`), both without a final period."""
 
     wrong: str
     remedy: str
 
     def about(self, name: str) -> str:
-        """What is wrong with the value of this name."""
+        """Return the error prefixed with a field name."""
         if self.wrong in (_MISSING, _EMPTY):
             return f"{name} {self.wrong}"
         return f"{name}: {self.wrong}" if name else self.wrong
@@ -50,106 +48,96 @@ class Said(NamedTuple):
 def said_of(
     model: type[BaseModel], error: ErrorDetails, nearest: Callable[[str, Iterable[str]], str] = _nearest
 ) -> Said:
-    """One error of a model in words.
+    """Explain one Pydantic validation error.
 
     Args:
-        model: The model that was to be made.
-        error: What Pydantic says.
-        nearest: Finds the names that may have been meant.
+        model: The model that failed validation.
+        error: An entry of `ValidationError.errors()`.
+        nearest: Suggests similar names for an unknown field.
     """
-    place, kind = error["loc"], error["type"]
+    path, kind = error["loc"], error["type"]
     if kind == "extra_forbidden":
-        known = nearest(str(place[-1]), _names(model, place[:-1])).rstrip(".")
+        suggestion = nearest(str(path[-1]), _names(model, path[:-1])).rstrip(".")
         return Said(
-            "there is no such field", f"Leave it out, or mend its name.{known}" if known else "Leave it out"
+            "unknown field", f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
         )
     if kind == "value_error":
         return Said(error["msg"].removeprefix("Value error, ").rstrip("."), "")
-    example = _example(model, place)
+    example = _example(model, path)
     such_as = f", such as {example}" if example else ""
     if kind == "missing":
         return Said(_MISSING, f"Add it{such_as}")
     if error["input"] == "":
-        return Said(_EMPTY, f"Write something{such_as}")
+        return Said(_EMPTY, f"Provide a value{such_as}")
     return _said_of_form(error, example)
 
 
 def _said_of_form(error: ErrorDetails, example: str) -> Said:
-    kind, given = error["type"], error["input"]
-    remedy = f"Write it like {example}" if example else ""
+    kind, value = error["type"], error["input"]
+    remedy = f"Example: {example}" if example else ""
     if kind in _NEEDED:
-        return Said(f"{_NEEDED[kind]}{_and_it_is(given)}", _as_needed(kind, given) or remedy)
+        return Said(f"{_NEEDED[kind]}{_and_it_is(value)}", _as_needed(kind, value) or remedy)
     if kind == "string_pattern_mismatch" and example:
-        return Said(f"another form is needed{_and_it_is(given)}", remedy)
+        return Said(f"invalid format{_and_it_is(value)}", remedy)
     message = error["msg"]
-    return Said(f"{message[:1].lower()}{message[1:]}{_and_it_is(given)}", remedy)
+    return Said(f"{message[:1].lower()}{message[1:]}{_and_it_is(value)}", remedy)
 
 
 def shown(given: object) -> str:
-    """A value as people write it, cut where it is long."""
+    """Format a value for an error message, truncating it if long."""
     if isinstance(given, dict):
         return "an object"
     if isinstance(given, list):
         return "a list"
-    words = json.dumps(given, ensure_ascii=False, default=str)
-    return words if len(words) <= _LONGEST else f"{words[: _LONGEST - 1]}…"
+    text = json.dumps(given, ensure_ascii=False, default=str)
+    return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 1]}…"
 
 
-def _and_it_is(given: object) -> str:
-    return f", and it is {'nothing' if given is None else shown(given)}"
+def _and_it_is(value: object) -> str:
+    return f", got {shown(value)}"
 
 
-def _as_needed(kind: str, given: object) -> str:
-    """The same value as it is needed, where that is plain."""
-    if kind == "string_type" and isinstance(given, bool | int | float):
-        return f"Quote it: {json.dumps(json.dumps(given))}"
-    if kind == "list_type" and isinstance(given, dict):
-        return "Write a list: in YAML each of its items begins with '- ', in JSON they are in [ ]"
+def _as_needed(kind: str, value: object) -> str:
+    """Suggest how to write the value as the expected type, if that is obvious."""
+    if kind == "string_type" and isinstance(value, bool | int | float):
+        return f"Quote it: {json.dumps(json.dumps(value))}"
+    if kind == "list_type" and isinstance(value, dict):
+        return "Use a list: start each item with '- ' in YAML, or enclose the items in [ ] in JSON"
     return ""
 
 
-def _example(model: type[BaseModel], place: Path) -> str:
-    examples = (each for schema in _at(model, place) for each in schema.get("examples", ()))
-    return next((str(each) for each in examples), "")
+def _example(model: type[BaseModel], path: Path) -> str:
+    examples = (example for schema in _at(model, path) for example in schema.get("examples", ()))
+    return next((str(example) for example in examples), "")
 
 
-def _names(model: type[BaseModel], place: Path) -> set[str]:
-    return {name for schema in _at(model, place) for name in schema.get("properties", ())}
+def _names(model: type[BaseModel], path: Path) -> set[str]:
+    return {name for schema in _at(model, path) for name in schema.get("properties", ())}
 
 
 @lru_cache(maxsize=32)
 def _schema(model: type[BaseModel]) -> dict[str, Any]:
     try:
         return model.model_json_schema()
-    except PydanticUserError:  # a type that JSON Schema has no word for
+    except PydanticUserError:  # a field type has no JSON Schema
         return {}
 
 
-def _at(model: type[BaseModel], place: Path) -> list[dict[str, Any]]:
-    """The schemas at a place; names that Pydantic gives to a union's members lead nowhere, and are passed over."""
-    whole = _schema(model)
-    definitions = whole.get("$defs", {})
-    here = list(_leaves(whole, definitions))
-    for name in place:
-        inner = [part for each in here for part in _inside(each, name)]
-        if inner:
-            here = [leaf for each in inner for leaf in _leaves(each, definitions)]
-    return here
+def _at(model: type[BaseModel], path: Path) -> list[Schema]:
+    """Return the schemas at `path`, skipping Pydantic's union member labels."""
+    root = _schema(model)
+    definitions = root.get("$defs", {})
+    schemas = list(walk_schemas([root], definitions))
+    for name in path:
+        if children := [child for schema in schemas for child in _inside(schema, name)]:
+            schemas = list(walk_schemas(children, definitions))
+    return schemas
 
 
-def _leaves(schema: dict[str, Any], definitions: dict[str, Any], depth: int = 12) -> Iterator[dict[str, Any]]:
-    """A schema with its references and alternatives taken apart."""
-    yield schema
-    if depth and "$ref" in schema:
-        yield from _leaves(definitions.get(schema["$ref"].rpartition("/")[2], {}), definitions, depth - 1)
-    for each in (*schema.get("anyOf", ()), *schema.get("oneOf", ())) if depth else ():
-        yield from _leaves(each, definitions, depth - 1)
-
-
-def _inside(schema: dict[str, Any], name: str | int) -> Iterator[dict[str, Any]]:
+def _inside(schema: Schema, name: str | int) -> Iterator[dict[str, Any]]:
     if isinstance(name, int):
-        parts = schema.get("items")
+        child = schema.get("items")
     else:
-        parts = schema.get("properties", {}).get(name, schema.get("additionalProperties"))
-    if isinstance(parts, dict):
-        yield parts
+        child = schema.get("properties", {}).get(name, schema.get("additionalProperties"))
+    if isinstance(child, dict):
+        yield child

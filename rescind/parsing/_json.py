@@ -1,4 +1,4 @@
-"""Reads JSON as its standard has it: nothing is lost, and nothing is taken for something else."""
+"""Strict JSON parsing that rejects duplicate keys, NaN and overflowing numbers."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _LEADING_ZERO = re.compile(r"(?<![\w.\"])(-?0\d[\w.]*)")
 
 
 def from_json(text: str) -> JsonValue:
-    """The value that a JSON text stands for.
+    """Parse JSON text.
 
     Raises:
-        Unreadable: It is no JSON, or has a key twice.
+        Unreadable: The text is not valid JSON or has a duplicate key.
     """
     try:
         value: JsonValue = json.loads(
@@ -38,51 +38,51 @@ def from_json(text: str) -> JsonValue:
         rest = text[error.pos :].lstrip()
         if rest.startswith(("//", "/*", "#")):
             raise HasComments(
-                f"it is not JSON: line {error.lineno} has a comment, and JSON has none. Leave it out, or write YAML"
+                f"invalid JSON: line {error.lineno} has a comment. Remove it, or use YAML"
             ) from None
         raise Unreadable(_why(text, rest, error)) from None
     except RecursionError:
-        raise Unreadable("it is nested too deep") from None
+        raise Unreadable("the input is nested too deeply") from None
     return value
 
 
 def json_tokens(text: str) -> Iterator[Token]:
-    """The parts of a JSON text in order."""
+    """Yield the tokens of a JSON text."""
     line = 1
     end = 0
-    for found in _TOKEN.finditer(text):
-        line += text.count("\n", end, found.start())
-        end = found.start()
-        part = found[0]
-        if part not in (":", ","):
-            name: str = json.loads(part, strict=False) if part[0] == '"' else part
-            yield Token(_KINDS.get(part, "value"), part, name, line)
+    for match in _TOKEN.finditer(text):
+        line += text.count("\n", end, match.start())
+        end = match.start()
+        token = match[0]
+        if token not in (":", ","):
+            name: str = json.loads(token, strict=False) if token[0] == '"' else token
+            yield Token(_KINDS.get(token, "value"), token, name, line)
 
 
 class HasComments(Unreadable):
-    """It would be JSON without its comments; as YAML some of them would be keys."""
+    """The JSON has comments. It must not be reparsed as YAML, which could read them as keys."""
 
 
 class _Twice(Exception):
-    """An object has a key twice."""
+    """An object has a duplicate key."""
 
 
 def _without_twice(pairs: list[tuple[str, JsonValue]]) -> dict[str, JsonValue]:
-    made = dict(pairs)
-    if len(made) < len(pairs):
+    mapping = dict(pairs)
+    if len(mapping) < len(pairs):
         raise _Twice
-    return made
+    return mapping
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise Unreadable(f"{name} is no number that JSON has")
+    raise Unreadable(f"{name} is not a valid JSON number")
 
 
 def _int(text: str) -> int:
     try:
         return int(text)
-    except ValueError:  # thousands of digits
-        raise Unreadable(f"{text[:40]}... is too large for a number. Quote it if it is a text") from None
+    except ValueError:  # exceeds Python's limit on integer digits
+        raise Unreadable(f"{text[:40]}... is too large for a number. Quote it if it is a string") from None
 
 
 def _float(text: str) -> float:
@@ -93,15 +93,15 @@ def _float(text: str) -> float:
 
 
 def _why(text: str, rest: str, error: json.JSONDecodeError) -> str:
-    """What is wrong, and what is usually meant there."""
+    """Describe a syntax error, with a hint for common mistakes."""
     if not text.strip():
-        return "it is empty"
+        return "the input is empty"
     before = text[: error.pos].rstrip()
     zero = _LEADING_ZERO.search(text, max(0, error.pos - 3), error.pos + 40)
     hints = {
-        f"{zero and zero[1]} begins with a zero. Quote it if it is a text, or leave the zero out": zero,
-        "JSON has only double quotes": rest.startswith("'"),
-        "a comma too many": rest.startswith(("}", "]")) and before.endswith(","),
+        f"{zero and zero[1]} has a leading zero. Remove the zero, or quote the value if it is a string": zero,
+        "strings must use double quotes": rest.startswith("'"),
+        "trailing comma": rest.startswith(("}", "]")) and before.endswith(","),
     }
-    said = next((words for words, holds in hints.items() if holds), error.msg[:1].lower() + error.msg[1:])
-    return f"it is not JSON: line {error.lineno}, column {error.colno}: {said}"
+    reason = next((hint for hint, applies in hints.items() if applies), error.msg[:1].lower() + error.msg[1:])
+    return f"invalid JSON: line {error.lineno}, column {error.colno}: {reason}"

@@ -1,4 +1,4 @@
-"""Where each value of a text stands, and how it was written."""
+"""Maps value paths to their line numbers and source text."""
 
 from __future__ import annotations
 
@@ -7,17 +7,16 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
 Path: TypeAlias = tuple[str | int, ...]
-"""A place in plain data, as the names and numbers that lead to it."""
+"""The keys and indexes that lead to a nested value."""
 
 
 class Token(NamedTuple):
-    """A part of a text.
+    """A JSON or YAML token.
 
     Attributes:
-        kind: A map or a list begins, one of them ends, or it is a key or a value.
-        written: It as it was written.
-        name: What it is called as a key.
-        line: Where it begins.
+        kind: The start or end of a collection, or `value` for a scalar or key.
+        source: The original text.
+        name: The unquoted text, used if the token is a key.
     """
 
     kind: Literal["map", "list", "end", "value"]
@@ -28,12 +27,12 @@ class Token(NamedTuple):
 
 @dataclass(slots=True)
 class Places:
-    """Places of values.
+    """The source positions of a document's values.
 
     Attributes:
-        lines: On which line the value of each place begins.
-        written: How each text, number and so on was written.
-        twice: What is said of keys that a map has twice.
+        lines: The starting line of each value.
+        written: The source text of each scalar.
+        twice: An error message for each duplicate key.
     """
 
     lines: dict[Path, int] = field(default_factory=dict[Path, int])
@@ -43,7 +42,7 @@ class Places:
 
 @dataclass(slots=True)
 class _Open:
-    """A map or list whose end has not come yet."""
+    """A map or list that is still being scanned."""
 
     place: Path
     is_map: bool
@@ -58,8 +57,8 @@ class _Open:
 
 
 def places_of(tokens: Iterable[Token]) -> Places:
-    """Where everything is; a text that is broken is followed as far as it goes."""
-    found = Places()
+    """Build a source map, covering as much of a malformed text as possible."""
+    source_map = Places()
     stack: list[_Open] = []
     for token in tokens:
         if token.kind == "end":
@@ -67,23 +66,23 @@ def places_of(tokens: Iterable[Token]) -> Places:
                 break
             stack.pop()
             continue
-        inner = stack[-1] if stack else None
-        if inner and inner.is_map and inner.key is None:
-            if token.name in inner.keys:
-                found.twice.append(told_twice(token.name, inner.keys[token.name], token.line))
-            inner.key = token.name
-            inner.keys[token.name] = token.line
+        parent = stack[-1] if stack else None
+        if parent and parent.is_map and parent.key is None:
+            if token.name in parent.keys:
+                source_map.twice.append(told_twice(token.name, parent.keys[token.name], token.line))
+            parent.key = token.name
+            parent.keys[token.name] = token.line
             continue
-        place = inner.next_place() if inner else ()
-        found.lines[place] = token.line
+        path = parent.next_place() if parent else ()
+        source_map.lines[path] = token.line
         if token.kind == "value":
-            found.written[place] = token.written
+            source_map.written[path] = token.written
         else:
-            stack.append(_Open(place, token.kind == "map"))
-    return found
+            stack.append(_Open(path, token.kind == "map"))
+    return source_map
 
 
-def told_twice(key: str, first: int, again: int) -> str:
-    """A key that is there twice, in words."""
-    where = f"on line {first}" if first == again else f"on lines {first} and {again}"
-    return f"{key[:80]!r} is there twice, {where}, and only one of them could count"
+def told_twice(key: str, first: int, second: int) -> str:
+    """Return the error message for a duplicate key."""
+    location = f"on line {first}" if first == second else f"on lines {first} and {second}"
+    return f"duplicate key {key[:80]!r} {location}"

@@ -1,4 +1,4 @@
-"""Looks through the texts in plain data for what nobody means to send."""
+"""Finds template placeholders and lone surrogates in JSON values."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from rescind.parsing._source_map import Path
 
 _HALF = re.compile("[\ud800-\udfff]")
 _BYTE = 0xDC00
-"""Python has a byte of the command line that is no UTF-8 as this and the byte (PEP 383)."""
+"""Python decodes a non-UTF-8 command-line byte as this offset plus the byte (PEP 383)."""
 
 _PLACEHOLDER = re.compile(r"\{\{\s*(?P<double>[A-Za-z_$][\w.$-]*)\s*\}\}|\$\{(?P<dollar>[A-Za-z_][\w.-]*)\}")
 
 
 class Placeholder(NamedTuple):
-    """A part of a text that another program would replace, and this one does not.
+    """A template placeholder. Rescind does not substitute these.
 
     Attributes:
-        place: Where the text stands.
-        written: The part, such as `{{invoice.number}}`.
-        name: What it names.
+        place: The path of the string that contains it.
+        written: The source text, such as `{{invoice.number}}`.
+        name: The name between the braces.
     """
 
     place: Path
@@ -33,38 +33,34 @@ class Placeholder(NamedTuple):
 
 
 def placeholders(value: JsonValue) -> Iterator[Placeholder]:
-    """Every `{{name}}` and `${name}` in the texts of plain data."""
-    for place, text in _texts(value, ()):
-        for found in _PLACEHOLDER.finditer(text) if "{" in text else ():
-            yield Placeholder(place, found[0], found["double"] or found["dollar"])
+    """Yield every `{{name}}` and `${name}` in the strings of a JSON value."""
+    for path, text in _texts(value, ()):
+        for match in _PLACEHOLDER.finditer(text) if "{" in text else ():
+            yield Placeholder(path, match[0], match["double"] or match["dollar"])
 
 
 def refuse_halves(value: JsonValue) -> None:
-    """Refuse a text that ends within a character, which no system outside would take.
-
-    Raises:
-        Unreadable: There is one; the message names its place.
-    """
-    for place, text in _texts(value, (), keys=True):
-        if not text.isascii() and (half := _HALF.search(text)):
-            where, code = ".".join(map(str, place)) or "the text", ord(half[0])
+    """Raise `Unreadable` if a string or key contains a lone surrogate, which external systems would reject."""
+    for path, text in _texts(value, (), keys=True):
+        if not text.isascii() and (surrogate := _HALF.search(text)):
+            location, code = ".".join(map(str, path)) or "the text", ord(surrogate[0])
             if _BYTE + 0x80 <= code <= _BYTE + 0xFF:
                 raise Unreadable(
-                    f"{where} has the byte 0x{code - _BYTE:x}, which is no UTF-8. Write it in UTF-8"
+                    f"{location} contains the invalid UTF-8 byte 0x{code - _BYTE:x}. Encode it as UTF-8"
                 )
             raise Unreadable(
-                f"{where} has half a character, \\u{code:04x}, as programs write that cut texts. Leave it out"
+                f"{location} contains the lone surrogate \\u{code:04x}, possibly from truncation. Remove it"
             )
 
 
-def _texts(value: JsonValue, place: Path, *, keys: bool = False) -> Iterator[tuple[Path, str]]:
+def _texts(value: JsonValue, path: Path, *, keys: bool = False) -> Iterator[tuple[Path, str]]:
     if isinstance(value, str):
-        yield place, value
+        yield path, value
     elif isinstance(value, list):
-        for number, each in enumerate(value):
-            yield from _texts(each, (*place, number), keys=keys)
+        for index, item in enumerate(value):
+            yield from _texts(item, (*path, index), keys=keys)
     elif isinstance(value, dict):
-        for key, each in value.items():
+        for key, item in value.items():
             if keys:
-                yield (*place, "a name"), key
-            yield from _texts(each, (*place, key), keys=keys)
+                yield (*path, "<key>"), key
+            yield from _texts(item, (*path, key), keys=keys)

@@ -1,4 +1,4 @@
-"""Finds the names that somebody may have meant."""
+"""Suggests corrections for misspelled names."""
 
 from __future__ import annotations
 
@@ -7,35 +7,31 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 _CANDIDATES = 50
-"""Names that are compared in detail; of more, those that begin alike and are about as long."""
+"""Longer lists are narrowed by common prefix and length before fuzzy matching."""
 
 _FEW = 8
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """A sentence that names the nearest of the known names, or what is known where none is near and few are."""
+    """Return a sentence that lists similar names, or all names if none is similar and there are few. May be empty."""
     names = sorted(known)
-    by_letters = {each.casefold(): each for each in names}
-    near = get_close_matches(
-        name[:100].casefold(), _alike(name[:100].casefold(), list(by_letters)), n=3, cutoff=0.5
+    by_casefold = {candidate.casefold(): candidate for candidate in names}
+    matches = get_close_matches(
+        name[:100].casefold(), _alike(name[:100].casefold(), list(by_casefold)), n=3, cutoff=0.5
     )
-    if near:
-        return f" Nearest: {', '.join(by_letters[each] for each in near)}."
+    if matches:
+        return f" Nearest: {', '.join(by_casefold[candidate] for candidate in matches)}."
     return f" Known: {', '.join(names)}." if 0 < len(names) <= _FEW else ""
 
 
 class Nearest:
-    """The same for so many names and then no more: a plan in which everything is wrong is checked as quickly.
-
-    Args:
-        times: How often names are looked for.
-    """
+    """Suggests similar names at most `times` times, so that validation stays fast if there are many errors."""
 
     def __init__(self, times: int = 40) -> None:
         self._left = times
 
     def __call__(self, name: str, known: Iterable[str]) -> str:
-        """As `nearest`, or nothing when it was asked too often."""
+        """Return a suggestion, or an empty string once the limit is reached."""
         self._left -= 1
         return nearest(name, known) if self._left >= 0 else ""
 
@@ -44,11 +40,10 @@ def _alike(name: str, names: list[str]) -> list[str]:
     if len(names) <= _CANDIDATES:
         return names
     return heapq.nsmallest(
-        _CANDIDATES, names, key=lambda each: (-_common(each, name), abs(len(each) - len(name)))
+        _CANDIDATES, names, key=lambda candidate: (-_common(candidate, name), abs(len(candidate) - len(name)))
     )
 
 
-def _common(one: str, other: str) -> int:
-    """How many characters two names have in common from the beginning."""
-    pairs = enumerate(zip(one, other, strict=False))
-    return next((number for number, (a, b) in pairs if a != b), min(len(one), len(other)))
+def _common(first: str, second: str) -> int:
+    pairs = enumerate(zip(first, second, strict=False))
+    return next((index for index, (a, b) in pairs if a != b), min(len(first), len(second)))

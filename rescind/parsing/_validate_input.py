@@ -1,4 +1,4 @@
-"""Makes the model that something is started with."""
+"""Validates new input without numeric or boolean coercion."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from rescind.contract._input_validators import NEW
 M = TypeVar("M", bound=BaseModel)
 
 _CONVERTED = frozenset({"int_type", "int_from_float", "float_type", "bool_type"})
-"""What Pydantic would convert otherwise: 42.00 to 42, true to 1, "yes" to true."""
+"""Errors that lax mode would hide by coercion: 42.00 to 42, true to 1, "yes" to true."""
 
 
 def made_to_start(model: type[M], plain: JsonValue) -> M:
-    """Plain data as a model, for something that is about to be started; no number is made of what is none.
+    """Validate a JSON value as new input, without coercing numbers or booleans.
 
     Raises:
-        pydantic.ValidationError: It is not that model, or breaks a rule for what is new.
+        pydantic.ValidationError: The value fails the model's validation, including rules for new input only.
     """
-    written = to_json(plain)
+    encoded = to_json(plain)
     try:
-        return model.model_validate_json(written, strict=True, context=NEW)
+        return model.model_validate_json(encoded, strict=True, context=NEW)
     except ValidationError as error:
-        if any(each["type"] in _CONVERTED for each in error.errors(include_url=False)):
+        if any(detail["type"] in _CONVERTED for detail in error.errors(include_url=False)):
             raise
-        return model.model_validate_json(written, context=NEW)  # a day or a choice is a text in JSON
+        return model.model_validate_json(encoded, context=NEW)  # dates and enums are strings in JSON

@@ -1,4 +1,4 @@
-"""Reads YAML so that what people write without quotes stays what it says: `no`, `010` and `12:30` are texts."""
+"""Parses YAML without surprising conversions: unquoted `no`, `010` and `12:30` stay strings."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _WORDS: dict[str, JsonValue] = {
     **dict.fromkeys(("true", "True", "TRUE"), True),
     **dict.fromkeys(("false", "False", "FALSE"), False),
 }
-"""YAML 1.2's words of its core schema."""
+"""The null and boolean literals of the YAML 1.2 core schema."""
 
 _WHOLE = re.compile(r"-?(0|[1-9][0-9]{0,300})")
 
 _DECIMAL = re.compile(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]{0,16}[1-9]|\.0)?([eE][-+]?[0-9]{1,2})?")
-"""A number that keeps its digits: 1.10 would lose one."""
+"""Decimals that survive conversion to float. 1.10 would lose a digit."""
 
 _TAG = "tag:yaml.org,2002:"
 
@@ -32,24 +32,24 @@ _CUT = re.compile(r" ?#[^\s#]")
 
 
 def from_yaml(text: str) -> JsonValue:
-    """The plain data that a YAML text stands for.
+    """Parse YAML into a JSON value.
 
-    A number is what JSON writes as one and what keeps its digits; `1.10`, `+49` and `0x1F` stay texts.
+    A scalar is a number only if it is a JSON number that loses no digits: `1.10`, `+49` and `0x1F` stay strings.
 
     Raises:
-        Unreadable: It is no YAML, has a key twice, has a text that is cut by a '#', or stands for too much.
+        Unreadable: The YAML is invalid, has a duplicate key or an accidental comment, or expands too far.
     """
     builder = _Builder(text.splitlines())
     for event in _events(text):
         builder.take(event)
     if not builder.documents:
-        raise Unreadable("it is empty")
+        raise Unreadable("the input is empty")
     builder.refuse_unused()
     return builder.document
 
 
 def yaml_tokens(text: str) -> Iterator[Token]:
-    """The parts of a YAML text in order."""
+    """Yield the tokens of a YAML text."""
     for event in _events(text):
         line = _line(event)
         match event:
@@ -60,8 +60,8 @@ def yaml_tokens(text: str) -> Iterator[Token]:
             case yaml.CollectionEndEvent():
                 yield Token("end", "", "", line)
             case yaml.ScalarEvent():
-                mark = event.style if event.style in ("'", '"') else ""
-                yield Token("value", f"{mark}{event.value}{mark}", event.value, line)
+                quote = event.style if event.style in ("'", '"') else ""
+                yield Token("value", f"{quote}{event.value}{quote}", event.value, line)
             case yaml.AliasEvent():
                 yield Token("value", f"*{event.anchor}", f"*{event.anchor}", line)
             case _:
@@ -74,7 +74,7 @@ def _events(text: str) -> Iterator[yaml.Event]:
     except yaml.MarkedYAMLError as error:
         raise Unreadable(_why(error)) from None
     except yaml.YAMLError as error:
-        raise Unreadable(f"it is not YAML: {' '.join(str(error).split())}") from None
+        raise Unreadable(f"invalid YAML: {' '.join(str(error).split())}") from None
 
 
 def _line(event: yaml.Event) -> int:
@@ -83,28 +83,24 @@ def _line(event: yaml.Event) -> int:
 
 def _why(error: yaml.MarkedYAMLError) -> str:
     mark = error.problem_mark or error.context_mark
-    where = "it is not YAML: " + (f"line {mark.line + 1}, column {mark.column + 1}: " if mark else "")
-    problem = (error.problem or error.context or "it is no YAML").strip()
+    prefix = "invalid YAML: " + (f"line {mark.line + 1}, column {mark.column + 1}: " if mark else "")
+    problem = (error.problem or error.context or "syntax error").strip()
     if "mapping values are not allowed" in problem:
-        return f"{where}a second ': ' on one line. Quote the text that has it"
+        return f"{prefix}a second ': ' on one line. Quote the string that contains it"
     if "start any token" in problem:
-        return (
-            f"{where}no value begins with a tab, '@', '%' or '`'. Indent with spaces, and quote such a text"
-        )
-    return where + problem
+        return f"{prefix}a value cannot start with a tab, '@', '%' or '`'. Indent with spaces, or quote the value"
+    return prefix + problem
 
 
 @dataclass(slots=True)
 class _Open:
-    """A map or list whose end has not come yet.
+    """A map or list that is still being built.
 
     Attributes:
-        value: What is in it so far.
-        anchor: Its name for aliases.
-        before: The size of all that was read before it.
+        start_size: The document's expanded size when the collection started.
         key: The key whose value comes next.
-        lines: The lines of its keys.
-        merged: Maps that `<<` brings in; its own keys count more.
+        lines: The line number of each key.
+        merged: Maps merged with `<<`. The collection's own keys take precedence.
     """
 
     value: dict[str, JsonValue] | list[JsonValue]
@@ -116,7 +112,7 @@ class _Open:
 
 
 class _Builder:
-    """Puts plain data together from events, and stops where they stand for too much."""
+    """Builds a JSON value from parser events, with a limit on alias expansion."""
 
     def __init__(self, lines: list[str]) -> None:
         self.document: JsonValue = None
@@ -133,7 +129,7 @@ class _Builder:
             case yaml.DocumentStartEvent():
                 self.documents += 1
                 if self.documents > 1:
-                    raise Unreadable(f"line {line}: a second document begins. Keep one in a file")
+                    raise Unreadable(f"line {line}: a second document begins. Use one document per file")
             case yaml.ScalarEvent():
                 self._scalar(event, line)
             case yaml.AliasEvent():
@@ -148,15 +144,14 @@ class _Builder:
                 pass
 
     def refuse_unused(self) -> None:
-        """Refuse a name for aliases that none uses: `&co` would be gone from a text that begins so."""
+        """Reject unused anchors, because YAML would silently drop `&co` from the start of a string."""
         for anchor, line in self._unused.items():
             raise Unreadable(
-                f"line {line}: '&{anchor}' would name the value for an alias, and there is none. Quote the text if it "
-                "belongs to it"
+                f"line {line}: '&{anchor}' defines an unused anchor. If it is part of the value, quote the value"
             )
 
     def _scalar(self, event: yaml.ScalarEvent, line: int) -> None:
-        before = self._size
+        start_size = self._size
         self._size += len(event.value) + 1
         if self._wants_key():
             self._key(event.value, line)
@@ -164,34 +159,34 @@ class _Builder:
         value = _value(event, line)
         if not event.style and (value is None or isinstance(value, str)):
             self._refuse_cut(event)
-        self._name(event.anchor, value, before)
+        self._name(event.anchor, value, start_size)
         if event.anchor and not event.style:
             self._unused[event.anchor] = line
         self._put(value, line)
 
     def _refuse_cut(self, event: yaml.ScalarEvent) -> None:
-        """Refuse a text in which a '#' was meant: a comment has a space after it, or two before it."""
+        """Reject a '#' that is probably part of the value. A real comment has a space after it or two before it."""
         mark = event.end_mark
         if mark is None or mark.line >= len(self._lines):
             return
         rest = self._lines[mark.line][mark.column :]
         if _CUT.match(rest):
             raise Unreadable(
-                f"line {mark.line + 1}: {rest.strip()[:20]!r} and all after it would be a comment. Quote the text if "
-                "that belongs to it, or write a space after the '#'"
+                f"line {mark.line + 1}: {rest.strip()[:20]!r} would start a comment. If it is part of the value, "
+                "quote the value; otherwise add a space after the '#'"
             )
 
     def _alias(self, anchor: str | None, line: int) -> None:
         if anchor not in self._anchors:
-            raise Unreadable(f"line {line}: *{anchor} stands for nothing that is complete before it")
+            raise Unreadable(f"line {line}: alias *{anchor} is undefined or recursive")
         self._unused.pop(anchor, None)
         value, size = self._anchors[anchor]
         self._size += size
         if self._size > LARGEST:
-            raise Unreadable("its aliases stand for too much. Write out what is meant, or leave them away")
+            raise Unreadable("the aliases expand beyond the size limit. Use fewer or smaller aliases")
         if self._wants_key():
             if not isinstance(value, str):
-                raise Unreadable(f"line {line}: a key has to be a text")
+                raise Unreadable(f"line {line}: a key must be a string")
             self._key(value, line)
         else:
             self._put(value, line)
@@ -203,56 +198,53 @@ class _Builder:
         line: int,
     ) -> None:
         if self._wants_key():
-            raise Unreadable(f"line {line}: a key has to be a text. Quote it if it has braces or brackets")
+            raise Unreadable(f"line {line}: a key must be a string. Quote it if it has braces or brackets")
         if event.tag and event.tag != _TAG + ("map" if isinstance(value, dict) else "seq"):
             raise _no_such_tag(event.tag, line)
         self._stack.append(_Open(value, event.anchor, self._size))
         self._size += 1
 
     def _end(self, line: int) -> None:
-        ended = self._stack.pop()
-        if isinstance(ended.value, dict):
-            for each in ended.merged:
-                if not isinstance(each, dict):
-                    raise Unreadable(f"line {line}: << takes a map, or a list of maps")
-                ended.value = each | ended.value
-        self._name(ended.anchor, ended.value, ended.before)
-        self._put(ended.value, line)
+        collection = self._stack.pop()
+        if isinstance(collection.value, dict):
+            for merged in collection.merged:
+                if not isinstance(merged, dict):
+                    raise Unreadable(f"line {line}: << requires a map or a list of maps")
+                collection.value = merged | collection.value
+        self._name(collection.anchor, collection.value, collection.before)
+        self._put(collection.value, line)
 
     def _wants_key(self) -> bool:
         return bool(self._stack) and isinstance(self._stack[-1].value, dict) and self._stack[-1].key is None
 
     def _key(self, key: str, line: int) -> None:
-        inner = self._stack[-1]
+        parent = self._stack[-1]
         if ":\u00a0" in key:
-            raise Unreadable(
-                f"line {line}: a no-break space stands behind a ':'. Write an ordinary one there"
-            )
-        if key in inner.lines:
-            raise Unreadable(told_twice(key, inner.lines[key], line))
-        inner.key, inner.lines[key] = key, line
+            raise Unreadable(f"line {line}: a no-break space follows ':'. Replace it with a regular space")
+        if key in parent.lines:
+            raise Unreadable(told_twice(key, parent.lines[key], line))
+        parent.key, parent.lines[key] = key, line
 
-    def _name(self, anchor: str | None, value: JsonValue, before: int) -> None:
+    def _name(self, anchor: str | None, value: JsonValue, start_size: int) -> None:
         if anchor:
-            self._anchors[anchor] = value, self._size - before
+            self._anchors[anchor] = value, self._size - start_size
 
     def _put(self, value: JsonValue, line: int) -> None:
         if not self._stack:
             self.document = value
             return
-        inner = self._stack[-1]
-        if isinstance(inner.value, list):
-            inner.value.append(value)
+        parent = self._stack[-1]
+        if isinstance(parent.value, list):
+            parent.value.append(value)
             return
-        key, inner.key = inner.key or "", None
+        key, parent.key = parent.key or "", None
         if key == "<<":
-            inner.merged += value if isinstance(value, list) else [value]
+            parent.merged += value if isinstance(value, list) else [value]
         else:
-            inner.value[key] = value
+            parent.value[key] = value
 
 
 def _plain(text: str) -> JsonValue:
-    """What a text without quotes stands for."""
     if text in _WORDS:
         return _WORDS[text]
     if _WHOLE.fullmatch(text):
@@ -261,7 +253,7 @@ def _plain(text: str) -> JsonValue:
 
 
 def _value(event: yaml.ScalarEvent, line: int) -> JsonValue:
-    """The value, by its tag where it has one, as in `!!str 42`."""
+    """Return a scalar's value, honoring an explicit tag as in `!!str 42`."""
     if event.tag in (None, "!", f"{_TAG}str"):
         return str(event.value) if event.style or event.tag else _plain(event.value)
     if event.tag in _OF_WORDS:
@@ -271,5 +263,5 @@ def _value(event: yaml.ScalarEvent, line: int) -> JsonValue:
 
 def _no_such_tag(tag: str, line: int) -> Unreadable:
     return Unreadable(
-        f"line {line}: {tag.replace(_TAG, '!!')} is nothing that plain data has. Write the value itself"
+        f"line {line}: unsupported tag {tag.replace(_TAG, '!!')}. Write the value without a tag"
     )

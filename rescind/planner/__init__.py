@@ -1,4 +1,4 @@
-"""The planner: a language model proposes a plan from the catalogue, and the check decides. Extra `planner`."""
+"""Generates plans with an LLM and validates them against the tool catalogue. Requires the `planner` extra."""
 
 from rescind.planner._activity import planner_activities
 from rescind.planner._llm import NotReady, require_ready

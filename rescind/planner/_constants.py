@@ -1,12 +1,9 @@
-"""The names by which the planner's workflow and its failures are known."""
+"""The planner's workflow name and failure types."""
 
 PROPOSE = "rescind.ProposePlan"
-"""The name of the workflow that gets a plan from a model."""
-
 
 NOT_READY = "ModelNotReady"
-"""The type of a failure that lasts until somebody sets something: no such model, or a key that is not taken."""
-
+"""A configuration error, such as an unknown model or a rejected API key."""
 
 MODEL_FAILED = "ModelFailed"
-"""The type of a failure of the model or of the way to it."""
+"""A model or network error."""

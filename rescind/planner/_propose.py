@@ -1,4 +1,4 @@
-"""Gets a plan with a worker of its own, so that the provider's key stays with whoever asks."""
+"""Runs the planner on a temporary worker, so that the API key stays in the calling process."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ _RPC_LIMIT = timedelta(seconds=8)
 
 
 class ModelFailed(RescindError):
-    """The model could not be asked, or did not answer. There is no plan, and nothing was run."""
+    """The model request failed or timed out. No plan was produced, and no step was run."""
 
 
 @asynccontextmanager
 async def answering(client: Client, tools: Iterable[Tool[Any, Any]]) -> AsyncGenerator[str]:
-    """Ask the model from this process, for as long as the block runs, whatever is asked on the queue that it yields.
+    """Run a temporary worker that sends model requests from this process, and yield its task queue.
 
     Args:
-        client: A client that reads and writes Pydantic models.
-        tools: The catalogue.
+        client: A Temporal client with a Pydantic data converter.
+        tools: The tool catalogue.
     """
     queue = f"rescind-planner-{uuid.uuid4()}"
     worker = Worker(
@@ -44,25 +44,25 @@ async def answering(client: Client, tools: Iterable[Tool[Any, Any]]) -> AsyncGen
         task_queue=queue,
         workflows=[ProposePlan],
         activities=planner_activities(tools),
-        workflow_runner=UnsandboxedWorkflowRunner(),  # all modules of Rescind pass through the sandbox anyway
+        workflow_runner=UnsandboxedWorkflowRunner(),  # the sandbox would pass all Rescind modules through anyway
     )
     async with worker:
         yield queue
 
 
 async def propose(client: Client, ask: Ask, tools: Iterable[Tool[Any, Any]], *, workflow_id: str) -> Proposal:
-    """Ask for a plan; on cancellation the asking ends with this call. Nothing of the plan is run.
+    """Generate a plan without running it. Cancelling this call terminates the planning workflow.
 
     Args:
-        client: A client that reads and writes Pydantic models.
-        ask: What is wanted.
-        tools: The catalogue.
-        workflow_id: The id of the workflow that asks.
+        client: A Temporal client with a Pydantic data converter.
+        ask: The goal, model and allowed tools.
+        tools: The tool catalogue.
+        workflow_id: ID for the planning workflow.
 
     Raises:
-        NotReady: The provider takes no such model or key.
-        ModelFailed: The model could not be asked, or did not answer in time.
-        temporalio.service.RPCError: The Temporal server did not take it.
+        NotReady: The provider rejected the model name or API key.
+        ModelFailed: The model request failed or timed out.
+        temporalio.service.RPCError: Temporal could not start the workflow.
     """
     async with answering(client, tools) as queue:
         handle = await client.start_workflow(
@@ -83,15 +83,15 @@ async def _result(handle: WorkflowHandle[ProposePlan, Proposal]) -> Proposal:
     except WorkflowFailureError as error:
         _tell(error)
     except asyncio.CancelledError:
-        with suppress(RPCError):  # nobody works on it any more, and its time-out ends it then
-            await handle.terminate("nobody waits for the plan any more", rpc_timeout=_RPC_LIMIT)
+        with suppress(RPCError):  # if this fails, the execution timeout ends the workflow
+            await handle.terminate("the caller cancelled planning", rpc_timeout=_RPC_LIMIT)
         raise
 
 
 def _tell(error: WorkflowFailureError) -> NoReturn:
     cause = error.cause
-    told = cause.cause if isinstance(cause, ActivityError) else cause
-    words = told.message if isinstance(told, ApplicationError) else str(told or error)
-    if isinstance(told, ApplicationError) and told.type == NOT_READY:
-        raise NotReady(words) from None
-    raise ModelFailed(words) from None
+    failure = cause.cause if isinstance(cause, ActivityError) else cause
+    message = failure.message if isinstance(failure, ApplicationError) else str(failure or error)
+    if isinstance(failure, ApplicationError) and failure.type == NOT_READY:
+        raise NotReady(message) from None
+    raise ModelFailed(message) from None

@@ -1,4 +1,4 @@
-"""The workflow that gets a plan from a model; it has no effect but the questions."""
+"""The planning workflow. Model requests are its only side effect."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from rescind.plans._replan import proposed
 
 @workflow.defn(name=PROPOSE, failure_exception_types=[ValidationError])
 class ProposePlan:
-    """A plan for a goal: proposed by a model, checked, and sent back with what is wrong three times at the most."""
+    """A workflow that requests a plan from a model, validates it, and asks for up to three corrections."""
 
     @workflow.run
     async def run(self, ask: Ask) -> Proposal:
-        """Get a plan; nothing of it is run.
+        """Generate a plan without running it.
 
         Raises:
-            ActivityError: The model could not be asked; its cause is of type `ModelNotReady` or `ModelFailed`.
+            ActivityError: The model request failed. The cause has type `ModelNotReady` or `ModelFailed`.
         """
         return await proposed(Question(ask=ask))

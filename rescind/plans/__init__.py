@@ -1,4 +1,4 @@
-"""Plans: the catalogue for those who write them, the check before the run, and the workflow that runs them."""
+"""Declarative plans: tool metadata, validation, dry runs and the workflow that executes them."""
 
 from rescind.plans._catalogue_entry import (
     CatalogueEntry,

@@ -1,4 +1,4 @@
-"""The activities that check a plan, so that the verdict is in the history and a replay asks nobody again."""
+"""Plan validation runs in activities, so that replay uses the recorded result."""
 
 from __future__ import annotations
 
@@ -28,38 +28,38 @@ from rescind.worker._runtime import Toolbox
 
 
 def plan_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
-    """What a worker registers for plans."""
+    """Return the activities that `ExecutePlan` needs."""
 
     @activity.defn(name=CHECK.name)
-    async def check_plan(order: PlanOrder) -> PlanVerdict:
-        return _verdict(check(order.plan, _usable(toolbox)))
+    async def check_plan(params: PlanOrder) -> PlanVerdict:
+        return _verdict(check(params.plan, _usable(toolbox)))
 
     @activity.defn(name=CLEAN_STAND.name)
-    async def clean_stand(stand: PlanProgress) -> PlanProgress:
-        return cleaned(stand, without_secrets)
+    async def redact(progress: PlanProgress) -> PlanProgress:
+        return cleaned(progress, without_secrets)
 
     @activity.defn(name=CHECK_REST.name)
-    async def check_further(order: RestOrder) -> PlanVerdict:
-        allowed = [tool for tool in _usable(toolbox) if tool.name in order.ask.tools]
-        steps: JsonValue = order.plan.model_dump(mode="json")["steps"]
-        approved = order.ask.pre_approved
-        found = check_rest(steps, order.stand, allowed, pre_approved=approved)
-        if found.problems:
-            return _verdict(found)
-        return _verdict(found, rest_in_words(found, order.stand, allowed, pre_approved=approved))
+    async def check_replan(params: RestOrder) -> PlanVerdict:
+        allowed = [tool for tool in _usable(toolbox) if tool.name in params.ask.tools]
+        steps: JsonValue = params.plan.model_dump(mode="json")["steps"]
+        approved = params.ask.pre_approved
+        checked = check_rest(steps, params.stand, allowed, pre_approved=approved)
+        if checked.problems:
+            return _verdict(checked)
+        return _verdict(checked, rest_in_words(checked, params.stand, allowed, pre_approved=approved))
 
-    return [check_plan, clean_stand, check_further]
+    return [check_plan, redact, check_replan]
 
 
 def _usable(toolbox: Toolbox) -> list[AnyTool]:
-    """The tools that a plan may use: a plan can't decide by itself that it goes on."""
+    """Return the tools that a plan may use. The replan tool is excluded: a plan cannot extend itself."""
     return [tool for tool in toolbox.catalogue if tool.name != GO_ON.name]
 
 
-def _verdict(found: Checked, dry_run: str = "") -> PlanVerdict:
+def _verdict(checked: Checked, dry_run: str = "") -> PlanVerdict:
     return PlanVerdict(
-        problems=found.problems[:TOLD],
-        found=len(found.problems),
-        stages=found.stages,
+        problems=checked.problems[:TOLD],
+        found=len(checked.problems),
+        stages=checked.stages,
         dry_run=dry_run,
     )

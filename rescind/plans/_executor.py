@@ -1,4 +1,4 @@
-"""Runs the steps of a plan inside a saga: side by side where they may, each with what it does on a failure."""
+"""Runs a plan's steps in a saga, concurrently if possible, and applies their fallbacks."""
 
 from __future__ import annotations
 
@@ -21,11 +21,7 @@ from rescind.saga._saga import Saga
 
 
 class PlanRun:
-    """The steps of one plan, as they are done one stage after the other.
-
-    Attributes:
-        done: What became of each step, in the order in which they ended.
-    """
+    """Executes one plan stage by stage. `done` holds the step outcomes in completion order."""
 
     def __init__(self, saga: Saga, plan: Plan, catalogue: Catalogue) -> None:
         self._saga, self._plan, self._catalogue = saga, plan, catalogue
@@ -35,27 +31,20 @@ class PlanRun:
         self.done: dict[str, StepDone] = {}
 
     async def stages(self, stages: Iterable[Iterable[str]]) -> None:
-        """Run stage after stage; return when all of their steps are done or skipped.
+        """Run the stages in order, until every step is done or skipped.
 
         Raises:
-            StepFailed: One has failed and has no further alternative. Others may still run: the saga, whose block
-                is left by it, waits for them.
-            asyncio.CancelledError: The workflow was asked to cancel.
+            StepFailed: A step has no fallback left. Other steps may still be running; the saga waits for them on exit.
         """
         for stage in stages:
-            await self._stage([self._steps[each] for each in stage])
+            await self._stage([self._steps[step_id] for step_id in stage])
 
     async def failures(self) -> dict[str, StepFailed]:
-        """Wait for the steps that still run beside one that has failed; those that have failed, by their ids.
-
-        Raises:
-            SagaTakenOver: The saga belongs to somebody else now.
-            asyncio.CancelledError: The workflow was asked to cancel.
-        """
+        """Wait for the running steps and return the failures by step ID. Takeover and cancellation propagate."""
         await workflow.wait(self._running)
-        ended, self._running = self._running, {}
+        finished, self._running = self._running, {}
         failed: dict[str, StepFailed] = {}
-        for task, step in ended.items():
+        for task, step in finished.items():
             try:
                 task.result()
             except StepFailed as error:
@@ -63,12 +52,12 @@ class PlanRun:
         return failed
 
     def stand(self, failed: Mapping[str, StepFailed]) -> PlanProgress:
-        """Where the plan stands when these steps have failed and no other one runs."""
-        results = shortened([each.result for each in self.done.values()])
-        over = zip(self.done.items(), results, strict=True)
+        """Return the plan's progress. No step may be running."""
+        results = shortened([outcome.result for outcome in self.done.values()])
+        completed = zip(self.done.items(), results, strict=True)
         return PlanProgress(
             frame=Frame(**{name: getattr(self._plan, name) for name in Frame.model_fields}),
-            executed=[self._executed(self._steps[name], done, result) for (name, done), result in over],
+            executed=[self._executed(self._steps[name], done, result) for (name, done), result in completed],
             failed=[
                 Failure(step=self._steps[name], error=told_error(deepest(error)))
                 for name, error in failed.items()
@@ -79,7 +68,7 @@ class PlanRun:
         )
 
     def add(self, steps: Iterable[Step]) -> None:
-        """Take further steps; one that has not been done gives its id to a further one of that name."""
+        """Replace the unfinished steps with new ones, which may reuse their IDs."""
         self._steps = {name: self._steps[name] for name in self.done} | {step.id: step for step in steps}
 
     @staticmethod
@@ -87,8 +76,8 @@ class PlanRun:
         if done.became is Became.SKIPPED:
             return Executed(step=step, skipped=True)
         _, tool, arguments = list(step.tries())[done.tries - 1]
-        as_done = step.model_copy(update={"tool": tool, "arguments": arguments, "on_failure": []})
-        return Executed(step=as_done, result=result)
+        executed = step.model_copy(update={"tool": tool, "arguments": arguments, "on_failure": []})
+        return Executed(step=executed, result=result)
 
     async def _stage(self, steps: Sequence[Step]) -> None:
         waiting = _Waiting(steps)
@@ -98,17 +87,17 @@ class PlanRun:
                 task = asyncio.create_task(self._do(step))
                 task.add_done_callback(_looked_at)
                 self._running[task] = step.id
-            ended, _ = await workflow.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
-            for task in ended:
+            finished, _ = await workflow.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
+            for task in finished:
                 task.result()
                 waiting.over(self._running.pop(task))
 
     async def _do(self, step: Step) -> None:
-        """Do a step by the first of its alternatives that succeeds."""
+        """Run a step, trying its fallbacks in order until one succeeds."""
         failed: StepFailed | None = None
-        tool, tries = step.tool, 0
+        tool, attempts = step.tool, 0
         for _, tool, arguments in step.tries():
-            tries += 1
+            attempts += 1
             try:
                 result = await self._try(step, self._catalogue[tool], arguments)
             except StepFailed as error:
@@ -117,15 +106,15 @@ class PlanRun:
                 failed = error
             else:
                 self._results[step.id] = result
-                error_before = deepest(failed) if failed else None
+                previous_error = deepest(failed) if failed else None
                 self.done[step.id] = StepDone(
-                    became=Became.DONE, tool=tool, tries=tries, result=result, error=error_before
+                    became=Became.DONE, tool=tool, tries=attempts, result=result, error=previous_error
                 )
                 return
-        assert failed is not None  # noqa: S101  (there is at least one try, and none has succeeded)
+        assert failed is not None  # noqa: S101  (there was at least one attempt, and none succeeded)
         if not step.can_be_skipped:
             raise failed
-        self.done[step.id] = StepDone(became=Became.SKIPPED, tool=tool, tries=tries, error=deepest(failed))
+        self.done[step.id] = StepDone(became=Became.SKIPPED, tool=tool, tries=attempts, error=deepest(failed))
 
     async def _try(self, step: Step, tool: AnyTool, arguments: Arguments) -> JsonValue:
         request = self._request(step, tool, arguments)
@@ -136,43 +125,46 @@ class PlanRun:
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise
-            words = f"{step.id} failed: {deepest(error)} (it only reads)"
-            raise StepFailed(words, step=step.id, absent=True) from error
-        plain: JsonValue = result.model_dump(mode="json")
-        return plain
+            message = f"Read-only step {step.id} failed: {deepest(error)}"
+            raise StepFailed(message, step=step.id, absent=True) from error
+        data: JsonValue = result.model_dump(mode="json")
+        return data
 
     def _request(self, step: Step, tool: AnyTool, arguments: Arguments) -> BaseModel:
-        """The request with the results that it refers to; one that the tool does not take is a step not begun."""
+        """Resolve references and build the request. Invalid arguments fail the step before it starts."""
         try:
-            plain = resolve(arguments, self._results)
-            request: BaseModel = tool.request_type.model_validate_json(to_json(plain))
+            data = resolve(arguments, self._results)
+            request: BaseModel = tool.request_type.model_validate_json(to_json(data))
         except (Unresolvable, ValidationError) as error:
-            words = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
-            raise StepFailed(words, step=step.id, absent=True) from None
+            # Do not reword: this becomes `ReplanRequest.error`, whose approval digest is recomputed on replay.
+            message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
+            raise StepFailed(message, step=step.id, absent=True) from None
         return request
 
 
 class _Waiting:
-    """The steps of a stage that have not begun, in the plan's order, and what each of them still waits for."""
+    """The unstarted steps of a stage, in plan order, with their unfinished dependencies."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
         self._steps = {step.id: step for step in steps}
-        self._for = {step.id: {each for each in needed(step) if each in self._steps} for step in steps}
-        self._behind: dict[str, list[str]] = {each: [] for each in self._steps}
-        for each, needs in self._for.items():
-            for need in sorted(needs):
-                self._behind[need].append(each)
+        self._for = {
+            step.id: {step_id for step_id in needed(step) if step_id in self._steps} for step in steps
+        }
+        self._behind: dict[str, list[str]] = {step_id: [] for step_id in self._steps}
+        for step_id, needs in self._for.items():
+            for dependency in sorted(needs):
+                self._behind[dependency].append(step_id)
         self.ready = deque(step for step in self._steps.values() if not self._for[step.id])
 
-    def over(self, ended: str) -> None:
-        """Let those begin that have waited for this one last."""
-        for each in self._behind[ended]:
-            self._for[each].discard(ended)
-            if not self._for[each]:
-                self.ready.append(self._steps[each])
+    def over(self, finished: str) -> None:
+        """Mark a step as finished, and enqueue the steps that it unblocks."""
+        for step_id in self._behind[finished]:
+            self._for[step_id].discard(finished)
+            if not self._for[step_id]:
+                self.ready.append(self._steps[step_id])
 
 
 def _looked_at(task: asyncio.Task[None]) -> None:
-    """Take note of a failure that nobody waits for any more: the first one has ended the plan."""
+    """Retrieve the task's exception, because nothing awaits it once another step has failed the plan."""
     if not task.cancelled():
         task.exception()

@@ -1,4 +1,4 @@
-"""The catalogue in the forms in which models and their hosts take tools: OpenAI, Anthropic, MCP."""
+"""Exports tool definitions in the OpenAI, Anthropic and MCP formats."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from pydantic import JsonValue
 from rescind.plans._catalogue_entry import CatalogueEntry, ToolClass
 
 _LONGEST_NAME = 64
-"""Characters of a function's name at OpenAI; Anthropic takes no fewer."""
+"""OpenAI's limit. Anthropic's is at least as high."""
 
 
 def openai_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
-    """Function tools as Chat Completions and what is compatible with it take them.
+    """Return function tools for Chat Completions and compatible APIs.
 
-    `strict` is true where the arguments have a form in strict mode; a tool with a free map has none.
+    `strict` is true if strict mode can express the arguments. It cannot express maps with arbitrary keys.
 
     Raises:
-        ValueError: A tool's name is longer than OpenAI takes.
+        ValueError: A tool name is longer than 64 characters.
     """
     return [{"type": "function", "function": _function(entry)} for entry in entries]
 
 
 def anthropic_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
-    """Tools as Anthropic's Messages API takes them.
+    """Return tool definitions for Anthropic's Messages API.
 
     Raises:
-        ValueError: A tool's name is longer than Anthropic takes.
+        ValueError: A tool name is longer than 64 characters.
     """
     return [
         {
@@ -42,34 +42,34 @@ def anthropic_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
 
 
 def mcp_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
-    """Tool definitions as an MCP server lists them (revision 2025-11-25), with annotations that promise nothing extra.
+    """Return MCP tool definitions (revision 2025-11-25) with conservative annotations.
 
-    A tool that writes is called destructive, since no tool declares that it only adds; and never idempotent, since
-    each call of it is a step of its own with a key of its own. Its class, risk and grade are below `_meta`.
+    Every tool that writes is marked destructive, because tools cannot declare that they only add. None is marked
+    idempotent, because each call is a new step with its own key. Class, risk and grade are under `_meta`.
     """
     return [_mcp(entry) for entry in entries]
 
 
 def function_name(tool: str) -> str:
-    """A tool's name as OpenAI and Anthropic take it, which is without dots.
+    """Convert a tool name to a function name for OpenAI and Anthropic, which do not allow dots.
 
     Raises:
-        ValueError: It is longer than they take.
+        ValueError: The name is longer than 64 characters.
     """
     if len(tool) > _LONGEST_NAME:
         raise ValueError(
-            f"the name {tool!r} has {len(tool)} characters, and a function's name has {_LONGEST_NAME} at most"
+            f"Tool name {tool!r} has {len(tool)} characters; the limit for function names is {_LONGEST_NAME}"
         )
     return tool.replace(".", "-")
 
 
 def called_tool(entries: Iterable[CatalogueEntry], function: str) -> CatalogueEntry | None:
-    """The tool that a model means by a function's name; None where it means none."""
+    """Return the tool with this function name, or None."""
     return next((entry for entry in entries if entry.name.replace(".", "-") == function), None)
 
 
 def called_arguments(entry: CatalogueEntry, arguments: dict[str, JsonValue]) -> dict[str, JsonValue]:
-    """The arguments of a function call as a plan has them; they are not checked."""
+    """Convert a function call's arguments to plan arguments, without validating them."""
     return plain_arguments(arguments, entry.request)
 
 
@@ -87,8 +87,10 @@ def _function(entry: CatalogueEntry) -> dict[str, Any]:
 
 
 def _mcp(entry: CatalogueEntry) -> dict[str, Any]:
-    reads = entry.tool_class is ToolClass.READ
-    facts = entry.model_dump(mode="json", by_alias=True, include={"tool_class", "risk", "grade", "approvals"})
+    read_only = entry.tool_class is ToolClass.READ
+    metadata = entry.model_dump(
+        mode="json", by_alias=True, include={"tool_class", "risk", "grade", "approvals"}
+    )
     return {
         "name": entry.name,
         "title": entry.name.rpartition(".")[2].replace("_", " ").capitalize(),
@@ -96,38 +98,38 @@ def _mcp(entry: CatalogueEntry) -> dict[str, Any]:
         "inputSchema": _without_titles(entry.request),
         "outputSchema": _without_titles(entry.result),
         "annotations": {
-            "readOnlyHint": reads,
-            "destructiveHint": not reads,
-            "idempotentHint": reads,
+            "readOnlyHint": read_only,
+            "destructiveHint": not read_only,
+            "idempotentHint": read_only,
             "openWorldHint": True,
         },
-        "_meta": {f"rescind/{name}": value for name, value in facts.items() if value is not None},
+        "_meta": {f"rescind/{name}": value for name, value in metadata.items() if value is not None},
     }
 
 
 def _in_words(entry: CatalogueEntry) -> str:
     if entry.tool_class is ToolClass.READ:
-        return f"{entry.description} It only reads."
+        return f"{entry.description} It is read-only."
     if not entry.is_reversible:
-        people = "two people have" if entry.approvals > 1 else "a person has"
-        return f"{entry.description} It has no undo, so {people} to approve it."
+        approvals = "two approvals" if entry.approvals > 1 else "approval"
+        return f"{entry.description} It cannot be undone and requires {approvals}."
     grade = "" if entry.grade is None or entry.grade == "unverified" else f", grade {entry.grade.value}"
     return f"{entry.description} It is undone if the plan fails{grade}."
 
 
 def _without_titles(schema: dict[str, Any]) -> dict[str, Any]:
-    """The schema without Pydantic's titles, which say the names again; a field of the name `title` stays."""
+    """Remove Pydantic's redundant `title` keywords, but keep fields named `title`."""
 
-    def of(value: JsonValue, *, names: bool) -> JsonValue:
+    def strip(value: JsonValue, *, keys_are_names: bool) -> JsonValue:
         if isinstance(value, dict):
             return {
-                key: of(each, names=key in ("properties", "$defs"))
-                for key, each in value.items()
-                if names or key != "title"
+                key: strip(child, keys_are_names=key in ("properties", "$defs"))
+                for key, child in value.items()
+                if keys_are_names or key != "title"
             }
-        return [of(each, names=False) for each in value] if isinstance(value, list) else value
+        return [strip(child, keys_are_names=False) for child in value] if isinstance(value, list) else value
 
-    return cast("dict[str, Any]", of(schema, names=False))
+    return cast("dict[str, Any]", strip(schema, keys_are_names=False))
 
 
 _SHAPE = frozenset({"type", "description", "enum", "const", "properties", "items", "anyOf", "$ref", "$defs"})
@@ -146,11 +148,11 @@ _LIMITS = frozenset(
         "maxItems",
     }
 )
-"""What the guide "Structured Outputs" of OpenAI's documentation lists as supported."""
+"""Keywords that OpenAI's "Structured Outputs" guide lists as supported."""
 
 
 _FORMATS = frozenset({"date-time", "time", "date", "duration", "email", "hostname", "ipv4", "ipv6", "uuid"})
-"""The formats that the same guide lists; any other one makes OpenAI refuse the whole request."""
+"""Formats listed in the same guide. OpenAI rejects a request that uses any other."""
 
 
 _SAID = {
@@ -159,46 +161,38 @@ _SAID = {
     "maxLength": "at most {} characters",
     "default": "null means {}",
 }
-"""What is said in the description instead, since the grammar can't hold it."""
+"""Keywords that strict mode cannot enforce. They are moved into the description."""
 
 
 _LOOKS_AROUND = re.compile(r"\(\?[=!<]|\\[1-9bB]")
-"""Look-arounds, back-references and word boundaries: no grammar of a model's output can hold them."""
+"""Lookarounds, backreferences and word boundaries, which constrained decoding cannot express."""
 
 
 class NotStrict(Exception):
-    """A schema has no strict form."""
+    """Strict mode cannot express the schema: it has a map with arbitrary keys or an untyped field."""
 
 
 def strict_schema(schema: dict[str, Any]) -> dict[str, Any]:
-    """The strict form of an object's schema: every field is required, and null stands for one that is left out.
-
-    Raises:
-        NotStrict: It has a free map or a field of any kind, for which strict mode has no form.
-    """
-    return _strict(schema)
-
-
-def _strict(schema: dict[str, Any]) -> dict[str, Any]:
-    kept = {word: value for word, value in schema.items() if word in _SHAPE | _LIMITS}
-    if "$defs" in kept:
-        kept["$defs"] = {name: _strict(each) for name, each in kept["$defs"].items()}
-    if "anyOf" in kept:
-        kept["anyOf"] = [_strict(each) for each in kept["anyOf"]]
-    if "items" in kept:
-        kept["items"] = _strict(kept["items"])
+    """Convert a schema to strict mode, in which every field is required and null means omitted."""
+    strict = {keyword: value for keyword, value in schema.items() if keyword in _SHAPE | _LIMITS}
+    if "$defs" in strict:
+        strict["$defs"] = {name: strict_schema(child) for name, child in strict["$defs"].items()}
+    if "anyOf" in strict:
+        strict["anyOf"] = [strict_schema(child) for child in strict["anyOf"]]
+    if "items" in strict:
+        strict["items"] = strict_schema(strict["items"])
     if schema.get("type") == "object":
-        kept |= _object(schema)
-    elif not kept.keys() & {"type", "anyOf", "$ref", "enum", "const"} or "prefixItems" in schema:
+        strict |= _object(schema)
+    elif not strict.keys() & {"type", "anyOf", "$ref", "enum", "const"} or "prefixItems" in schema:
         raise NotStrict
-    if _LOOKS_AROUND.search(kept.get("pattern", "")):
-        del kept["pattern"]
-    if kept.get("format") not in _FORMATS:
-        kept.pop("format", None)
-    kept = _with_words(kept, schema)
-    if "$ref" in kept and len(kept) > 1:  # a reference may have nothing beside it
-        kept["anyOf"] = [{"$ref": kept.pop("$ref")}]
-    return kept
+    if _LOOKS_AROUND.search(strict.get("pattern", "")):
+        del strict["pattern"]
+    if strict.get("format") not in _FORMATS:
+        strict.pop("format", None)
+    strict = _with_words(strict, schema)
+    if "$ref" in strict and len(strict) > 1:  # `$ref` cannot have sibling keywords
+        strict["anyOf"] = [{"$ref": strict.pop("$ref")}]
+    return strict
 
 
 def _object(schema: dict[str, Any]) -> dict[str, Any]:
@@ -206,8 +200,8 @@ def _object(schema: dict[str, Any]) -> dict[str, Any]:
         raise NotStrict
     required = schema.get("required", [])
     properties = {
-        name: _strict(each) if name in required else _nullable(_strict(each))
-        for name, each in schema.get("properties", {}).items()
+        name: strict_schema(child) if name in required else _nullable(strict_schema(child))
+        for name, child in schema.get("properties", {}).items()
     }
     return {"properties": properties, "required": list(properties), "additionalProperties": False}
 
@@ -216,23 +210,23 @@ def _nullable(schema: dict[str, Any]) -> dict[str, Any]:
     null = {"type": "null"}
     if null in schema.get("anyOf", []):
         return schema
-    words = {"description": schema.pop("description")} if "description" in schema else {}
-    return {"anyOf": [*schema.pop("anyOf", [schema]), null]} | words
+    description = {"description": schema.pop("description")} if "description" in schema else {}
+    return {"anyOf": [*schema.pop("anyOf", [schema]), null]} | description
 
 
-def _with_words(kept: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
-    said = [
-        words.format(schema[word])
-        for word, words in _SAID.items()
-        if schema.get(word) is not None and word not in kept
+def _with_words(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
+    hints = [
+        template.format(schema[keyword])
+        for keyword, template in _SAID.items()
+        if schema.get(keyword) is not None and keyword not in strict
     ]
-    if said:
-        kept["description"] = " ".join(filter(None, [kept.get("description"), f"({', '.join(said)})"]))
-    return kept
+    if hints:
+        strict["description"] = " ".join(filter(None, [strict.get("description"), f"({', '.join(hints)})"]))
+    return strict
 
 
 def plain_arguments(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> dict[str, JsonValue]:
-    """What a model wrote in the strict form as the tool takes it: a null where null is no value is left out."""
+    """Drop the nulls that mean "omitted" in strict mode, except for nullable fields."""
     properties: dict[str, Any] = schema.get("properties", {})
     return {
         name: value
@@ -242,4 +236,4 @@ def plain_arguments(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> 
 
 
 def _takes_null(schema: dict[str, Any]) -> bool:
-    return schema.get("type") == "null" or any(_takes_null(each) for each in schema.get("anyOf", []))
+    return schema.get("type") == "null" or any(_takes_null(child) for child in schema.get("anyOf", []))

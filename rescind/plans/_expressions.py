@@ -1,4 +1,4 @@
-"""What an argument may hold beside literals: references to earlier results, and texts that are joined from them."""
+"""Parses and resolves the `$ref`, `$join` and `$literal` expressions in step arguments."""
 
 from __future__ import annotations
 
@@ -13,40 +13,38 @@ from rescind.plans._plan import Arguments, Path, Step
 
 
 def needed(step: Step) -> list[str]:
-    """The ids of the steps that have to be over before this one; a reference to itself is no need, but a mistake."""
-    referred = [
-        each.form.step
+    """Return the IDs in a step's `needs` and references. Self-references are invalid and left out."""
+    referenced = [
+        located.form.step
         for _, _, arguments in step.tries()
         if b'"$ref"' in to_json(arguments)
-        for each in locate(arguments, (), ())
-        if isinstance(each.form, Reference) and each.form.step != step.id
+        for located in locate(arguments, (), ())
+        if isinstance(located.form, Reference) and located.form.step != step.id
     ]
-    return list(dict.fromkeys((*step.needs, *referred)))
+    return list(dict.fromkeys((*step.needs, *referenced)))
 
 
 _FORMS = (
-    'write {"$ref": "step.field"}, with "otherwise" if it may be missing, {"$join": [...]}, or {"$literal": ...} for '
-    "data that has such a key itself"
+    'use {"$ref": "step.field"} (with "otherwise" if the value may be missing), {"$join": [...]}, or '
+    '{"$literal": ...} for data that contains such a key'
 )
 
 
 class BadForm(Exception):
-    """An object has a key that begins with '$' and is none of the forms."""
+    """An object has a key starting with '$' but is not a valid expression."""
 
 
 class Unresolvable(Exception):
-    """A reference leads to nothing, and has no `otherwise`."""
+    """An expression has no value. Do not reword the messages: they are hashed into replan approval digests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """The result of a step, or a part of it.
+    """A reference to all or part of a step's result.
 
     Attributes:
-        step: The step's id.
-        path: Field names and numbers of list items.
-        has_otherwise: Whether there is a value for where it is null or missing.
-        otherwise: That value; it may be a reference again.
+        path: Field names and list indexes within the result.
+        otherwise: Default for a null or missing value, if `has_otherwise`. May itself be an expression.
     """
 
     step: str
@@ -60,41 +58,37 @@ class Reference:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """A text put together from parts."""
+    """A string concatenation."""
 
     parts: list[JsonValue]
 
 
 @dataclass(frozen=True, slots=True)
 class Literal:
-    """Data that is taken as it is."""
+    """A value that is used verbatim."""
 
     value: JsonValue
 
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """One form in a step's arguments.
+    """An expression and its position.
 
     Attributes:
-        at: Where it stands.
-        target: The place in the request that it fills, or is a part of.
-        form: The form, or what is wrong with it.
-        in_text: Whether it is a part of a text.
+        path: Its path in the plan.
+        target: The path of the request field that it contributes to.
+        expression: The parsed expression, or an error message.
+        in_join: Whether it is inside a `$join`.
     """
 
     at: Path
     target: Path
     form: Reference | Join | str
-    in_text: bool = False
+    in_join: bool = False
 
 
 def parse(value: dict[str, JsonValue]) -> Reference | Join | Literal | None:
-    """The form that an object is; None for an ordinary object.
-
-    Raises:
-        BadForm: It has a key that begins with '$' and is none of the forms.
-    """
+    """Parse an expression, or return None for an ordinary object. Raise `InvalidExpressionError` if malformed."""
     if not any(key.startswith("$") for key in value):
         return None
     match value:
@@ -108,46 +102,46 @@ def parse(value: dict[str, JsonValue]) -> Reference | Join | Literal | None:
             return Literal(literal)
         case _:
             pass
-    raise BadForm(f"it has a key that begins with '$' and is no form of a value; {_FORMS}")
+    raise BadForm(f"a key starts with '$', but the object is not a valid expression; {_FORMS}")
 
 
-def locate(value: JsonValue, at: Path, target: Path, *, in_text: bool = False) -> Iterator[Located]:
-    """Every form in a value, in order."""
+def locate(value: JsonValue, path: Path, target: Path, *, in_join: bool = False) -> Iterator[Located]:
+    """Yield every reference, join and malformed expression in a value, in order."""
     if isinstance(value, list):
-        for number, each in enumerate(value):
-            yield from locate(each, (*at, number), (*target, number))
+        for index, item in enumerate(value):
+            yield from locate(item, (*path, index), (*target, index))
     elif isinstance(value, dict):
-        yield from _in_object(value, at, target, in_text=in_text)
+        yield from _in_object(value, path, target, in_join=in_join)
 
 
-def _in_object(value: dict[str, JsonValue], at: Path, target: Path, *, in_text: bool) -> Iterator[Located]:
+def _in_object(value: dict[str, JsonValue], path: Path, target: Path, *, in_join: bool) -> Iterator[Located]:
     try:
-        form = parse(value)
+        expression = parse(value)
     except BadForm as error:
-        yield Located(at, target, str(error), in_text)
+        yield Located(path, target, str(error), in_join)
         return
-    if isinstance(form, Reference | Join):
-        yield Located(at, target, form, in_text)
-    match form:
-        case Reference(has_otherwise=True, otherwise=otherwise) if in_text:
-            yield from _part(otherwise, (*at, "otherwise"), target)
+    if isinstance(expression, Reference | Join):
+        yield Located(path, target, expression, in_join)
+    match expression:
+        case Reference(has_otherwise=True, otherwise=otherwise) if in_join:
+            yield from _part(otherwise, (*path, "otherwise"), target)
         case Reference(otherwise=otherwise):
-            yield from locate(otherwise, (*at, "otherwise"), target)
+            yield from locate(otherwise, (*path, "otherwise"), target)
         case Join(parts=parts):
-            for number, part in enumerate(parts):
-                yield from _part(part, (*at, "$join", number), target)
+            for index, part in enumerate(parts):
+                yield from _part(part, (*path, "$join", index), target)
         case Literal():
             pass
         case None:
-            for key, each in value.items():
-                yield from locate(each, (*at, key), (*target, key))
+            for key, item in value.items():
+                yield from locate(item, (*path, key), (*target, key))
 
 
-def _part(part: JsonValue, at: Path, target: Path) -> Iterator[Located]:
+def _part(part: JsonValue, path: Path, target: Path) -> Iterator[Located]:
     if part is None or isinstance(part, list) or (isinstance(part, dict) and not _is_text_form(part)):
-        yield Located(at, target, "it is no part of a text; join texts, numbers, references and other joins")
+        yield Located(path, target, "$join accepts only strings, numbers, references and other joins")
     else:
-        yield from locate(part, at, target, in_text=True)
+        yield from locate(part, path, target, in_join=True)
 
 
 def _is_text_form(part: dict[str, JsonValue]) -> bool:
@@ -155,55 +149,55 @@ def _is_text_form(part: dict[str, JsonValue]) -> bool:
 
 
 def unwrapped(value: JsonValue) -> JsonValue:
-    """A value with its `$literal`s taken out of their wrapping and all other forms left in place."""
-    return _with_forms(value, lambda form, whole: form.value if isinstance(form, Literal) else whole)
+    """Replace each `$literal` with its value, and keep other expressions."""
+    return _with_forms(
+        value, lambda expression, original: expression.value if isinstance(expression, Literal) else original
+    )
 
 
 def unfilled(arguments: Arguments) -> Iterator[Placeholder]:
-    """The parts of texts that look like references of another program; those in a `$literal` are meant so."""
+    """Yield template placeholders such as `{{name}}`, except those inside a `$literal`."""
     return placeholders(
-        _with_forms(arguments, lambda form, whole: None if isinstance(form, Literal) else whole)
+        _with_forms(
+            arguments, lambda expression, original: None if isinstance(expression, Literal) else original
+        )
     )
 
 
 def otherwise_taken(value: JsonValue) -> JsonValue:
-    """A value as it is where every reference that has an `otherwise` leads to nothing."""
+    """Replace each reference that has an `otherwise` with that default."""
 
-    def taken(form: Reference | Join | Literal, whole: JsonValue) -> JsonValue:
-        if isinstance(form, Reference) and form.has_otherwise:
-            return otherwise_taken(form.otherwise)
-        return whole
+    def use_default(expression: Reference | Join | Literal, original: JsonValue) -> JsonValue:
+        if isinstance(expression, Reference) and expression.has_otherwise:
+            return otherwise_taken(expression.otherwise)
+        return original
 
-    return _with_forms(value, taken)
+    return _with_forms(value, use_default)
 
 
 def _with_forms(
-    value: JsonValue, change: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
+    value: JsonValue, transform: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
 ) -> JsonValue:
-    """A value with each of its forms changed; what is no form of any kind stays as it is."""
+    """Apply `transform` to each valid expression in a value."""
     if isinstance(value, list):
-        return [_with_forms(each, change) for each in value]
+        return [_with_forms(item, transform) for item in value]
     if not isinstance(value, dict):
         return value
     try:
-        form = parse(value)
+        expression = parse(value)
     except BadForm:
         return value
-    return change(form, value) if form else {key: _with_forms(each, change) for key, each in value.items()}
+    return (
+        transform(expression, value)
+        if expression
+        else {key: _with_forms(item, transform) for key, item in value.items()}
+    )
 
 
 def resolve(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
-    """A value with every form replaced by what it stands for.
-
-    Args:
-        value: An argument, or all of them.
-        results: The results of the steps that have one.
-
-    Raises:
-        Unresolvable: A reference leads to nothing.
-    """
+    """Evaluate all expressions against the step results, or raise `UnresolvedReferenceError`."""
     if isinstance(value, list):
-        return [resolve(each, results) for each in value]
+        return [resolve(item, results) for item in value]
     if not isinstance(value, dict):
         return value
     match parse(value):
@@ -214,21 +208,21 @@ def resolve(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
         case Literal(value=literal):
             return literal
         case None:
-            return {key: resolve(each, results) for key, each in value.items()}
+            return {key: resolve(item, results) for key, item in value.items()}
 
 
 def _referred(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
-    found = results.get(reference.step)
+    value = results.get(reference.step)
     for name in reference.path:
-        if isinstance(found, list):
-            found = found[int(name)] if name.isdecimal() and int(name) < len(found) else None
+        if isinstance(value, list):
+            value = value[int(name)] if name.isdecimal() and int(name) < len(value) else None
         else:
-            found = found.get(name) if isinstance(found, dict) else None
-    if found is None and reference.has_otherwise:
+            value = value.get(name) if isinstance(value, dict) else None
+    if value is None and reference.has_otherwise:
         return resolve(reference.otherwise, results)
-    if found is None and reference.step not in results:
+    if value is None and reference.step not in results:
         raise Unresolvable(f"{reference} has no value: the step {reference.step} has no result")
-    return found
+    return value
 
 
 def _as_text(part: JsonValue) -> str:

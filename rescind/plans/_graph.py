@@ -1,4 +1,4 @@
-"""The check of how a plan's steps fit together: the saga's shape, the things they meet at, the time for an undo."""
+"""Cross-step validation: dependency graph, stages, irreversible steps, resource conflicts and undo windows."""
 
 from __future__ import annotations
 
@@ -19,12 +19,11 @@ from rescind.plans._parse import Read
 from rescind.plans._plan import Arguments, Fault, Path, Problem, Step, problem
 
 _NAMED = 5
-"""Steps that one sentence names at most."""
 
 
 @dataclass(slots=True)
 class Fit:
-    """What was found, and the order in which the steps run, by their numbers."""
+    """Cross-step problems and warnings, and the execution stages as step indexes."""
 
     problems: list[Problem] = field(default_factory=list[Problem])
     warnings: list[Problem] = field(default_factory=list[Problem])
@@ -33,13 +32,13 @@ class Fit:
 
 @dataclass(frozen=True, slots=True)
 class Graph:
-    """Steps by their number in the plan, and what each one needs; sets of steps are bits of a number.
+    """The dependency graph. Steps are identified by their index in the plan.
 
     Attributes:
-        needs: What each step needs directly.
-        order: The steps so that each one comes after what it needs, else as in the plan.
-        before: All that has to be over before each step, as bits.
-        after: All that has to wait for each step, as bits.
+        needs: Direct dependencies of each step.
+        order: A topological order, with ties broken by plan order.
+        ancestors: Transitive dependencies of each step, as a bitset.
+        descendants: Transitive dependents of each step, as a bitset.
     """
 
     needs: Sequence[frozenset[int]]
@@ -47,42 +46,38 @@ class Graph:
     before: Sequence[int]
     after: Sequence[int]
 
-    def ordered(self, one: int, other: int) -> bool:
-        """Whether one of two steps has to wait for the other."""
-        return bool((self.before[one] | self.after[one]) >> other & 1)
-
 
 def fit_problems(
-    looked: Read, order: Graph, tools: Mapping[str, AnyTool], pre_approved: Collection[str] | None
+    parsed: Read, dependencies: Graph, tools: Mapping[str, AnyTool], pre_approved: Collection[str] | None
 ) -> Fit:
-    """Check how the steps fit together; what is wrong with each one alone is known already."""
-    places, steps = list(looked.steps), list(looked.steps.values())
-    tried = [_tried(step, tools) for step in steps]
-    together = _Together([("steps", number) for number in places], steps, tried, order)
-    found = Fit()
-    natures = [_nature(each) for each in tried]
-    found.stages = stages(order, natures)
-    found.problems += together.meetings(found.stages)
-    if looked.frame is not None:
-        found.problems += together.pivots(natures, looked.frame.points_of_no_return)
-        found.problems += together.windows(looked.frame.undo_within)
-    found.problems += together.unapproved(pre_approved)
-    found.warnings += together.early(natures, found.stages)
-    found.warnings += together.same()
-    return found
+    """Compute the stages and validate the steps against each other."""
+    indexes, steps = list(parsed.steps), list(parsed.steps.values())
+    alternatives = [_tried(step, tools) for step in steps]
+    validator = _Together([("steps", index) for index in indexes], steps, alternatives, dependencies)
+    analysis = Fit()
+    traits = [_nature(calls) for calls in alternatives]
+    analysis.stages = stages(dependencies, traits)
+    analysis.problems += validator.meetings(analysis.stages)
+    if parsed.frame is not None:
+        analysis.problems += validator.pivots(traits, parsed.frame.points_of_no_return)
+        analysis.problems += validator.windows(parsed.frame.undo_within)
+    analysis.problems += validator.unapproved(pre_approved)
+    analysis.warnings += validator.early(traits, analysis.stages)
+    analysis.warnings += validator.same()
+    return analysis
 
 
 def _tried(step: Step, tools: Mapping[str, AnyTool]) -> list[tuple[Path, AnyTool, Arguments]]:
-    return [(inner, tools[name], arguments) for inner, name, arguments in step.tries() if name in tools]
+    return [(subpath, tools[name], arguments) for subpath, name, arguments in step.tries() if name in tools]
 
 
 @dataclass(frozen=True, slots=True)
 class Nature:
-    """What a step is in the saga's shape, with all its alternatives together.
+    """The properties that determine a step's stage.
 
     Attributes:
-        is_final: It can't be undone.
-        may_fail: It is not tried until it succeeds.
+        is_irreversible: Whether the step or one of its fallbacks cannot be undone.
+        may_fail: False if the step is retried until it succeeds.
     """
 
     is_final: bool
@@ -90,20 +85,20 @@ class Nature:
 
     @property
     def is_pivot(self) -> bool:
-        """Whether it is a point of no return that may fail."""
+        """Whether the step is irreversible and may fail."""
         return self.is_final and self.may_fail
 
     @property
     def comes_first(self) -> bool:
-        """Whether it has to come before a point of no return: it may fail, and can be undone."""
+        """Whether the step may fail and can be undone, and so belongs before any irreversible step."""
         return self.may_fail and not self.is_final
 
 
-def _nature(tried: Sequence[tuple[Path, AnyTool, Arguments]]) -> Nature:
-    """What a step is, by the worst of what it may do; one with no known tool can be undone and may fail."""
+def _nature(alternatives: Sequence[tuple[Path, AnyTool, Arguments]]) -> Nature:
+    """Classify a step by its worst alternative. An unknown tool counts as reversible and able to fail."""
     return Nature(
-        is_final=any(is_final(tool, arguments) for _, tool, arguments in tried),
-        may_fail=not tried or not tried[0][1].retriable,
+        is_final=any(is_final(tool, arguments) for _, tool, arguments in alternatives),
+        may_fail=not alternatives or not alternatives[0][1].retriable,
     )
 
 
@@ -116,7 +111,7 @@ def _is_undoable(tool: AnyTool) -> bool:
 
 
 Thing: TypeAlias = tuple[str, ...]
-"""A thing's place among others: a bucket contains its objects, so the bucket's place begins theirs."""
+"""A hierarchical resource name. A container's path (a bucket) is a prefix of its contents' paths (objects)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,103 +121,110 @@ class _Together:
     tried: Sequence[Sequence[tuple[Path, AnyTool, Arguments]]]
     order: Graph
 
-    def pivots(self, natures: Sequence[Nature], most: int) -> Iterator[Problem]:
-        """The points of no return beyond those that the plan allows."""
-        pivots = [step for step, nature in enumerate(natures) if nature.is_pivot]
-        for step in pivots[most:]:
-            words = (
-                f"{self.steps[step].id} is a point of no return too, and the plan allows {most}: if it fails, "
-                f"{self._named(pivots[:most]) or 'what it has begun'} can't be taken back"
+    def pivots(self, traits: Sequence[Nature], limit: int) -> Iterator[Problem]:
+        """Report irreversible steps beyond the plan's limit."""
+        pivots = [step for step, trait in enumerate(traits) if trait.is_pivot]
+        for step in pivots[limit:]:
+            message = (
+                f"{self.steps[step].id} exceeds the plan's limit of {limit} irreversible step(s): if it fails, "
+                f"{self._named(pivots[:limit]) or 'its partial effects'} cannot be undone"
             )
-            remedy = (
-                f"Leave it out, put it into a plan of its own, or write points_of_no_return: {len(pivots)}"
-            )
-            yield problem(Fault.POINTS_OF_NO_RETURN, self.places[step], words, remedy)
+            remedy = f"Remove it, move it to a separate plan, or set points_of_no_return: {len(pivots)}"
+            yield problem(Fault.POINTS_OF_NO_RETURN, self.places[step], message, remedy)
 
-    def early(self, natures: Sequence[Nature], made: Sequence[Sequence[int]]) -> Iterator[Problem]:
-        """Points of no return that come before steps that may fail, since those need them."""
-        for step, forcing in early(self.order, natures, made):
-            words = (
-                f"{self.steps[step].id} can't be undone and comes before {self._named(forcing)}, which may fail: "
-                "it then stands, and a person has to deal with it"
+    def early(self, traits: Sequence[Nature], schedule: Sequence[Sequence[int]]) -> Iterator[Problem]:
+        """Report irreversible steps that dependencies force ahead of steps that may fail."""
+        for step, dependents in early(self.order, traits, schedule):
+            message = (
+                f"{self.steps[step].id} cannot be undone and runs before {self._named(dependents)}, which may fail. "
+                "Its effect would then remain for an operator to resolve"
             )
-            remedy = "Let them not need it, so that it comes last, or accept it"
-            yield problem(Fault.EARLY_POINT_OF_NO_RETURN, self.places[step], words, remedy)
+            remedy = "Remove the dependency so that it runs last, or accept the risk"
+            yield problem(Fault.EARLY_POINT_OF_NO_RETURN, self.places[step], message, remedy)
 
-    def meetings(self, made: Sequence[Sequence[int]]) -> Iterator[Problem]:
-        """Steps that act on one thing in no order, or in one that takes an undo away."""
-        meet, undoable, earlier = Meetings(self._acting(_writes)), Meetings(self._acting(_is_undoable)), 0
-        for_good = self._acting(is_final)
-        for each in made:
-            beside = bits(each)
-            for step in each:
+    def meetings(self, schedule: Sequence[Sequence[int]]) -> Iterator[Problem]:
+        """Report unordered writes to one resource, and irreversible writes that break an earlier step's undo."""
+        writes, undoable, earlier = Meetings(self._acting(_writes)), Meetings(self._acting(_is_undoable)), 0
+        irreversible = self._acting(is_final)
+        for stage in schedule:
+            same_stage = bits(stage)
+            for step in stage:
                 before, after = self.order.before[step], self.order.after[step]
-                unordered = meet.of(step) & beside & ~(before | after) & ((1 << step) - 1)
+                unordered = writes.of(step) & same_stage & ~(before | after) & ((1 << step) - 1)
                 if unordered:
                     yield self._no_order(step, numbers(unordered))
-                taken = undoable.at(for_good[step]) & (before | earlier)
-                if taken:
-                    yield self._takes_away(step, numbers(taken))
-            earlier |= beside
+                overwritten = undoable.at(irreversible[step]) & (before | earlier)
+                if overwritten:
+                    yield self._takes_away(step, numbers(overwritten))
+            earlier |= same_stage
 
-    def _no_order(self, step: int, met: list[int]) -> Problem:
-        words = (
-            f"{self.steps[step].id} acts on the same thing as {self._named(met)}, and neither needs the other: they "
-            "run side by side, and undone in the order of their start they may take each other for somebody else"
+    def _no_order(self, step: int, conflicts: list[int]) -> Problem:
+        message = (
+            f"{self.steps[step].id} changes the same resource as {self._named(conflicts)}, with no dependency between "
+            "them. They run concurrently, so one's undo may mistake the other's change for a conflict"
         )
-        remedy = f'Say which comes first, for example by "needs": ["{self.steps[met[0]].id}"]'
-        return problem(Fault.NO_ORDER, (*self.places[step], "needs"), words, remedy)
+        remedy = f'Specify their order, for example with "needs": ["{self.steps[conflicts[0]].id}"]'
+        return problem(Fault.NO_ORDER, (*self.places[step], "needs"), message, remedy)
 
-    def _takes_away(self, step: int, taken: list[int]) -> Problem:
-        words = (
-            f"{self.steps[step].id} changes for good what {self._named(taken)} made or changed before: whose "
-            "undo would then find something else than it left"
+    def _takes_away(self, step: int, overwritten: list[int]) -> Problem:
+        message = (
+            f"{self.steps[step].id} irreversibly changes a resource written by {self._named(overwritten)}, "
+            "whose undo would then find unexpected state"
         )
-        remedy = "Leave it out, or put it into a plan of its own that runs when this one is done"
-        return problem(Fault.TAKES_UNDO_AWAY, self.places[step], words, remedy)
+        remedy = "Remove it, or move it to a separate plan that runs after this one"
+        return problem(Fault.TAKES_UNDO_AWAY, self.places[step], message, remedy)
 
-    def windows(self, wanted: float | None) -> Iterator[Problem]:
-        """Steps that can be undone for a shorter time than the plan asks for, or not at all."""
-        for place, tried in zip(self.places, self.tried, strict=True):
-            for inner, tool, arguments in tried:
+    def windows(self, required: float | None) -> Iterator[Problem]:
+        """Report steps that do not stay undoable for as long as the plan requires."""
+        for path, alternatives in zip(self.places, self.tried, strict=True):
+            for subpath, tool, arguments in alternatives:
                 can_undo = not is_final(tool, arguments)
                 within = tool.undo_within.total_seconds() if tool.undo_within else None
-                if wanted is None or tool.read_only or (can_undo and (within is None or within >= wanted)):
+                if (
+                    required is None
+                    or tool.read_only
+                    or (can_undo and (within is None or within >= required))
+                ):
                     continue
-                can = f"can be undone for {within:g} s" if can_undo else "can't be undone"
-                words = f"{tool.name} {can}, and the plan has to be undoable for {wanted:g} s"
-                remedy = "Ask for less in undo_within, or use another tool"
-                yield problem(Fault.UNDO_WINDOW, (*place, *inner), words, remedy)
+                window = f"can be undone for {within:g} s" if can_undo else "cannot be undone"
+                message = f"{tool.name} {window}, but the plan must stay undoable for {required:g} s"
+                remedy = "Reduce undo_within, or use another tool"
+                yield problem(Fault.UNDO_WINDOW, (*path, *subpath), message, remedy)
 
     def unapproved(self, pre_approved: Collection[str] | None) -> Iterator[Problem]:
-        """Points of no return that nobody has approved."""
-        for place, tried in zip(self.places, self.tried, strict=True):
-            for inner, tool, arguments in tried:
-                asks = approvals_for(tool, arguments) > 0
-                if pre_approved is not None and asks and tool.name not in pre_approved:
-                    what = "destroys what no undo brings back" if tool.loses(arguments) else "can't be undone"
-                    words = f"{tool.name} {what}, and nobody has approved it"
-                    remedy = f"Approve it beforehand: name {tool.name} among the pre-approved tools"
-                    yield problem(Fault.NOT_APPROVED, (*place, *inner, "tool"), words, remedy)
+        """Report steps that require approval but are not pre-approved."""
+        for path, alternatives in zip(self.places, self.tried, strict=True):
+            for subpath, tool, arguments in alternatives:
+                needs_approval = approvals_for(tool, arguments) > 0
+                if pre_approved is not None and needs_approval and tool.name not in pre_approved:
+                    reason = "permanently destroys data" if tool.loses(arguments) else "cannot be undone"
+                    message = f"{tool.name} {reason} and is not approved"
+                    remedy = f"Add {tool.name} to the pre-approved tools"
+                    yield problem(Fault.NOT_APPROVED, (*path, *subpath, "tool"), message, remedy)
 
     def same(self) -> Iterator[Problem]:
-        """Steps that do what another one does already."""
+        """Report writing steps that repeat an earlier step."""
         seen: dict[bytes, int] = {}
-        for number, step in enumerate(self.steps):
-            if all(tool.read_only for _, tool, _ in self.tried[number]):
+        for index, step in enumerate(self.steps):
+            if all(tool.read_only for _, tool, _ in self.tried[index]):
                 continue
-            first = seen.setdefault(to_json([step.tool, step.arguments]), number)
-            if first != number:
-                words = f"{step.id} does the same as {self.steps[first].id}, with the same arguments"
+            first = seen.setdefault(to_json([step.tool, step.arguments]), index)
+            if first != index:
+                message = f"{step.id} has the same tool and arguments as {self.steps[first].id}"
                 yield problem(
-                    Fault.SAME_STEP, self.places[number], words, "Leave one out, unless it is to happen twice"
+                    Fault.SAME_STEP, self.places[index], message, "Remove one, unless both are intended"
                 )
 
-    def _acting(self, chosen: Callable[[AnyTool], bool]) -> list[list[Thing]]:
-        """What each step acts on by those of its tools that are chosen."""
+    def _acting(self, predicate: Callable[[AnyTool], bool]) -> list[list[Thing]]:
+        """Return each step's resources, counting only the tools that match `predicate`."""
         return [
-            [thing for _, tool, arguments in each if chosen(tool) for thing in things(tool, arguments)]
-            for each in self.tried
+            [
+                resource
+                for _, tool, arguments in calls
+                if predicate(tool)
+                for resource in things(tool, arguments)
+            ]
+            for calls in self.tried
         ]
 
     def _named(self, steps: Sequence[int]) -> str:
@@ -232,30 +234,27 @@ class _Together:
 
 
 def bits(steps: Iterable[int]) -> int:
-    """Steps as the bits of a number."""
-    made = 0
+    """Encode step indexes as a bitset."""
+    bitset = 0
     for step in steps:
-        made |= 1 << step
-    return made
+        bitset |= 1 << step
+    return bitset
 
 
 def numbers(steps: int) -> list[int]:
-    """The steps that are bits of a number, in order."""
-    found: list[int] = []
+    """Decode a bitset into ascending step indexes."""
+    indexes: list[int] = []
     while steps:
-        found.append((steps & -steps).bit_length() - 1)
+        indexes.append((steps & -steps).bit_length() - 1)
         steps &= steps - 1
-    return found
+    return indexes
 
 
 def graph(needs: Sequence[frozenset[int]]) -> Graph | list[list[int]]:
-    """The graph of what the steps need, or the cycles that it has, each as a way round.
-
-    In a cycle each step needs the next one, and the last one the first.
-    """
-    order, left = _sorted(needs)
-    if left:
-        return _cycles(needs, left)
+    """Return the dependency graph, or its cycles. Each step in a cycle depends on the next."""
+    order, remaining = _sorted(needs)
+    if remaining:
+        return _cycles(needs, remaining)
     before, after = [0] * len(needs), [0] * len(needs)
     for step in order:
         for need in needs[step]:
@@ -267,11 +266,11 @@ def graph(needs: Sequence[frozenset[int]]) -> Graph | list[list[int]]:
 
 
 def _sorted(needs: Sequence[frozenset[int]]) -> tuple[list[int], set[int]]:
-    """The steps in order, and those that are in a cycle or behind one."""
-    waiting = [len(each) for each in needs]
+    """Return the sorted steps, and those that are in a cycle or depend on one."""
+    waiting = [len(dependencies) for dependencies in needs]
     dependents: list[list[int]] = [[] for _ in needs]
-    for step, each in enumerate(needs):
-        for need in each:
+    for step, dependencies in enumerate(needs):
+        for need in dependencies:
             dependents[need].append(step)
     ready = [step for step, count in enumerate(waiting) if not count]
     order: list[int] = []
@@ -285,70 +284,69 @@ def _sorted(needs: Sequence[frozenset[int]]) -> tuple[list[int], set[int]]:
     return order, set(range(len(needs))) - set(order)
 
 
-def _cycles(needs: Sequence[frozenset[int]], left: set[int]) -> list[list[int]]:
-    """One way round through each knot of steps that need each other; steps in several cycles are named once."""
-    found: list[list[int]] = []
-    while left:
-        way: list[int] = []
-        step: int | None = min(left)
-        while step is not None and step not in way:
-            way.append(step)
-            step = min(needs[step] & left, default=None)
+def _cycles(needs: Sequence[frozenset[int]], remaining: set[int]) -> list[list[int]]:
+    """Return disjoint cycles, so that no step is reported twice."""
+    cycles: list[list[int]] = []
+    while remaining:
+        trail: list[int] = []
+        step: int | None = min(remaining)
+        while step is not None and step not in trail:
+            trail.append(step)
+            step = min(needs[step] & remaining, default=None)
         if step is not None:
-            found.append(way[way.index(step) :])
-        left = left - set(way)
-    return found
+            cycles.append(trail[trail.index(step) :])
+        remaining = remaining - set(trail)
+    return cycles
 
 
-def stages(graph: Graph, natures: Sequence[Nature]) -> list[list[int]]:
-    """The steps in stages, of which each one begins when the one before is over.
+def stages(graph: Graph, traits: Sequence[Nature]) -> list[list[int]]:
+    """Group the steps into stages that run sequentially. Independent steps within a stage run concurrently.
 
-    A step that can't be undone is alone in its stage, and it is as late as what needs it allows; steps of one
-    stage run side by side, so far as they do not need each other. What is tried until it succeeds comes last.
+    An irreversible step gets its own stage, as late as its dependents allow. Retriable steps run last.
     """
-    line = _Line(graph, natures)
-    made: list[list[int]] = []
-    while line.left:
-        made.append(line.undoable() or line.next_final())
-    return made
+    builder = _Line(graph, traits)
+    schedule: list[list[int]] = []
+    while builder.left:
+        schedule.append(builder.undoable() or builder.next_final())
+    return schedule
 
 
 def early(
-    graph: Graph, natures: Sequence[Nature], made: Sequence[Sequence[int]]
+    graph: Graph, traits: Sequence[Nature], schedule: Sequence[Sequence[int]]
 ) -> Iterator[tuple[int, list[int]]]:
-    """The steps that can't be undone and come before ones that may fail, each with those that need it so."""
+    """Return each irreversible step that precedes steps that may fail, with the steps that force this order."""
     later = 0
-    found: list[tuple[int, list[int]]] = []
-    for stage in reversed(made):
+    early_steps: list[tuple[int, list[int]]] = []
+    for stage in reversed(schedule):
         forced = later
-        found.extend(
+        early_steps.extend(
             (step, numbers(forced & graph.after[step] or forced))
             for step in stage
-            if natures[step].is_final and forced
+            if traits[step].is_final and forced
         )
-        later |= bits(step for step in stage if natures[step].comes_first)
-    return reversed(found)
+        later |= bits(step for step in stage if traits[step].comes_first)
+    return reversed(early_steps)
 
 
 class _Line:
-    """The steps that are not in a stage yet."""
+    """Tracks the steps that have no stage yet."""
 
-    def __init__(self, graph: Graph, natures: Sequence[Nature]) -> None:
-        self.graph, self.natures = graph, natures
+    def __init__(self, graph: Graph, traits: Sequence[Nature]) -> None:
+        self.graph, self.natures = graph, traits
         self.left = list(graph.order)
         self._done = 0
-        first = bits(step for step, nature in enumerate(natures) if nature.comes_first)
-        pivots = bits(step for step, nature in enumerate(natures) if nature.is_pivot)
+        first = bits(step for step, trait in enumerate(traits) if trait.comes_first)
+        pivots = bits(step for step, trait in enumerate(traits) if trait.is_pivot)
         needed = bits(step for step in self.left if graph.after[step] & (first | pivots))
-        finals = bits(step for step, nature in enumerate(natures) if nature.is_final)
-        self._early = (first | needed) & ~finals
+        irreversible = bits(step for step, trait in enumerate(traits) if trait.is_final)
+        self._early = (first | needed) & ~irreversible
         self._wanted = [
-            finals & bits(step for step in self.left if graph.after[step] & waiting)
+            irreversible & bits(step for step in self.left if graph.after[step] & waiting)
             for waiting in (first, pivots)
         ]
 
     def undoable(self) -> list[int]:
-        """Take all that can be undone and can run now, one after the other or side by side."""
+        """Take all reversible steps that can run before the next irreversible one."""
         stage: list[int] = []
         if self._early & ~self._done:
             for step in self.left:
@@ -358,10 +356,10 @@ class _Line:
         return self._taken(stage)
 
     def next_final(self) -> list[int]:
-        """Take the step that can't be undone which others wait for most, or, after all of them, what is left."""
-        for wanted in self._wanted:
-            if wanted & ~self._done:
-                ready = (step for step in self.left if wanted >> step & 1 and not self._waits(step))
+        """Take the next irreversible step, preferring one that blocks others. If none is left, take all ready steps."""
+        for blocking in self._wanted:
+            if blocking & ~self._done:
+                ready = (step for step in self.left if blocking >> step & 1 and not self._waits(step))
                 if (step := next(ready, None)) is not None:
                     return self._taken([step])
         pivots = (step for step in self.left if self.natures[step].is_pivot and not self._waits(step))
@@ -383,7 +381,7 @@ _FIELD = re.compile(r"\{(\w+)\}")
 
 
 def things(tool: AnyTool, arguments: Arguments) -> Iterator[Thing]:
-    """What a step of this tool with these arguments acts on; two references to one value name one thing."""
+    """Expand the tool's `acts_on` patterns. Identical references count as the same resource."""
     for pattern in tool.acts_on:
         values = {name: _value(tool, arguments, name) for name in _FIELD.findall(pattern)}
         if None not in values.values():
@@ -399,27 +397,27 @@ def _value(tool: AnyTool, arguments: Arguments, name: str) -> str | None:
 
 
 class Meetings:
-    """Which steps act on the same thing, or on a thing and a part of it; sets of steps are bits of a number."""
+    """Finds steps whose resources are equal or nested. Results are bitsets."""
 
-    def __init__(self, acting: Sequence[Sequence[Thing]]) -> None:
-        self._acting = acting
+    def __init__(self, resources: Sequence[Sequence[Thing]]) -> None:
+        self._acting = resources
         self._at: defaultdict[Thing, int] = defaultdict(int)
         self._below: defaultdict[Thing, int] = defaultdict(int)
-        for step, each in enumerate(acting):
-            for thing in each:
-                self._at[thing] |= 1 << step
-                for length in range(1, len(thing)):
-                    self._below[thing[:length]] |= 1 << step
+        for step, step_resources in enumerate(resources):
+            for resource in step_resources:
+                self._at[resource] |= 1 << step
+                for length in range(1, len(resource)):
+                    self._below[resource[:length]] |= 1 << step
 
     def of(self, step: int) -> int:
-        """The other steps that meet this one."""
+        """Return the other steps whose resources overlap this step's."""
         return self.at(self._acting[step]) & ~(1 << step)
 
-    def at(self, acting: Iterable[Thing]) -> int:
-        """The steps that act on one of these, on what has it, or on a part of it."""
-        met = 0
-        for thing in acting:
-            met |= self._at.get(thing, 0) | self._below.get(thing, 0)
-            for length in range(1, len(thing)):
-                met |= self._at.get(thing[:length], 0)
-        return met
+    def at(self, resources: Iterable[Thing]) -> int:
+        """Return the steps that act on these resources, their containers or their contents."""
+        conflicts = 0
+        for resource in resources:
+            conflicts |= self._at.get(resource, 0) | self._below.get(resource, 0)
+            for length in range(1, len(resource)):
+                conflicts |= self._at.get(resource[:length], 0)
+        return conflicts

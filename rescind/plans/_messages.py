@@ -1,4 +1,4 @@
-"""What travels between the workflow that runs a plan, its check, and whoever started it."""
+"""Inputs and results of the plan workflows and their activities. Field names are stored in histories."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from rescind.plans._plan import Frame, Plan, Problem, Step
 from rescind.protocol._activity_spec import Errand
 
 ASK_MODEL = "rescind.ask_model"
-"""The name of the activity that asks the model once."""
+"""Name of the activity that requests a plan from the model."""
 
 
 ANSWERS = 4
-"""Answers of the model at most: the first, and three after it was told what is wrong with the one before."""
+"""Maximum number of model responses per plan: the first draft and three corrections."""
 
 
 PATIENCE = 120.0
-"""Seconds that one answer may take, unless the asker says otherwise; large models think for a minute or more."""
+"""Large models can take over a minute to respond."""
 
 
 class Ask(BaseModel):
-    """Asks a model for a plan.
+    """A request for a model to write a plan.
 
     Attributes:
-        goal: What is to be done, in a person's words; it becomes the plan's goal.
-        model: The model as pydantic-ai names it, `provider:name`.
-        tools: Names of the tools that the plan may use; every other one is unknown to it.
-        pre_approved: Those of them that can't be undone and may run without asking anybody.
-        patience: Seconds that one answer may take.
+        goal: The goal in natural language. Copied to the plan.
+        model: A pydantic-ai model name, `provider:name`.
+        tools: Names of the tools that the plan may use. The model sees no others.
+        pre_approved: Irreversible tools that may run without further approval.
+        patience: Timeout for one model response, in seconds.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -51,12 +51,11 @@ class _Told(BaseModel):
 
 
 class Executed(_Told):
-    """A step that is over.
+    """A completed or skipped step.
 
     Attributes:
-        step: The step as it was done: with the tool and the arguments of the alternative that succeeded.
-        skipped: Whether it was skipped, so that it did nothing.
-        result: Its result, shortened where it is long.
+        step: The step, with the tool and arguments of the alternative that succeeded.
+        result: The result, truncated if long.
     """
 
     step: Step
@@ -65,20 +64,19 @@ class Executed(_Told):
 
 
 class Failure(_Told):
-    """A step that has failed and is proven to have done nothing, and the error in the provider's own words."""
+    """A step that failed with no effect, and the provider's error message."""
 
     step: Step
     error: str
 
 
 class PlanProgress(_Told):
-    """Where a plan stands.
+    """The state of a plan after a failure.
 
     Attributes:
-        frame: What the plan says beside its steps.
-        executed: The steps that are over, in the order in which they ended; what they did is kept.
-        failed: The steps that have failed.
-        not_begun: The steps that have not begun; none of them will.
+        frame: The plan-level options.
+        executed: Finished steps in completion order. Their effects are kept.
+        not_begun: Steps that have not started and will not run.
     """
 
     frame: Frame
@@ -88,13 +86,13 @@ class PlanProgress(_Told):
 
 
 class Question(BaseModel):
-    """One question to the model.
+    """The input of one model request.
 
     Attributes:
-        ask: What is wanted.
-        stand: Where the plan stands whose rest is wanted; None where a whole plan is.
-        last: Its answer before this question; None for the first, and for one that was no plan or too large.
-        problems: What is wrong with that answer.
+        ask: The goal, model and allowed tools.
+        stand: Progress so far, when replanning.
+        last: The previous draft. None on the first request, or if the response was not a plan or too large.
+        problems: Validation errors in the previous draft.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -106,13 +104,13 @@ class Question(BaseModel):
 
 
 class ModelAnswer(BaseModel):
-    """What came of one question.
+    """The validated result of one model request.
 
     Attributes:
-        plan: The plan, or the steps that it goes on with; None where the check refuses it.
-        declined: Why the model sees no way to the goal, in its own words; it is shown, and believed by nobody.
-        draft: What the model wrote, where it was refused and is small enough to be sent back.
-        problems: What it was refused for, the first of them.
+        plan: The plan, or only the new steps when replanning. None if invalid or declined.
+        declined: The model's reason for proposing no plan. Untrusted and only displayed.
+        draft: The rejected draft, if it is small enough to send back.
+        problems: The first validation errors.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -124,13 +122,13 @@ class ModelAnswer(BaseModel):
 
 
 class Proposal(BaseModel):
-    """What the model has come to: a plan that holds by the check, a refusal of its own, or what was wrong at last.
+    """The outcome of planning: a valid plan, the model's reason for declining, or validation errors.
 
     Attributes:
-        plan: The plan, or the steps that it goes on with.
-        declined: Why the model sees no way to the goal.
-        problems: What is wrong with its last answer.
-        answers: How many answers it took.
+        plan: The plan, or only the new steps when replanning.
+        declined: The model's reason for proposing no plan.
+        problems: Validation errors in the last draft.
+        answers: Number of model responses used.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -142,26 +140,20 @@ class Proposal(BaseModel):
 
 
 EXECUTE = "rescind.ExecutePlan"
-"""The name of the workflow that runs a plan."""
-
-
 PLAN_REFUSED = "PlanRefused"
-"""The type of the failure of a plan that was refused; its details are the problems."""
-
+"""Failure type for an invalid plan. The failure's details are the problems."""
 
 TOLD = 100
-"""Problems that a refusal carries at most."""
 
 
 class Continuing(BaseModel):
-    """Lets a plan go on after a failure with steps that a model proposes; without it all is undone.
+    """Replanning options: after a step fails, continue with steps that a model proposes.
 
     Attributes:
-        ask: The model, the tools that it may use, and which of them are pre-approved.
-        task_queue: Where the worker polls that asks it, and has the provider's key. Nobody there, and all is undone.
-        times: How often the plan may go on; after that all is undone.
-        approved: Whether it may go on without asking people. Otherwise each time waits for one of them, by the
-            Updates `approve` and `reject`.
+        ask: The model, its allowed tools and the pre-approved tools.
+        task_queue: Task queue of the worker that has the model's API key. If no worker polls it, the saga is undone.
+        times: Maximum number of replans. The next failure undoes the saga.
+        approved: Whether replans are pre-approved. If not, each waits for an `approve` or `reject` Update.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -173,14 +165,14 @@ class Continuing(BaseModel):
 
 
 class PlanOrder(BaseModel):
-    """Asks for a plan to be run.
+    """The input of `ExecutePlan`.
 
     Attributes:
-        plan: The plan.
-        pre_approved: Names of tools that can't be undone and may run without asking anybody. A plan can't approve
-            itself, so this stands beside it.
-        approval_within: How long people may take, each time that they are asked.
-        continuing: How it may go on after a failure; None undoes it.
+        plan: The plan to run.
+        pre_approved: Irreversible tools that may run without further approval. Kept outside the plan so that a
+            plan cannot approve itself.
+        approval_within: Timeout for each approval request.
+        continuing: Replanning options. If None, a failure undoes the saga.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -192,7 +184,7 @@ class PlanOrder(BaseModel):
 
 
 class RestOrder(BaseModel):
-    """Asks for the check of the steps that a plan would go on with from where it stands."""
+    """The new steps to validate (`plan`) and the progress so far (`stand`)."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -202,9 +194,9 @@ class RestOrder(BaseModel):
 
 
 class PlanVerdict(BaseModel):
-    """What the check says to the workflow: the first problems and their number, else the order of the steps.
+    """The first validation errors and their total count (`found`), or the stages of a valid plan.
 
-    `dry_run` is what the steps would do, in words; only for those that a plan goes on with.
+    `dry_run` describes the steps for approvers. It is set only when replanning.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -216,21 +208,21 @@ class PlanVerdict(BaseModel):
 
 
 class Became(StrEnum):
-    """What became of a step of a plan that is done."""
+    """A step's final status in a completed plan."""
 
     DONE = "done"
     SKIPPED = "skipped"
 
 
 class StepDone(BaseModel):
-    """What became of one step.
+    """The outcome of one step.
 
     Attributes:
-        became: Whether it is done or was skipped.
-        tool: The tool that did it at last, or was tried last.
-        tries: How many of the step's alternatives were tried, the first included.
-        result: The tool's result; None for a skipped step and for results that together are too large to return.
-        error: Why the last try before it failed, or why it was skipped.
+        became: Whether the step was done or skipped.
+        tool: The last tool tried.
+        tries: Number of alternatives tried, including the original.
+        result: The tool's result. None if the step was skipped or the combined results are too large to return.
+        error: The error of the last alternative that failed.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -243,7 +235,7 @@ class StepDone(BaseModel):
 
 
 class PlanDone(BaseModel):
-    """A plan that is done: every step of it stands, apart from those that it allowed to be skipped."""
+    """The result of `ExecutePlan`. Every step was applied, or skipped as the plan allowed."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -255,58 +247,49 @@ _HERE: dict[str, Any] = {
     "tries": RetryPolicy(maximum_attempts=5),
     "is_waited_for": False,
 }
-"""For what a worker only computes."""
-
 
 CHECK = Errand("rescind.check_plan", PlanOrder, PlanVerdict, **_HERE)
-
-
 CHECK_REST = Errand("rescind.check_rest", RestOrder, PlanVerdict, **_HERE)
-
-
 CLEAN_STAND = Errand("rescind.clean_stand", PlanProgress, PlanProgress, **_HERE)
-"""Takes the worker's secrets out of what a model is told."""
-
+"""Redacts the worker's secrets before progress is sent to a model."""
 
 _TOLD = 100_000
-"""Bytes of JSON of all results together that are told, at most."""
-
-
 _LONGEST = 4_000
-"""Bytes of one result, and characters of one error, that are told."""
+"""Limit for one result (bytes) or error message (characters) that is sent to a model."""
 
 
 def shortened(results: Sequence[JsonValue]) -> list[JsonValue]:
-    """Results as they are told: each one's beginning as text where it is long, so that together they can travel."""
-    longest = min(_LONGEST, _TOLD // max(len(results), 1))
-    return [cut(each, longest) for each in results]
+    """Truncate results so that together they fit in one payload."""
+    limit = min(_LONGEST, _TOLD // max(len(results), 1))
+    return [cut(item, limit) for item in results]
 
 
-def told_error(words: str, longest: int = _LONGEST) -> str:
-    """An error as it is told."""
-    return words if len(words) <= longest else words[: longest - 1] + "…"
+def told_error(message: str, limit: int = _LONGEST) -> str:
+    """Truncate an error message. Keep the output stable: it is hashed into replan approval digests."""
+    return message if len(message) <= limit else message[: limit - 1] + "…"
 
 
-def cleaned(stand: PlanProgress, clean: Callable[[JsonValue], JsonValue]) -> PlanProgress:
-    """The stand with everything cleaned that is not the plan's own form: arguments, results and errors."""
+def cleaned(progress: PlanProgress, redact: Callable[[JsonValue], JsonValue]) -> PlanProgress:
+    """Apply `redact` to all arguments, results and errors."""
     return PlanProgress(
-        frame=stand.frame,
+        frame=progress.frame,
         executed=[
-            Executed(step=_cleaned(each.step, clean), skipped=each.skipped, result=clean(each.result))
-            for each in stand.executed
+            Executed(step=_cleaned(item.step, redact), skipped=item.skipped, result=redact(item.result))
+            for item in progress.executed
         ],
         failed=[
-            Failure(step=_cleaned(each.step, clean), error=str(clean(each.error))) for each in stand.failed
+            Failure(step=_cleaned(item.step, redact), error=str(redact(item.error)))
+            for item in progress.failed
         ],
-        not_begun=[_cleaned(each, clean) for each in stand.not_begun],
+        not_begun=[_cleaned(item, redact) for item in progress.not_begun],
     )
 
 
-def _cleaned(step: Step, clean: Callable[[JsonValue], JsonValue]) -> Step:
-    return step.model_copy(update={"arguments": clean(step.arguments)})
+def _cleaned(step: Step, redact: Callable[[JsonValue], JsonValue]) -> Step:
+    return step.model_copy(update={"arguments": redact(step.arguments)})
 
 
-def cut(result: JsonValue, longest: int) -> JsonValue:
-    """A result of so many bytes of JSON at most; of a longer one its beginning, as text."""
+def cut(result: JsonValue, limit: int) -> JsonValue:
+    """Return the result, or the first `limit` bytes of its JSON if it is larger."""
     text = to_json(result)
-    return result if len(text) <= longest else {"shortened": text[:longest].decode(errors="ignore")}
+    return result if len(text) <= limit else {"shortened": text[:limit].decode(errors="ignore")}

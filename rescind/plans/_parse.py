@@ -1,4 +1,4 @@
-"""Reads plain data as a plan, step by step, so that all that is wrong with it is known at once."""
+"""Parses a JSON value into a plan, one step at a time so that all errors are collected."""
 
 from __future__ import annotations
 
@@ -14,20 +14,16 @@ from rescind.plans._plan import MAX_STEPS, Fault, Frame, Path, Plan, Problem, St
 from rescind.protocol._messages import PAYLOAD_LIMIT
 
 DEPTH = 32
-"""Levels of nesting of a plan at most."""
-
-
 M = TypeVar("M", bound=BaseModel)
 
 
 @dataclass(slots=True)
 class Read:
-    """What was read.
+    """The valid parts of a plan, and errors for the rest.
 
     Attributes:
-        frame: What the plan says beside its steps; None where that can't be read.
-        steps: The steps that could be read, by their number in the plan.
-        problems: All that could not.
+        frame: The plan-level options, or None if they are invalid.
+        steps: The well-formed steps by index.
     """
 
     frame: Frame | None = None
@@ -36,79 +32,79 @@ class Read:
 
     @property
     def plan(self) -> Plan | None:
-        """The plan, where nothing is wrong with its form."""
+        """The plan, or None if it is malformed."""
         if self.frame is None or self.problems:
             return None
         return Plan(**dict(self.frame), steps=list(self.steps.values()))
 
 
-def read(plain: JsonValue) -> Read:
-    """Read plain data; what is too large or too deep is not looked into."""
-    made, nearest = Read(problems=list(_limits(plain))), Nearest()
-    if made.problems:
-        return made
-    if not isinstance(plain, dict):
-        return Read(problems=[_no_plan((), "it is no object", 'Write {"goal": "...", "steps": [...]}')])
-    beside = {name: value for name, value in plain.items() if name != "steps"}
-    made.frame = _part(Frame, beside, (), made.problems, nearest)
-    steps = plain.get("steps")
+def read(data: JsonValue) -> Read:
+    """Parse a plan. Input that exceeds the size or depth limit is rejected without further checks."""
+    parsed, suggest = Read(problems=list(_limits(data))), Nearest()
+    if parsed.problems:
+        return parsed
+    if not isinstance(data, dict):
+        return Read(
+            problems=[_no_plan((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')]
+        )
+    options = {name: value for name, value in data.items() if name != "steps"}
+    parsed.frame = _part(Frame, options, (), parsed.problems, suggest)
+    steps = data.get("steps")
     if not isinstance(steps, list) or not steps:
-        made.problems.append(_no_steps(steps))
-        return made
-    for number, each in enumerate(steps):
-        step = _part(Step, each, ("steps", number), made.problems, nearest)
+        parsed.problems.append(_no_steps(steps))
+        return parsed
+    for index, item in enumerate(steps):
+        step = _part(Step, item, ("steps", index), parsed.problems, suggest)
         if step is not None:
-            made.steps[number] = step
-    return made
+            parsed.steps[index] = step
+    return parsed
 
 
 def _no_steps(steps: JsonValue) -> Problem:
     if steps is None or steps == []:
-        return _no_plan(("steps",), "it has no steps", "Write a list of at least one step")
-    remedy = "Write a list: in YAML each step begins with '- ', in JSON they are in [ ]"
+        return _no_plan(("steps",), "the plan has no steps", "Add at least one step")
+    remedy = "Use a list: start each step with '- ' in YAML, or enclose the steps in [ ] in JSON"
     return _no_plan(("steps",), f"steps is {shown(steps)}", remedy)
 
 
-def _limits(plain: JsonValue) -> Iterator[Problem]:
-    if deeper_than(plain, DEPTH):
-        yield _too_large((), f"it is nested more than {DEPTH} levels deep", "Make it flatter")
-    elif (size := _size(plain)) is None:
-        yield _no_plan((), "it holds a text that is no Unicode", "Leave the lone surrogates out")
+def _limits(data: JsonValue) -> Iterator[Problem]:
+    if deeper_than(data, DEPTH):
+        yield _too_large((), f"the plan is nested more than {DEPTH} levels deep", "Reduce the nesting")
+    elif (size := _size(data)) is None:
+        yield _no_plan((), "the plan contains invalid Unicode", "Remove the lone surrogates")
     elif size > PAYLOAD_LIMIT:
-        words = f"it has more than {PAYLOAD_LIMIT} bytes of JSON, which Temporal does not carry"
-        yield _too_large((), words, "Split it, or pass references to large data")
-    elif isinstance(plain, dict) and isinstance(steps := plain.get("steps"), list) and len(steps) > MAX_STEPS:
-        words = f"it has {len(steps)} steps, and {MAX_STEPS} are the most"
-        yield _too_large(("steps",), words, "Split it into several plans")
+        message = f"the plan exceeds the Temporal payload limit of {PAYLOAD_LIMIT} bytes"
+        yield _too_large((), message, "Split it, or pass references to large data")
+    elif isinstance(data, dict) and isinstance(steps := data.get("steps"), list) and len(steps) > MAX_STEPS:
+        message = f"the plan has {len(steps)} steps; the limit is {MAX_STEPS}"
+        yield _too_large(("steps",), message, "Split it into several plans")
 
 
-def _size(plain: JsonValue) -> int | None:
+def _size(data: JsonValue) -> int | None:
     try:
-        return len(to_json(plain))
+        return len(to_json(data))
     except ValueError:
         return None
 
 
-def _part(
-    model: type[M], plain: JsonValue, place: Path, problems: list[Problem], nearest: Nearest
-) -> M | None:
+def _part(model: type[M], data: JsonValue, path: Path, problems: list[Problem], suggest: Nearest) -> M | None:
     try:
-        return made_to_start(model, plain)
+        return made_to_start(model, data)
     except ValidationError as error:
-        problems += [_told(model, each, place, nearest) for each in error.errors(include_url=False)]
+        problems += [_told(model, item, path, suggest) for item in error.errors(include_url=False)]
         return None
 
 
-def _told(model: type[BaseModel], error: ErrorDetails, place: Path, nearest: Nearest) -> Problem:
-    where: Path = tuple(each for each in error["loc"] if each not in ("retry", "substitute", "skip"))
-    said = said_of(Plan if model is Frame else model, error, nearest)
-    name = str(where[-1]) if where else ""
-    return _no_plan((*place, *where), said.about(name), said.remedy or "Mend it")
+def _told(model: type[BaseModel], error: ErrorDetails, path: Path, suggest: Nearest) -> Problem:
+    location: Path = tuple(item for item in error["loc"] if item not in ("retry", "substitute", "skip"))
+    explanation = said_of(Plan if model is Frame else model, error, suggest)
+    name = str(location[-1]) if location else ""
+    return _no_plan((*path, *location), explanation.about(name), explanation.remedy or "Correct the value")
 
 
-def _no_plan(place: Path, words: str, remedy: str) -> Problem:
-    return problem(Fault.NOT_A_PLAN, place, words, remedy)
+def _no_plan(path: Path, message: str, remedy: str) -> Problem:
+    return problem(Fault.NOT_A_PLAN, path, message, remedy)
 
 
-def _too_large(place: Path, words: str, remedy: str) -> Problem:
-    return problem(Fault.TOO_LARGE, place, words, remedy)
+def _too_large(path: Path, message: str, remedy: str) -> Problem:
+    return problem(Fault.TOO_LARGE, path, message, remedy)

@@ -1,4 +1,4 @@
-"""A plan: steps as data, with the tools they use, their arguments, what they need, and what to do on a failure."""
+"""The plan data model. Class docstrings become part of the JSON Schema that models receive."""
 
 from __future__ import annotations
 
@@ -9,20 +9,15 @@ from typing import Annotated, Literal, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, JsonValue
 
 MAX_STEPS = 1_000
-"""Steps of a plan: with their undos some 8,000 events of a history, of which the server warns from 10,000 on."""
-
+"""This many steps and their undos produce about 8,000 history events. Temporal warns at 10,000."""
 
 MAX_ALTERNATIVES = 5
-
-
 MAX_PARALLEL = 100
-
-
 MAX_SECONDS = 3_600.0
 
 
 StepId: TypeAlias = Annotated[str, Field(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,63}$")]
-"""A step's name in its plan; it becomes a part of keys and of references, so it has no dot, slash or '#'."""
+"""Step IDs appear in keys and references, so they cannot contain '.', '/' or '#'."""
 
 
 Arguments: TypeAlias = dict[str, JsonValue]
@@ -37,14 +32,14 @@ class _Part(BaseModel):
 
 
 class Retry(_Part):
-    """Try the tool again with these arguments, all of them; it is a new step with a key of its own."""
+    """Call the same tool with a complete new set of arguments, as a new step with its own idempotency key."""
 
     action: Literal["retry"]
     arguments: Arguments
 
 
 class Substitute(_Part):
-    """Use another tool in its place."""
+    """Call a different tool instead."""
 
     action: Literal["substitute"]
     tool: ToolName
@@ -52,7 +47,7 @@ class Substitute(_Part):
 
 
 class Skip(_Part):
-    """Go on without it; only the last alternative, and never for a step in doubt."""
+    """Continue without the step. Must be the last fallback, and never applies if the outcome is unknown."""
 
     action: Literal["skip"]
 
@@ -64,13 +59,13 @@ class Step(_Part):
     """One step of a plan.
 
     Attributes:
-        id: Its name, unique in the plan.
-        tool: A tool of the catalogue.
+        id: Unique name within the plan.
+        tool: Name of a tool in the catalogue.
         arguments: The tool's request.
-        needs: Steps that have to be over before it; those whose results its arguments use are needed anyway.
-        timeout: Seconds that one attempt's calls may take, instead of the tool's own time.
-        on_failure: What to try, in this order, when it is proven to have done nothing; after the last one, and for
-            a step that may have done something, the whole plan is undone.
+        needs: Steps that must finish first. Steps referenced in the arguments are included automatically.
+        timeout: Timeout for one attempt, in seconds. Overrides the tool's timeout.
+        on_failure: Fallbacks to try in order if the step fails with no effect. If all of them fail, or the step
+            may have taken effect, the whole plan is undone.
     """
 
     id: StepId
@@ -82,27 +77,27 @@ class Step(_Part):
 
     @property
     def can_be_skipped(self) -> bool:
-        """Whether the plan may go on without it."""
-        return any(isinstance(each, Skip) for each in self.on_failure)
+        """Whether the step has a `skip` fallback."""
+        return any(isinstance(fallback, Skip) for fallback in self.on_failure)
 
     def tries(self) -> Iterator[tuple[tuple[str | int, ...], str, Arguments]]:
-        """What it may do: the place within the step, the tool and the arguments of each try, in order."""
+        """Yield the relative path, tool name and arguments of the original call and of each fallback."""
         yield (), self.tool, self.arguments
-        for number, each in enumerate(self.on_failure):
-            if isinstance(each, Retry):
-                yield ("on_failure", number), self.tool, each.arguments
-            elif isinstance(each, Substitute):
-                yield ("on_failure", number), each.tool, each.arguments
+        for index, fallback in enumerate(self.on_failure):
+            if isinstance(fallback, Retry):
+                yield ("on_failure", index), self.tool, fallback.arguments
+            elif isinstance(fallback, Substitute):
+                yield ("on_failure", index), fallback.tool, fallback.arguments
 
 
 class Frame(_Part):
-    """What a plan says beside its steps.
+    """Plan-level options.
 
     Attributes:
-        goal: What it is for, in words.
-        parallel: Steps that run at a time, at most.
-        points_of_no_return: Irreversible steps at most. From the second on one may fail after another has happened.
-        undo_within: Seconds for which the whole has to be undoable after it is done; None asks for nothing.
+        goal: The plan's purpose, in natural language.
+        parallel: Maximum number of concurrent steps.
+        points_of_no_return: Maximum number of irreversible steps. If several, one may fail after another is applied.
+        undo_within: Seconds for which the completed plan must stay undoable. None sets no requirement.
     """
 
     goal: str = Field(default="", max_length=2_000)
@@ -112,17 +107,17 @@ class Frame(_Part):
 
 
 class Plan(Frame):
-    """Steps that are done together or not at all."""
+    """Steps that run as one saga: all complete, or the completed ones are undone."""
 
     steps: list[Step] = Field(min_length=1, max_length=MAX_STEPS)
 
 
 Path: TypeAlias = tuple[str | int, ...]
-"""A place in a plan, as the names and numbers that lead to it."""
+"""The keys and indexes that lead to a value in a plan."""
 
 
 class Fault(StrEnum):
-    """The kind of a problem, for programs."""
+    """The machine-readable code of a `Problem`."""
 
     NOT_A_PLAN = "not_a_plan"
     TOO_LARGE = "too_large"
@@ -146,13 +141,13 @@ class Fault(StrEnum):
 
 
 class Problem(BaseModel):
-    """One thing that the check has to say about a plan.
+    """A validation error or warning.
 
     Attributes:
-        fault: Its kind.
-        place: Where, as a JSON pointer (RFC 6901) into the plan.
+        fault: The problem code.
+        place: The location in the plan, as a JSON pointer (RFC 6901).
         message: What is wrong.
-        remedy: What to do about it.
+        remedy: How to fix it.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -166,11 +161,11 @@ class Problem(BaseModel):
         return f"{self.place or '/'}: {self.message}. {self.remedy}"
 
 
-def problem(fault: Fault, place: Path, message: str, remedy: str) -> Problem:
-    """A problem at a place."""
-    return Problem(fault=fault, place=pointer(place), message=message, remedy=remedy)
+def problem(fault: Fault, path: Path, message: str, remedy: str) -> Problem:
+    """Create a `Problem` located at `path`."""
+    return Problem(fault=fault, place=pointer(path), message=message, remedy=remedy)
 
 
-def pointer(place: Path) -> str:
-    """A place as a JSON pointer."""
-    return "".join(f"/{str(each).replace('~', '~0').replace('/', '~1')}" for each in place)
+def pointer(path: Path) -> str:
+    """Format a path as a JSON pointer."""
+    return "".join(f"/{str(key).replace('~', '~0').replace('/', '~1')}" for key in path)

@@ -1,4 +1,4 @@
-"""The dry run of a plan: what each step will do and what undoes it, and what a failure at it would leave."""
+"""Dry runs: each step's action and undo, and the consequences of its failure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rescind.protocol._formatting import visible
 
 
 class Left(BaseModel):
-    """A step that would stand after a failure, wholly or in part, and why."""
+    """A step whose effect would fully or partly remain after a failure, and the reason."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -30,26 +30,26 @@ class Left(BaseModel):
 
 
 class StepPreview(BaseModel):
-    """What a plan does at one step, and what a failure there would come to.
+    """The dry run of one step.
 
     Attributes:
-        step: Its id.
-        stage: The number of its stage, from 1.
-        tool: The tool's name.
-        tool_class: Its class.
-        does: What the tool says of itself.
-        arguments: What it is given, shortened.
-        needs: The steps that have to be over before it.
-        undo: The activity that undoes it; None where nothing does or nothing has to.
-        grade: How well that restores, as its certificate says.
-        undo_within: How long after the plan is done it can be undone; None is for ever.
-        approvals: How many people have to approve it.
-        pre_approved: Whether that was done beforehand.
-        is_checked: Whether the world is asked just before the call if it can still succeed.
-        otherwise: What is tried when it has failed, in words.
-        undone: The steps that would be undone if it failed, the first to be undone first; some may not have begun.
-        undone_count: How many these are.
-        left: What would stand.
+        step: Step ID.
+        stage: Stage number, starting at 1.
+        tool: Tool name.
+        tool_class: The tool's role in a saga.
+        does: The tool's description.
+        arguments: A truncated summary of the arguments.
+        needs: Steps that must finish first.
+        undo: Name of the compensation activity. None if the step is read-only or irreversible.
+        grade: The undo grade from the tool's conformance report.
+        undo_within: How long after completion undo remains possible. None if unlimited.
+        approvals: Number of approvers required.
+        pre_approved: Whether the tool is pre-approved.
+        is_checked: Whether a precondition check runs just before the call.
+        otherwise: Descriptions of the fallbacks.
+        undone: Up to 30 steps that a failure would undo, in undo order. Some may not have started by then.
+        undone_count: Total number of such steps.
+        left: Effects that would remain after a failure.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -74,42 +74,38 @@ class StepPreview(BaseModel):
 
 
 def lines(step: StepPreview) -> list[str]:
-    """What a step does, what undoes it, who has to approve it, and what its failure would come to."""
-    said = [step.does, f"undo: {_undo(step)}"]
+    """Format a step's dry run as lines of text."""
+    output = [step.does, f"undo: {_undo(step)}"]
     if step.approvals:
-        people = "two people" if step.approvals > 1 else "a person"
-        said.append(f"approval: {'given beforehand' if step.pre_approved else f'{people} has to be asked'}")
+        required = "two approvers required" if step.approvals > 1 else "required"
+        output.append(f"approval: {'pre-approved' if step.pre_approved else required}")
     if step.is_checked:
-        said.append("check: the world is asked just before the call")
+        output.append("check: preconditions are verified just before the call")
     if step.needs:
-        said.append(f"needs: {', '.join(step.needs)}")
-    said += [f"on failure: {visible(each)}" for each in step.otherwise]
-    said.append(f"if it fails: {_consequence(step)}")
-    return [*said, *(f"   and {left.step} is left: {left.why}" for left in step.left)]
+        output.append(f"needs: {', '.join(step.needs)}")
+    output += [f"on failure: {visible(fallback)}" for fallback in step.otherwise]
+    output.append(f"if it fails: {_consequence(step)}")
+    return [*output, *(f"   and {effect.step} remains: {effect.why}" for effect in step.left)]
 
 
 def _undo(step: StepPreview) -> str:
     if step.tool_class is ToolClass.READ:
-        return "not needed, it only reads"
+        return "not needed (read-only)"
     if step.undo is None or step.grade is None:
-        return "none, it can't be taken back"
+        return "none (irreversible)"
     window = f", within {step.undo_within}" if step.undo_within else ""
     return f"{step.undo} ({step.grade.value}{window})"
 
 
 def _consequence(step: StepPreview) -> str:
     if not step.undone:
-        return "nothing is to be undone"
+        return "nothing to undo"
     more = step.undone_count - len(step.undone)
-    return f"undone are {', '.join(step.undone)}{f' and {more} more' if more else ''}"
+    return f"undo {', '.join(step.undone)}{f' and {more} more' if more else ''}"
 
 
 MOST = 30
-"""Steps that a preview names where it tells what a failure would undo; the number tells of all."""
-
-
 _LONGEST = 160
-"""Characters of the arguments that are shown."""
 
 
 def preview(
@@ -120,20 +116,20 @@ def preview(
     grade_of: GradeOf = unverified,
     done: Sequence[Step] = (),
 ) -> list[StepPreview]:
-    """What a plan will do, step by step in the order of its run; nothing is started and nothing outside is asked.
+    """Describe a plan's steps in execution order, without running them or contacting external systems.
 
     Args:
-        checked: What the check says.
-        tools: The catalogue.
-        pre_approved: The tools that may run although they can't be undone.
-        grade_of: What the tools' certificates prove.
-        done: The steps that stand already, of a plan that goes on with this one.
+        checked: The result of `check`.
+        tools: The tool catalogue.
+        pre_approved: Irreversible tools that may run without further approval.
+        grade_of: Looks up a tool's undo grade.
+        done: Steps already applied, when replanning.
 
     Raises:
-        ValueError: The plan was refused, so that it has no order.
+        ValueError: The plan is invalid.
     """
     if checked.plan is None or checked.problems:
-        raise ValueError("a plan that was refused has no dry run; look at its problems")
+        raise ValueError("Cannot preview an invalid plan. Fix the errors in `checked.problems` first")
     return _DryRun([*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of).steps()
 
 
@@ -153,27 +149,29 @@ class _DryRun:
         self._needs = {step.id: needed(step) for step in steps}
 
     def steps(self) -> list[StepPreview]:
-        made: list[StepPreview] = []
+        previews: list[StepPreview] = []
         planned = {name for stage in self._stages for name in stage}
-        begun = [name for name in self._by_id if name not in planned]
+        started = [name for name in self._by_id if name not in planned]
         for number, stage in enumerate(self._stages, 1):
             for position, name in enumerate(stage):
-                beside = self._beside(name, stage[position + 1 :])
-                made.append(self._step(self._by_id[name], number, [*begun, *stage[:position], *beside]))
-            begun += stage
-        return made
+                concurrent = self._beside(name, stage[position + 1 :])
+                previews.append(
+                    self._step(self._by_id[name], number, [*started, *stage[:position], *concurrent])
+                )
+            started += stage
+        return previews
 
     def _beside(self, name: str, later: Sequence[str]) -> list[str]:
-        """Those of the later steps of a stage that do not wait for this one, and so may be done when it fails."""
-        behind = {name}
-        for each in later:
-            if not behind.isdisjoint(self._needs[each]):
-                behind.add(each)
-        return [each for each in later if each not in behind]
+        """Return the later steps that do not depend on this one, and so may finish before it fails."""
+        dependents = {name}
+        for step_id in later:
+            if not dependents.isdisjoint(self._needs[step_id]):
+                dependents.add(step_id)
+        return [step_id for step_id in later if step_id not in dependents]
 
-    def _step(self, step: Step, stage: int, begun: Sequence[str]) -> StepPreview:
+    def _step(self, step: Step, stage: int, started: Sequence[str]) -> StepPreview:
         tool = self._tools[step.tool]
-        undone = [each for each in reversed(begun) if self._is_undone(each)]
+        undone = [step_id for step_id in reversed(started) if self._is_undone(step_id)]
         return StepPreview(
             step=step.id,
             stage=stage,
@@ -188,10 +186,10 @@ class _DryRun:
             approvals=approvals_for(tool, step.arguments),
             pre_approved=tool.name in self._pre_approved,
             is_checked=tool.check is not None,
-            otherwise=[_in_words(each) for each in step.on_failure],
+            otherwise=[_in_words(fallback) for fallback in step.on_failure],
             undone=undone[:MOST],
             undone_count=len(undone),
-            left=[left for each in begun for left in self._left(each)],
+            left=[effect for step_id in started for effect in self._left(step_id)],
         )
 
     def _is_undone(self, name: str) -> bool:
@@ -203,27 +201,29 @@ class _DryRun:
         step = self._by_id[name]
         tool = self._tools[step.tool]
         if tool.stands(step.arguments):
-            yield Left(step=name, why=f"{tool.name} stands, as its arguments say; a person is told")
+            yield Left(
+                step=name, why=f"{tool.name} is not undone with these arguments; an operator is notified"
+            )
         elif tool.loses(step.arguments):
-            yield Left(step=name, why=f"what {tool.name} destroys is lost for good, as its arguments say")
+            yield Left(step=name, why=f"{tool.name} permanently destroys data with these arguments")
         elif is_final(tool):
-            yield Left(step=name, why=f"{tool.name} can't be undone; a person has to deal with it")
+            yield Left(step=name, why=f"{tool.name} cannot be undone; an operator must resolve it")
         elif tool.is_reversible and self._grade_of(tool.name) is CertifiedGrade.RESIDUE:
-            yield Left(step=name, why=f"the undo of {tool.name} leaves something")
+            yield Left(step=name, why=f"the undo of {tool.name} leaves residue")
 
 
 def _in_words(alternative: object) -> str:
     if isinstance(alternative, Skip):
-        return "go on without it"
+        return "skip the step"
     if isinstance(alternative, Retry):
-        return f"try it with {_short(alternative.arguments)}"
+        return f"retry with {_short(alternative.arguments)}"
     tool, arguments = getattr(alternative, "tool", "?"), getattr(alternative, "arguments", {})
     return f"use {tool} with {_short(arguments)}"
 
 
 def _short(arguments: Arguments) -> str:
-    words = ", ".join(f"{name}={_value(value)}" for name, value in arguments.items())
-    return words if len(words) <= _LONGEST else words[: _LONGEST - 1] + "…"
+    summary = ", ".join(f"{name}={_value(value)}" for name, value in arguments.items())
+    return summary if len(summary) <= _LONGEST else summary[: _LONGEST - 1] + "…"
 
 
 def _value(value: object) -> str:
@@ -233,41 +233,36 @@ def _value(value: object) -> str:
 
 
 def check_rest(
-    steps: JsonValue, stand: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
+    steps: JsonValue, progress: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
 ) -> Checked:
-    """Check the steps that a plan would go on with; nothing is started and nothing outside is asked.
-
-    Args:
-        steps: Plain data that should be steps.
-        stand: Where the plan stands; what it says beside its steps holds for these, too.
-        tools: The tools that they may use.
-        pre_approved: The tools that may run although they can't be undone.
-    """
-    plain: JsonValue = {**stand.frame.model_dump(mode="json"), "steps": steps}
-    return check(plain, tools, pre_approved=pre_approved, done=[each.step for each in stand.executed])
+    """Validate a replan's steps against the original plan's options and finished steps."""
+    data: JsonValue = {**progress.frame.model_dump(mode="json"), "steps": steps}
+    return check(
+        data, tools, pre_approved=pre_approved, done=[executed.step for executed in progress.executed]
+    )
 
 
 def rest_in_words(
-    found: Checked, stand: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
+    checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
 ) -> str:
-    """All of a sound continuation: each step with its arguments in full, what undoes it, and what to know before."""
-    assert found.plan is not None  # noqa: S101  (the caller has looked)
-    arguments = {step.id: step.model_dump(mode="json", exclude_defaults=True) for step in found.plan.steps}
-    done = [each.step for each in stand.executed if not each.skipped]
-    said: list[str] = []
-    for step in preview(found, tools, pre_approved=pre_approved, done=done):
-        said.append(f"{step.step}: {step.tool}")
-        said += [f"  {each}" for each in _whole(arguments[step.step])]
-        said += [f"  {each}" for each in lines(step)]
-    said += [f"Note: {warning}" for warning in found.warnings]
-    return visible("\n".join(said))
+    """Describe a valid replan for approvers: each step's full arguments and undo, then any warnings."""
+    assert checked.plan is not None  # noqa: S101  (the caller validated the plan)
+    arguments = {step.id: step.model_dump(mode="json", exclude_defaults=True) for step in checked.plan.steps}
+    done = [executed.step for executed in progress.executed if not executed.skipped]
+    output: list[str] = []
+    for step in preview(checked, tools, pre_approved=pre_approved, done=done):
+        output.append(f"{step.step}: {step.tool}")
+        output += [f"  {line}" for line in _whole(arguments[step.step])]
+        output += [f"  {line}" for line in lines(step)]
+    output += [f"Note: {warning}" for warning in checked.warnings]
+    return visible("\n".join(output))
 
 
 def _whole(step: JsonValue) -> list[str]:
-    """A step as it will be, without what its headline says."""
-    beside = (
+    """Format a step as JSON lines, omitting the ID and tool that its heading shows."""
+    fields = (
         {name: value for name, value in step.items() if name not in ("id", "tool")}
         if isinstance(step, dict)
         else step
     )
-    return json.dumps(beside, indent=2, ensure_ascii=False).splitlines()
+    return json.dumps(fields, indent=2, ensure_ascii=False).splitlines()

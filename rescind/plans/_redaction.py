@@ -1,4 +1,4 @@
-"""Takes the secrets that this process knows out of what others said, before it goes to anybody outside."""
+"""Redacts secrets found in this process's environment from outgoing data."""
 
 from __future__ import annotations
 
@@ -9,42 +9,38 @@ from collections.abc import Iterator
 from pydantic import JsonValue
 
 _NAMES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
-
-
 _IN_ADDRESS = re.compile(r"://[^/@\s:]*:([^/@\s]+)@")
-
-
 _SHORTEST = 8
-"""Characters from which on a value is taken for a secret: shorter ones stand in ordinary words, too."""
+"""Shorter values would also match ordinary text."""
 
 
-def without_secrets(said: JsonValue) -> JsonValue:
-    """A value without secrets: each is replaced by the name of the environment variable that it stands in.
+def without_secrets(data: JsonValue) -> JsonValue:
+    """Replace each secret with the name of the environment variable that holds it.
 
-    Secrets are the values of variables whose names end with `KEY`, `TOKEN`, `SECRET` or `PASSWORD`, and the passwords
-    in addresses (`postgresql://user:password@host`), from 8 characters on.
+    Secrets are the values of variables whose names end with `KEY`, `TOKEN`, `SECRET` or `PASSWORD`, and passwords
+    in URLs (`postgresql://user:password@host`). Values shorter than 8 characters are ignored.
     """
-    return _without(said, list(_secrets()))
+    return _without(data, list(_secrets()))
 
 
-def words_without_secrets(words: str) -> str:
-    """The same for a text."""
-    return str(without_secrets(words))
+def words_without_secrets(text: str) -> str:
+    """Redact secrets from a string."""
+    return str(without_secrets(text))
 
 
 def _secrets() -> Iterator[tuple[str, str]]:
     for name, value in os.environ.items():
-        found = [value] if name.endswith(_NAMES) else _IN_ADDRESS.findall(value)
-        yield from ((name, each) for each in found if len(each) >= _SHORTEST)
+        candidates = [value] if name.endswith(_NAMES) else _IN_ADDRESS.findall(value)
+        yield from ((name, item) for item in candidates if len(item) >= _SHORTEST)
 
 
-def _without(said: JsonValue, secrets: list[tuple[str, str]]) -> JsonValue:
-    if isinstance(said, str):
+def _without(data: JsonValue, secrets: list[tuple[str, str]]) -> JsonValue:
+    if isinstance(data, str):
         for name, value in secrets:
-            said = said.replace(value, f"[{name}]")
-        return said
-    if isinstance(said, list):
-        return [_without(each, secrets) for each in said]
-    if isinstance(said, dict):
-        return {str(_without(key, secrets)): _without(each, secrets) for key, each in said.items()}
-    return said
+            data = data.replace(value, f"[{name}]")
+        return data
+    if isinstance(data, list):
+        return [_without(item, secrets) for item in data]
+    if isinstance(data, dict):
+        return {str(_without(key, secrets)): _without(item, secrets) for key, item in data.items()}
+    return data

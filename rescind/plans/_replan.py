@@ -1,4 +1,4 @@
-"""Goes on after a failure with what a model proposes, what the check lets pass, and what people have approved."""
+"""Replanning after a failure: request new steps from a model, validate them and get approval."""
 
 from __future__ import annotations
 
@@ -40,62 +40,61 @@ from rescind.saga._saga import Saga
 from rescind.saga._start_activity import start_errand
 
 TAKEN_UP = timedelta(seconds=20)
-"""Until then somebody has to take a question up; whoever has the key polls all the time that it may be asked."""
+"""The worker that has the API key polls continuously, so a longer wait means that it has exited."""
 
 
 _RETRIES = RetryPolicy(initial_interval=timedelta(seconds=1), maximum_attempts=3)
-"""For an endpoint that is away or busy for a moment; a person waits for the answer."""
+"""Covers only brief outages and rate limits, because a user is waiting."""
 
 
 _MORE = 10.0
-"""Seconds beside the model's own patience: to load its client, and to check what it wrote."""
+"""Added to the model timeout for loading the client and validating the response."""
 
 
-async def proposed(question: Question, *, name: str = "answer", queue: str | None = None) -> Proposal:
-    """What the model comes to; nothing of it is run.
+async def proposed(request: Question, *, name: str = "answer", queue: str | None = None) -> Proposal:
+    """Request a plan from the model, sending validation errors back for correction.
 
     Args:
-        question: The first question.
-        name: How the activities are called, which are numbered.
-        queue: Where the worker polls that has the provider's key; None for the workflow's own queue.
+        request: The first request.
+        name: Prefix of the activity IDs.
+        queue: Task queue of the worker that has the API key. Defaults to the workflow's.
 
     Raises:
-        ActivityError: The model could not be asked, or nobody has taken the question up; or it was cancelled.
+        ActivityError: The request failed, was cancelled, or was not picked up by a worker.
     """
-    answer = ModelAnswer()
+    response = ModelAnswer()
     for number in range(1, ANSWERS + 1):
-        answer = await _answer(question, f"{name}-{number}", number, queue)
-        if answer.plan or answer.declined:
-            return Proposal(plan=answer.plan, declined=answer.declined, answers=number)
-        question = question.model_copy(update={"last": answer.draft, "problems": answer.problems})
-    return Proposal(problems=answer.problems, answers=ANSWERS)
+        response = await _answer(request, f"{name}-{number}", number, queue)
+        if response.plan or response.declined:
+            return Proposal(plan=response.plan, declined=response.declined, answers=number)
+        request = request.model_copy(update={"last": response.draft, "problems": response.problems})
+    return Proposal(problems=response.problems, answers=ANSWERS)
 
 
-async def _answer(question: Question, activity_id: str, number: int, queue: str | None) -> ModelAnswer:
-    limit = timedelta(seconds=question.ask.patience + _MORE)
-    what = "a plan" if question.stand is None else "how to go on"
-    answer: ModelAnswer = await workflow.execute_activity(
+async def _answer(request: Question, activity_id: str, number: int, queue: str | None) -> ModelAnswer:
+    timeout = timedelta(seconds=request.ask.patience + _MORE)
+    subject = "a plan" if request.stand is None else "a new plan"
+    response: ModelAnswer = await workflow.execute_activity(
         ASK_MODEL,
-        question,
+        request,
         result_type=ModelAnswer,
         activity_id=activity_id,
         task_queue=queue,
-        summary=f"ask {question.ask.model} for {what}, question {number} of at most {ANSWERS}",
-        start_to_close_timeout=limit,
+        summary=f"request {subject} from {request.ask.model}, attempt {number} of {ANSWERS}",
+        start_to_close_timeout=timeout,
         schedule_to_start_timeout=TAKEN_UP if queue else None,
-        heartbeat_timeout=heartbeat_timeout(limit),
+        heartbeat_timeout=heartbeat_timeout(timeout),
         retry_policy=_RETRIES,
     )
-    return answer
+    return response
 
 
 _NAMED = 3
-"""Problems that are named where no continuation was sound."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Rest:
-    """What the plan goes on with: the steps in words, or why there are none."""
+    """The new steps. `summary` lists their IDs, or explains why there are none."""
 
     words: str
     steps: list[Step]
@@ -104,26 +103,18 @@ class _Rest:
 
 
 class GoingOn:
-    """What becomes of a plan of which a step has failed: it goes on, as often as its order allows, or is undone.
+    """Replans after a failed step, as often as the workflow input allows."""
 
-    Args:
-        saga: The saga.
-        order: The order, which says whether and how often.
-        run: The run of the plan.
-    """
-
-    def __init__(self, saga: Saga, order: PlanOrder, run: PlanRun) -> None:
-        self._saga, self._continuing, self._run = saga, order.continuing, run
+    def __init__(self, saga: Saga, params: PlanOrder, executor: PlanRun) -> None:
+        self._saga, self._continuing, self._run = saga, params.continuing, executor
         self._times = 0
         self._first: StepFailed | None = None
 
     async def after(self, failed: StepFailed) -> list[list[str]]:
-        """The stages of the steps that the plan goes on with; what it has done is kept.
+        """Return the stages of the new steps. Completed steps are kept; takeover and cancellation propagate.
 
         Raises:
-            StepFailed: It does not go on. This is the first failure, whichever the last one was.
-            SagaTakenOver: The saga belongs to somebody else now.
-            asyncio.CancelledError: The workflow was asked to cancel.
+            StepFailed: The plan cannot continue. Always the plan's first failure, even after several replans.
         """
         self._first = self._first or failed
         stages = await self._stages(failed)
@@ -132,68 +123,71 @@ class GoingOn:
         return stages
 
     async def _stages(self, failed: StepFailed) -> list[list[str]]:
-        continuing = self._continuing
-        if continuing is None or self._times >= continuing.times or not _may_go_on(failed):
+        options = self._continuing
+        if options is None or self._times >= options.times or not _may_go_on(failed):
             return []
         failures = await self._run.failures()
         if not all(map(_may_go_on, failures.values())):
             return []
         self._times += 1
-        rest = await self._rest(continuing, self._run.stand(failures))
-        return await self._agreed(rest, failures, ask=not continuing.approved)
+        replan = await self._rest(options, self._run.stand(failures))
+        return await self._agreed(replan, failures, ask=not options.approved)
 
-    async def _rest(self, continuing: Continuing, stand: PlanProgress) -> _Rest:
+    async def _rest(self, options: Continuing, progress: PlanProgress) -> _Rest:
         try:
-            words = "take secrets out of what a model is told"
-            told = await start_errand(CLEAN_STAND, stand, f"go-on-{self._times}/clean_stand", words)
-            question = Question(ask=continuing.ask, stand=told)
+            summary = "redact secrets from model input"
+            redacted = await start_errand(CLEAN_STAND, progress, f"go-on-{self._times}/clean_stand", summary)
+            request = Question(ask=options.ask, stand=redacted)
             name = f"go-on-{self._times}/answer"
-            proposal = await proposed(question, name=name, queue=continuing.task_queue)
+            proposal = await proposed(request, name=name, queue=options.task_queue)
             if proposal.plan is None:
                 return _none(_why_none(proposal))
-            order = RestOrder(plan=proposal.plan, stand=stand, ask=continuing.ask)
-            words = "check how the plan would go on"
-            verdict = await start_errand(CHECK_REST, order, f"go-on-{self._times}/check_rest", words)
+            params = RestOrder(plan=proposal.plan, stand=progress, ask=options.ask)
+            summary = "validate the new plan"
+            validation = await start_errand(CHECK_REST, params, f"go-on-{self._times}/check_rest", summary)
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise
             return _none(_not_asked(error))
-        if verdict.found:
-            return _none(f"this worker refuses how it would go on: {_listed(verdict.problems)}")
+        if validation.found:
+            return _none(f"the worker rejected the new plan: {_listed(validation.problems)}")
         steps = proposal.plan.steps
-        return _Rest(", ".join(step.id for step in steps), steps, verdict.stages, verdict.dry_run)
+        return _Rest(", ".join(step.id for step in steps), steps, validation.stages, validation.dry_run)
 
-    async def _agreed(self, rest: _Rest, failures: Mapping[str, StepFailed], *, ask: bool) -> list[list[str]]:
-        """Put it on record that the saga goes on, or why it does not; empty also where people don't want it to."""
+    async def _agreed(
+        self, replan: _Rest, failures: Mapping[str, StepFailed], *, ask: bool
+    ) -> list[list[str]]:
+        """Record the replan, or why there is none, as a step. Return no stages if it is absent or not approved."""
         first = next(iter(failures.values()))
-        going = GoOn(
+        # Replay recomputes this request's approval digest, so a request that has steps must not change format.
+        request = GoOn(
             after=", ".join(failures),
             error=told_error(deepest(first)),
-            then=rest.words,
-            plan=rest.shown,
-            steps=rest.steps,
+            then=replan.words,
+            plan=replan.shown,
+            steps=replan.steps,
         )
         try:
-            await self._saga.step(GO_ON, going, name="go_on", ask=ask and bool(rest.steps))
+            await self._saga.step(GO_ON, request, name="go_on", ask=ask and bool(replan.steps))
         except StepFailed:
             return []
-        self._run.add(rest.steps)
-        return rest.stages
+        self._run.add(replan.steps)
+        return replan.stages
 
 
 def _may_go_on(failed: StepFailed) -> bool:
-    """Whether it has done nothing, and not by a person's word, which nobody is to work around."""
+    """Return whether the step had no effect and was not denied approval. A replan must not bypass a denial."""
     return failed.absent and not is_denied(failed)
 
 
-def _none(why: str) -> _Rest:
-    return _Rest(why, [], [])
+def _none(reason: str) -> _Rest:
+    return _Rest(reason, [], [])
 
 
 def _why_none(proposal: Proposal) -> str:
     if proposal.declined is not None:
-        return f"the model sees no way to go on: {visible(proposal.declined)}"
-    return f"the model gave nothing sound to go on with in {proposal.answers} answers: {_listed(proposal.problems)}"
+        return f"the model declined to replan: {visible(proposal.declined)}"
+    return f"the model produced no valid plan in {proposal.answers} attempts: {_listed(proposal.problems)}"
 
 
 def _listed(problems: Sequence[Problem]) -> str:
@@ -204,5 +198,5 @@ def _not_asked(error: ActivityError) -> str:
     cause = error.cause
     if isinstance(cause, TimeoutError) and cause.type is TimeoutType.SCHEDULE_TO_START:
         seconds = TAKEN_UP.total_seconds()
-        return f"nobody was there to ask the model within {seconds:.0f} seconds; the command that would has ended"
-    return f"the model could not be asked how to go on: {visible(deepest(error))}"
+        return f"no worker picked up the model request within {seconds:.0f} seconds; the command that ran it has exited"
+    return f"the model request for a new plan failed: {visible(deepest(error))}"

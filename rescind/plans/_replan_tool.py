@@ -1,4 +1,4 @@
-"""Going on after a failure, as a step of the saga: shown, approved, and on record as any other one."""
+"""A no-op tool that makes a replan a saga step, so that it is displayed, approved and recorded like any other."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from rescind.plans._plan import Step
 
 
 class GoOn(Request):
-    """Go on with further steps after one has failed.
+    """A request to continue with new steps after a failure.
 
     Attributes:
-        after: The steps that have failed.
-        error: Why the first of them did.
-        then: The ids of the further steps; or, where there are none, why it does not go on.
-        plan: What the further steps would do and undo, in words, for whoever approves it.
-        steps: The further steps, whose form the check has found sound.
+        after: IDs of the failed steps.
+        error: The first failure's message.
+        then: IDs of the new steps, or the reason that there are none.
+        plan: The dry run of the new steps, for approvers.
+        steps: The validated new steps.
     """
 
     after: str
@@ -32,12 +32,12 @@ class GoOn(Request):
 
 
 class Continuation(Result):
-    """The saga goes on; nothing in the world is changed by that alone."""
+    """An accepted replan. Accepting it changes no external state."""
 
 
 @activity.defn(name="plan.go_on")
 async def go_on(call: Call[GoOn]) -> Continuation:
-    """Go on, if there is anything to go on with."""
+    """Accept the replan, or reject it if it has no steps."""
     if not call.request.steps:
         raise Refused(call.request.then)
     return Continuation(changed=False)
@@ -45,19 +45,19 @@ async def go_on(call: Call[GoOn]) -> Continuation:
 
 @activity.defn(name="plan.go_back")
 async def go_back(_: Receipt[GoOn, Continuation]) -> Restoration:
-    """Undo the decision: the steps that it led to are undone each by itself."""
-    return Restoration.nothing("it was a decision; its steps are undone by themselves")
+    """Do nothing: each new step has its own undo."""
+    return Restoration.nothing("replanning has no effect; the new steps are undone individually")
 
 
 @activity.defn(name="plan.find_going_on")
 async def find_going_on(_: Call[GoOn]) -> Applied[Continuation] | Absent | Unknown:
-    """Say that it has changed nothing: a decision is nowhere but in the saga."""
+    """Return `Absent`: a replan has no external effect."""
     return Absent()
 
 
 GO_ON = Tool(
     name="plan.go_on",
-    description="Go on with further steps after one has failed; each of them has an undo of its own.",
+    description="Continue with new steps after a failure. Each new step has its own undo.",
     forward=go_on,
     compensate=go_back,
     lookup=find_going_on,
@@ -66,4 +66,4 @@ GO_ON = Tool(
     timeout=timedelta(seconds=5),
     undo_timeout=timedelta(seconds=5),
 )
-"""Every worker of the plugin has it; no plan may use it."""
+"""Registered on every worker by the plugin. Plans cannot call it."""

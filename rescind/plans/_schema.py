@@ -1,18 +1,18 @@
-"""Whether what one JSON Schema describes fits where another one takes it; a doubt is left to the run."""
+"""JSON Schema generation and assignability checks. Undecidable cases pass and are validated at run time."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
 
 from pydantic import BaseModel
 
+from rescind.parsing._schema_walker import MAX_SCHEMA_DEPTH, Schema, get_leaf_schemas
+
 _FIELD = re.compile(r"^ {4}(\w+): (.*)$")
-
-
 _HEADING = "Attributes:"
 
 
@@ -23,74 +23,65 @@ _MADE: dict[tuple[type[BaseModel], Mode], dict[str, Any]] = {}
 
 
 def described_schema(model: type[BaseModel], mode: Literal["validation", "serialization"]) -> dict[str, Any]:
-    """A model's JSON Schema; the caller may change it."""
+    """Return a mutable copy of a model's JSON Schema."""
     return deepcopy(schema_of(model, mode))
 
 
 def schema_of(model: type[BaseModel], mode: Mode) -> dict[str, Any]:
-    """The same, made once for each model; nobody may change it."""
-    made = _MADE.get((model, mode))
-    if made is None:
-        made = _MADE[model, mode] = _described(model.model_json_schema(mode=mode))
-    return made
+    """Return a model's cached JSON Schema. Callers must not modify it."""
+    schema = _MADE.get((model, mode))
+    if schema is None:
+        schema = _MADE[model, mode] = _described(model.model_json_schema(mode=mode))
+    return schema
 
 
 def _described(schema: dict[str, Any]) -> dict[str, Any]:
-    for each in (schema, *schema.get("$defs", {}).values()):
-        _describe(each)
+    for definition in (schema, *schema.get("$defs", {}).values()):
+        _describe(definition)
     return schema
 
 
 def _describe(schema: dict[str, Any]) -> None:
-    """Move what a docstring says of each field to that field; Pydantic puts it all into one description."""
+    """Move the docstring's `Attributes:` entries from the model's description to its fields."""
     summary, heading, attributes = schema.get("description", "").partition(_HEADING)
     if not heading:
         return
     schema["description"] = summary.strip()
-    for name, words in _fields(attributes).items():
+    for name, description in _fields(attributes).items():
         if name in schema.get("properties", {}):
-            schema["properties"][name].setdefault("description", words)
+            schema["properties"][name].setdefault("description", description)
 
 
 def _fields(attributes: str) -> dict[str, str]:
-    found: dict[str, str] = {}
+    descriptions: dict[str, str] = {}
     name = ""
     for line in attributes.splitlines():
-        if begun := _FIELD.match(line):
-            name = begun[1]
-            found[name] = begun[2]
+        if match := _FIELD.match(line):
+            name = match[1]
+            descriptions[name] = match[2]
         elif name and line.startswith(" " * 8):
-            found[name] += f" {line.strip()}"
-    return found
-
-
-Schema: TypeAlias = Mapping[str, Any]
-
-
-_DEPTH = 12
-"""Levels of nesting that are compared; what is deeper fits, and the tool's model looks at it again in the run."""
+            descriptions[name] += f" {line.strip()}"
+    return descriptions
 
 
 _NULL: Schema = {"type": "null"}
-
-
 _ANYTHING: Schema = {}
 
 
 @dataclass(frozen=True, slots=True)
 class Typed:
-    """What a place takes or gives: alternatives without `$ref` and `anyOf`, and the definitions for what is inside."""
+    """A union of schemas with `$ref` and `anyOf` expanded, and the definitions that nested schemas refer to."""
 
     alternatives: tuple[Schema, ...]
     definitions: Schema
 
     def __str__(self) -> str:
-        words = dict.fromkeys(_word(each) for each in self.alternatives)
-        return " or ".join(words) or "nothing"
+        names = dict.fromkeys(_word(alternative) for alternative in self.alternatives)
+        return " or ".join(names) or "nothing"
 
 
 class NoSuchField(Exception):
-    """A path leads to nothing."""
+    """The schema has no such field or item."""
 
     def __init__(self, name: str, known: Iterable[str]) -> None:
         super().__init__(name)
@@ -98,74 +89,51 @@ class NoSuchField(Exception):
 
 
 def typed(schema: Schema) -> Typed:
-    """What a whole schema describes."""
+    """Return the type that a root schema describes."""
     return _within(schema, schema.get("$defs", {}))
 
 
-def inside(outer: Typed, name: str | int) -> Typed:
-    """What is at a field or item.
-
-    Raises:
-        NoSuchField: Nothing is there.
-    """
-    found = [part for each in outer.alternatives for part in _parts(each, str(name))]
-    if not found:
-        raise NoSuchField(str(name), _fields_schema(outer))
-    return Typed(_leaves(found, outer.definitions), outer.definitions)
+def inside(parent: Typed, name: str | int) -> Typed:
+    """Return the type of a field or item, or raise `NoSuchField`."""
+    children = [part for alternative in parent.alternatives for part in _parts(alternative, str(name))]
+    if not children:
+        raise NoSuchField(str(name), _fields_schema(parent))
+    return Typed(get_leaf_schemas(children, parent.definitions), parent.definitions)
 
 
-def result_at(outer: Typed, path: Iterable[str]) -> Typed:
-    """What is at the end of a path in a result, with null where something on the way may be missing.
-
-    Raises:
-        NoSuchField: Nothing is there.
-    """
+def result_at(parent: Typed, path: Iterable[str]) -> Typed:
+    """Return the type at `path`, nullable if any segment may be missing, or raise `NoSuchField`."""
     missing = False
     for name in path:
-        missing = missing or any(_may_miss(each, name) for each in outer.alternatives)
-        outer = inside(outer, name)
-    return Typed((*outer.alternatives, _NULL), outer.definitions) if missing else outer
+        missing = missing or any(_may_miss(alternative, name) for alternative in parent.alternatives)
+        parent = inside(parent, name)
+    return Typed((*parent.alternatives, _NULL), parent.definitions) if missing else parent
 
 
 def without_null(source: Typed) -> Typed:
-    """The same for where something else is given in place of null."""
+    """Remove null from a union."""
     return Typed(
-        tuple(each for each in source.alternatives if each.get("type") != "null"), source.definitions
+        tuple(alternative for alternative in source.alternatives if alternative.get("type") != "null"),
+        source.definitions,
     )
 
 
-def fits(source: Typed, target: Typed, depth: int = _DEPTH) -> bool:
-    """Whether each alternative of the source is one that the target takes."""
+def fits(source: Typed, target: Typed, depth: int = MAX_SCHEMA_DEPTH) -> bool:
+    """Return whether `target` accepts every alternative of `source`."""
     return depth == 0 or all(
         any(
-            _fits(each, taken, source.definitions, target.definitions, depth) for taken in target.alternatives
+            _fits(alternative, accepted, source.definitions, target.definitions, depth)
+            for accepted in target.alternatives
         )
-        for each in source.alternatives
+        for alternative in source.alternatives
     )
 
 
 def _within(schema: Schema, definitions: Schema) -> Typed:
-    return Typed(_leaves([schema], definitions), definitions)
-
-
-def _leaves(schemas: Iterable[Schema], definitions: Schema, depth: int = _DEPTH) -> tuple[Schema, ...]:
-    """Take `$ref` and `anyOf` apart."""
-    leaves: list[Schema] = []
-    for schema in schemas:
-        if depth == 0:
-            leaves.append(_ANYTHING)
-        elif reference := schema.get("$ref"):
-            named = definitions.get(str(reference).rpartition("/")[2], _ANYTHING)
-            leaves += _leaves([named], definitions, depth - 1)
-        elif choices := schema.get("anyOf") or schema.get("oneOf"):
-            leaves += _leaves(choices, definitions, depth - 1)
-        else:
-            leaves.append(schema)
-    return tuple(leaves)
+    return Typed(get_leaf_schemas([schema], definitions), definitions)
 
 
 def _parts(schema: Schema, name: str) -> list[Schema]:
-    """What is at a field or item of one alternative."""
     kind = schema.get("type")
     if kind is None:
         return [_ANYTHING]
@@ -178,51 +146,56 @@ def _parts(schema: Schema, name: str) -> list[Schema]:
 
 
 def _of_map(schema: Schema) -> list[Schema]:
-    """What the values of a free map are; nothing where it is none."""
+    """Return the value schemas of a map with arbitrary keys, or an empty list for other objects."""
     if patterns := schema.get("patternProperties"):
         return list(patterns.values())
-    more = schema.get("additionalProperties", not schema.get("properties"))
-    return [] if more is False else [_ANYTHING if more is True else more]
+    additional = schema.get("additionalProperties", not schema.get("properties"))
+    return [] if additional is False else [_ANYTHING if additional is True else additional]
 
 
 def _may_miss(schema: Schema, name: str) -> bool:
     return schema.get("type") in ("null", "array") or name not in schema.get("properties", {})
 
 
-def _fields_schema(outer: Typed) -> set[str]:
-    return {name for each in outer.alternatives for name in each.get("properties", {})}
+def _fields_schema(parent: Typed) -> set[str]:
+    return {name for alternative in parent.alternatives for name in alternative.get("properties", {})}
 
 
-def _fits(source: Schema, target: Schema, given: Schema, taken: Schema, depth: int) -> bool:
+def _fits(source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int) -> bool:
     values, allowed = _values(source), _values(target)
     if values is not None and allowed is not None:
         return all(value in allowed for value in values)
-    kinds, wanted = _kinds(source), _kinds(target)
-    if wanted and not all(kind in wanted or (kind == "integer" and "number" in wanted) for kind in kinds):
+    source_types, target_types = _kinds(source), _kinds(target)
+    if target_types and not all(
+        kind in target_types or (kind == "integer" and "number" in target_types) for kind in source_types
+    ):
         return False
     if source.get("type") == target.get("type") == "array":
-        mine, theirs = source.get("items", _ANYTHING), target.get("items", _ANYTHING)
-        return fits(_within(mine, given), _within(theirs, taken), depth - 1)
+        source_items, target_items = source.get("items", _ANYTHING), target.get("items", _ANYTHING)
+        return fits(_within(source_items, source_defs), _within(target_items, target_defs), depth - 1)
     if source.get("type") == target.get("type") == "object":
-        return _object_fits(source, target, given, taken, depth)
+        return _object_fits(source, target, source_defs, target_defs, depth)
     return True
 
 
-def _object_fits(source: Schema, target: Schema, given: Schema, taken: Schema, depth: int) -> bool:
-    """Whether every field is one that the target has, and none that it requires is missing; maps by their values."""
+def _object_fits(
+    source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int
+) -> bool:
+    """Return whether the source has all required fields, and the target accepts all its fields and map values."""
     fields: Schema = source.get("properties", {})
     if any(name not in fields for name in target.get("required", [])):
         return False
-    into, values = Typed((target,), taken), _of_map(source)
+    target_type, values = Typed((target,), target_defs), _of_map(source)
     if values and not fits(
-        Typed(_leaves(values, given), given), Typed(_leaves(_of_map(target), taken), taken)
+        Typed(get_leaf_schemas(values, source_defs), source_defs),
+        Typed(get_leaf_schemas(_of_map(target), target_defs), target_defs),
     ):
         return False
     try:
-        parts = [(field, inside(into, name)) for name, field in fields.items()]
+        parts = [(field, inside(target_type, name)) for name, field in fields.items()]
     except NoSuchField:
         return False
-    return all(fits(_within(field, given), part, depth - 1) for field, part in parts)
+    return all(fits(_within(field, source_defs), part, depth - 1) for field, part in parts)
 
 
 def _values(schema: Schema) -> list[Any] | None:
@@ -230,7 +203,7 @@ def _values(schema: Schema) -> list[Any] | None:
 
 
 def _kinds(schema: Schema) -> set[str]:
-    """The JSON types of a schema; none where it does not say."""
+    """Return the schema's JSON types, or an empty set if it is untyped."""
     kind: str | list[str] = schema.get("type", [])
     return {kind} if isinstance(kind, str) else set(kind)
 

@@ -1,4 +1,4 @@
-"""The check of a plan before its run: everything that is wrong with it, at once, and in which order it will run."""
+"""Validates a plan before it runs, collecting all errors, and computes its execution order."""
 
 from __future__ import annotations
 
@@ -28,87 +28,84 @@ from rescind.plans._schema import NoSuchField, Typed, fits, inside, result_at, s
 from rescind.protocol._messages import PAYLOAD_LIMIT
 
 MOST = 20
-"""Problems of one step's arguments that are told; a model that is all wrong has as many as it has values."""
+"""Per step. Without a limit, every value could produce an error."""
 
 
 def argument_problems(
-    tool: AnyTool, arguments: Arguments, place: Path, forms: Sequence[Located], nearest: Nearest
+    tool: AnyTool, arguments: Arguments, path: Path, expressions: Sequence[Located], suggest: Nearest
 ) -> list[Problem]:
-    """What the tool's own model has against the arguments; what references bring is not known yet.
-
-    Args:
-        tool: The tool.
-        arguments: What it is given.
-        place: Where that stands in the plan.
-        forms: The references in it and what else is no literal.
-        nearest: Finds the names that may have been meant.
-    """
+    """Validate the literal arguments and `otherwise` defaults against the tool's request model."""
     if len(to_json(arguments)) > PAYLOAD_LIMIT:
-        words = f"the arguments have more than {PAYLOAD_LIMIT} bytes of JSON, which Temporal does not carry"
-        return [problem(Fault.TOO_LARGE, place, words, "Pass a reference to the data instead")]
-    found = list(_refused(tool, unwrapped(arguments), place, forms, nearest))
-    if any(isinstance(each.form, Reference) and each.form.has_otherwise for each in forms):
-        open_ends = [each for each in forms if not _has_otherwise(each)]
-        told = {each.place for each in found}
-        taken = unwrapped(otherwise_taken(arguments))
-        found += [each for each in _refused(tool, taken, place, open_ends, nearest) if each.place not in told]
-    return found[:MOST]
+        message = f"the arguments exceed the Temporal payload limit of {PAYLOAD_LIMIT} bytes"
+        return [problem(Fault.TOO_LARGE, path, message, "Pass a reference to the data instead")]
+    problems = list(_refused(tool, unwrapped(arguments), path, expressions, suggest))
+    if any(isinstance(item.form, Reference) and item.form.has_otherwise for item in expressions):
+        unresolved = [item for item in expressions if not _has_otherwise(item)]
+        reported = {item.place for item in problems}
+        with_defaults = unwrapped(otherwise_taken(arguments))
+        problems += [
+            item
+            for item in _refused(tool, with_defaults, path, unresolved, suggest)
+            if item.place not in reported
+        ]
+    return problems[:MOST]
 
 
 def _has_otherwise(located: Located) -> bool:
-    return isinstance(located.form, Reference) and located.form.has_otherwise and not located.in_text
+    return isinstance(located.form, Reference) and located.form.has_otherwise and not located.in_join
 
 
 def _refused(
-    tool: AnyTool, arguments: JsonValue, place: Path, forms: Sequence[Located], nearest: Nearest
+    tool: AnyTool, arguments: JsonValue, path: Path, expressions: Sequence[Located], suggest: Nearest
 ) -> Iterator[Problem]:
-    targets = {each.target for each in forms}
+    targets = {item.target for item in expressions}
     try:
         made_to_start(tool.request_type, arguments)
     except ValidationError as error:
-        for each in error.errors(include_url=False):
-            if not _is_of_form(each, targets):
-                yield _told(tool, each, arguments, place, nearest)
+        for item in error.errors(include_url=False):
+            if not _is_of_form(item, targets):
+                yield _told(tool, item, arguments, path, suggest)
 
 
 def _is_of_form(error: ErrorDetails, targets: set[Path]) -> bool:
-    """Whether an error is about a form that stands for a value: only the value can be wrong, and it is not there."""
-    where = error["loc"]
-    if error["type"] == "extra_forbidden" and where in targets:
-        return False  # there is no such field, whatever the value
-    return any(_leads_through(where, target) for target in targets)
+    """Return whether the error concerns an expression, whose value is not known until run time."""
+    location = error["loc"]
+    if error["type"] == "extra_forbidden" and location in targets:
+        return False  # an unknown field is an error regardless of its value
+    return any(_leads_through(location, target) for target in targets)
 
 
-def _leads_through(where: Path, target: Path) -> bool:
-    """Whether a place is the target or in it; between the names of fields are those of a union's members."""
-    steps = iter(where)
-    return all(any(step == name for step in steps) for name in target)
+def _leads_through(location: Path, target: Path) -> bool:
+    """Return whether `location` is at or below `target`, skipping Pydantic's union member labels."""
+    segments = iter(location)
+    return all(any(segment == name for segment in segments) for name in target)
 
 
-def _told(tool: AnyTool, error: ErrorDetails, arguments: JsonValue, place: Path, nearest: Nearest) -> Problem:
-    inner = _place_in(arguments, error["loc"], missing=error["type"] == "missing")
-    said = said_of(tool.request_type, error, nearest)
-    look = f"`tools {tool.name} --json` shows what it takes"
-    words = said.about(str(inner[-1]) if inner else "")
-    return problem(Fault.BAD_ARGUMENTS, (*place, *inner), words, f"{said.remedy or 'Mend it'}; {look}")
+def _told(tool: AnyTool, error: ErrorDetails, arguments: JsonValue, path: Path, suggest: Nearest) -> Problem:
+    subpath = _place_in(arguments, error["loc"], missing=error["type"] == "missing")
+    explanation = said_of(tool.request_type, error, suggest)
+    hint = f"run `tools {tool.name} --json` to see the schema"
+    message = explanation.about(str(subpath[-1]) if subpath else "")
+    remedy = explanation.remedy or "Correct the value"
+    return problem(Fault.BAD_ARGUMENTS, (*path, *subpath), message, f"{remedy}; {hint}")
 
 
-def _place_in(arguments: JsonValue, where: Path, *, missing: bool) -> Path:
-    """The place of an error in the arguments, without the names that Pydantic gives to a union's members."""
-    found: list[str | int] = []
+def _place_in(arguments: JsonValue, location: Path, *, missing: bool) -> Path:
+    """Return an error's path in the arguments, without Pydantic's union member labels."""
+    path: list[str | int] = []
     value: JsonValue = arguments
-    for number, name in enumerate(where):
-        inner = _inner(value, name)
-        if inner:
-            value = inner[0]
-        elif not (missing and number == len(where) - 1):
+    for index, name in enumerate(location):
+        child = _inner(value, name)
+        if child:
+            value = child[0]
+        elif not (missing and index == len(location) - 1):
             continue
-        found.append(name)
-    return tuple(found)
+        path.append(name)
+    return tuple(path)
 
 
 def _inner(value: JsonValue, name: str | int) -> list[JsonValue]:
-    """What a value has at a name or number, if it has anything there."""
+    """Return the child at a key or index as a one-item list, or an empty list."""
     if isinstance(value, dict):
         return [value[str(name)]] if name in value else []
     if isinstance(value, list) and isinstance(name, int) and name < len(value):
@@ -117,15 +114,14 @@ def _inner(value: JsonValue, name: str | int) -> list[JsonValue]:
 
 
 class Checked(BaseModel):
-    """What the check says.
+    """The result of validating a plan.
 
     Attributes:
-        plan: The plan; None where its form is wrong.
-        problems: What it is refused for; it may run only where there is none.
-        warnings: What a person should know before it runs.
-        stages: The ids of its steps in the order in which they will run; empty where it is refused. The steps of a
-            stage run side by side so far as they do not need each other, and a stage begins when the one before
-            is over.
+        plan: The parsed plan, or None if it is malformed.
+        problems: Errors. The plan can run only if there are none.
+        warnings: Risks to review before running the plan.
+        stages: Step IDs grouped into sequential stages. Independent steps within a stage run concurrently.
+            Empty if the plan is invalid.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -143,96 +139,91 @@ def check(
     pre_approved: Collection[str] | None = None,
     done: Sequence[Step] = (),
 ) -> Checked:
-    """Check a plan; nothing is started and nothing outside is asked.
+    """Validate a plan without running it or contacting external systems.
 
     Args:
-        plain: The plan, or plain data that should be one.
-        tools: The catalogue.
-        pre_approved: The tools that may run although they can't be undone; None does not look at approvals.
-        done: The steps that are over already, of a plan that is to go on with this one. These steps may refer to
-            them, need all of them, and the shape of the saga is that of both together; problems and stages are of
-            the new steps only.
+        plain: A `Plan`, or a JSON value to parse as one.
+        tools: The tool catalogue.
+        pre_approved: Irreversible tools that may run without further approval. None skips the approval check.
+        done: Finished steps, when replanning. New steps run after them and may refer to them. Cross-step rules
+            apply to both sets, but the returned problems and stages cover only the new steps.
     """
-    looked = read(plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain)
-    plan = looked.plan
-    looked.steps = {number - len(done): step for number, step in enumerate(done)} | looked.steps
+    parsed = read(plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain)
+    plan = parsed.plan
+    parsed.steps = {index - len(done): step for index, step in enumerate(done)} | parsed.steps
     by_name = {tool.name: tool for tool in tools}
-    problems = [*looked.problems, *_step_problems(looked, by_name, plain)]
-    steps = list(looked.steps.values())
-    order = graph(_needs(steps, len(done)))
-    if not isinstance(order, Graph):
-        return Checked(plan=plan, problems=_of_new([*problems, *_cycles(looked, order)]))
-    found = fit_problems(looked, order, by_name, pre_approved)
-    open_texts = list(_unfilled(looked))
-    problems = _of_new([*problems, *found.problems, *(each for each, refers in open_texts if refers)])
-    new = ([steps[step].id for step in stage if step >= len(done)] for stage in found.stages)
+    problems = [*parsed.problems, *_step_problems(parsed, by_name, plain)]
+    steps = list(parsed.steps.values())
+    dependencies = graph(_needs(steps, len(done)))
+    if not isinstance(dependencies, Graph):
+        return Checked(plan=plan, problems=_of_new([*problems, *_cycles(parsed, dependencies)]))
+    analysis = fit_problems(parsed, dependencies, by_name, pre_approved)
+    placeholders = list(_unfilled(parsed))
+    problems = _of_new(
+        [*problems, *analysis.problems, *(issue for issue, names_step in placeholders if names_step)]
+    )
+    new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
     return Checked(
         plan=plan,
         problems=problems,
-        warnings=_of_new([*found.warnings, *(each for each, refers in open_texts if not refers)]),
+        warnings=_of_new(
+            [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
+        ),
         stages=[] if problems else [stage for stage in new if stage],
     )
 
 
-def _unfilled(looked: Read) -> Iterator[tuple[Problem, bool]]:
-    """Texts with `{{step.field}}` in them, which would be sent as they stand, and whether that names a step."""
-    ids = {step.id for step in looked.steps.values()}
-    for number, step in looked.steps.items():
-        for inner, _, arguments in step.tries():
-            for each in unfilled(arguments):
-                refers = bool(ids.intersection(each.name.lstrip("$").split(".")))
-                if refers or each.written.startswith("{{"):
-                    place = ("steps", number, *inner, "arguments", *each.place)
-                    words = f"nobody fills in {each.written}: the text would be sent as it stands"
-                    yield problem(Fault.UNFILLED, place, words, _FILLED), refers
+def _unfilled(parsed: Read) -> Iterator[tuple[Problem, bool]]:
+    """Yield a problem for each `{{step.field}}` placeholder, and whether it names a step."""
+    ids = {step.id for step in parsed.steps.values()}
+    for index, step in parsed.steps.items():
+        for subpath, _, arguments in step.tries():
+            for placeholder in unfilled(arguments):
+                names_step = bool(ids.intersection(placeholder.name.lstrip("$").split(".")))
+                if names_step or placeholder.written.startswith("{{"):
+                    path = ("steps", index, *subpath, "arguments", *placeholder.place)
+                    message = f"{placeholder.written} is not substituted and would be sent literally"
+                    yield problem(Fault.UNFILLED, path, message, _FILLED), names_step
 
 
 _FILLED = (
-    'Write {"$join": ["text ", {"$ref": "step.field"}]} for a text with a result in it, or {"$literal": "text"} '
-    "if it is meant so"
+    'Use {"$join": ["text ", {"$ref": "step.field"}]} to insert a result, or {"$literal": "text"} '
+    "to send the text unchanged"
 )
 
 
 def _of_new(problems: Iterable[Problem]) -> list[Problem]:
-    """Without what is said of steps that are over: they have numbers below zero, and can't be mended any more."""
-    return [each for each in problems if not each.place.startswith("/steps/-")]
+    """Drop problems in finished steps, which have negative indexes and can no longer be fixed."""
+    return [item for item in problems if not item.place.startswith("/steps/-")]
 
 
-def _step_problems(looked: Read, tools: Mapping[str, AnyTool], plain: JsonValue | Plan) -> Iterator[Problem]:
+def _step_problems(parsed: Read, tools: Mapping[str, AnyTool], data: JsonValue | Plan) -> Iterator[Problem]:
     by_id: dict[str, Step] = {}
-    others = Referable(by_id, tools, _unread(looked, plain), Nearest())
-    for number, step in looked.steps.items():
+    scope = Referable(by_id, tools, _unread(parsed, data), Nearest())
+    for index, step in parsed.steps.items():
         if step.id in by_id:
-            words = f"there is a step {step.id!r} before it"
-            yield problem(Fault.DUPLICATE, ("steps", number, "id"), words, "Give each step an id of its own")
+            message = f"duplicate step ID {step.id!r}"
+            yield problem(Fault.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID")
         by_id.setdefault(step.id, step)
-    for number, step in looked.steps.items():
-        yield from _needs_problems(step, ("steps", number, "needs"), others)
-        yield from _misplaced_skip(step, ("steps", number, "on_failure"))
-        yield from _tries_problems(step, ("steps", number), others)
+    for index, step in parsed.steps.items():
+        yield from _needs_problems(step, ("steps", index, "needs"), scope)
+        yield from _misplaced_skip(step, ("steps", index, "on_failure"))
+        yield from _tries_problems(step, ("steps", index), scope)
 
 
-def _unread(looked: Read, plain: JsonValue | Plan) -> frozenset[str]:
-    """The ids of the steps that could not be read, as far as those can be."""
-    raw = plain.get("steps") if isinstance(plain, dict) else None
+def _unread(parsed: Read, data: JsonValue | Plan) -> frozenset[str]:
+    raw = data.get("steps") if isinstance(data, dict) else None
     ids = (
-        {str(each.get("id")) for each in raw if isinstance(each, dict)}
+        {str(item.get("id")) for item in raw if isinstance(item, dict)}
         if isinstance(raw, list)
         else set[str]()
     )
-    return frozenset(ids - {step.id for step in looked.steps.values()})
+    return frozenset(ids - {step.id for step in parsed.steps.values()})
 
 
 @dataclass(frozen=True, slots=True)
 class Referable:
-    """What a step may refer to.
-
-    Attributes:
-        steps: The plan's steps by id.
-        tools: The tools by name.
-        unread: The ids of steps that could not be read; what is wrong with them is told at their own place.
-        nearest: Finds the names that may have been meant.
-    """
+    """The steps and tools that a step can refer to. Malformed steps are reported once, not at each reference."""
 
     steps: Mapping[str, Step]
     tools: Mapping[str, AnyTool]
@@ -240,148 +231,139 @@ class Referable:
     nearest: Nearest
 
 
-def _needs_problems(step: Step, place: Path, others: Referable) -> Iterator[Problem]:
-    for at, need in enumerate(step.needs):
-        if need in step.needs[:at]:
-            yield problem(Fault.DUPLICATE, (*place, at), f"{need!r} is needed twice", "Name it once")
-        elif need not in others.steps and need not in others.unread:
-            remedy = f"Name a step of this plan.{others.nearest(need, others.steps)}"
-            yield problem(Fault.UNKNOWN_STEP, (*place, at), f"there is no step {need!r}", remedy)
+def _needs_problems(step: Step, path: Path, scope: Referable) -> Iterator[Problem]:
+    for index, need in enumerate(step.needs):
+        if need in step.needs[:index]:
+            yield problem(
+                Fault.DUPLICATE, (*path, index), f"{need!r} is listed twice", "Remove the duplicate"
+            )
+        elif need not in scope.steps and need not in scope.unread:
+            remedy = f"Use a step ID from this plan.{scope.nearest(need, scope.steps)}"
+            yield problem(Fault.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
 
 
-def _misplaced_skip(step: Step, place: Path) -> Iterator[Problem]:
-    for at, each in enumerate(step.on_failure[:-1]):
-        if each.action == "skip":
-            words = "after a skip nothing else is tried"
-            yield problem(Fault.NOT_A_PLAN, (*place, at), words, "Let skip be the last alternative")
+def _misplaced_skip(step: Step, path: Path) -> Iterator[Problem]:
+    for index, fallback in enumerate(step.on_failure[:-1]):
+        if fallback.action == "skip":
+            message = "fallbacks after a skip are unreachable"
+            yield problem(Fault.NOT_A_PLAN, (*path, index), message, "Make skip the last fallback")
 
 
-def _tries_problems(step: Step, place: Path, others: Referable) -> Iterator[Problem]:
-    for inner, name, arguments in step.tries():
-        at = (*place, *inner, "arguments")
-        tool = others.tools.get(name)
+def _tries_problems(step: Step, path: Path, scope: Referable) -> Iterator[Problem]:
+    for subpath, name, arguments in step.tries():
+        arguments_path = (*path, *subpath, "arguments")
+        tool = scope.tools.get(name)
         if tool is None:
-            here = inner if inner and step.on_failure[int(inner[1])].action == "substitute" else ()
-            if here == inner:
-                words = f"there is no tool {name[:80]!r}"
-                remedy = (
-                    f"Use a tool of the catalogue, which `tools` lists.{others.nearest(name, others.tools)}"
-                )
-                yield problem(Fault.UNKNOWN_TOOL, (*place, *here, "tool"), words, remedy)
+            tool_path = subpath if subpath and step.on_failure[int(subpath[1])].action == "substitute" else ()
+            if tool_path == subpath:
+                message = f"there is no tool {name[:80]!r}"
+                remedy = f"Run `tools` to list the available tools.{scope.nearest(name, scope.tools)}"
+                yield problem(Fault.UNKNOWN_TOOL, (*path, *tool_path, "tool"), message, remedy)
             continue
-        forms = list(locate(arguments, at, ()))
-        yield from argument_problems(tool, arguments, at, forms, others.nearest)
-        for form in forms:
-            yield from reference_problems(form, tool, step.id, others)
+        expressions = list(locate(arguments, arguments_path, ()))
+        yield from argument_problems(tool, arguments, arguments_path, expressions, scope.nearest)
+        for expression in expressions:
+            yield from reference_problems(expression, tool, step.id, scope)
 
 
 def _needs(steps: Sequence[Step], done: int) -> list[frozenset[int]]:
-    """What each step needs, named or by reference, by the steps' numbers; what is not there is left out.
-
-    The first `done` steps are over, so that every other one comes after them.
-    """
-    numbers = {step.id: number for number, step in reversed(list(enumerate(steps)))}
-    named = (frozenset(numbers[name] for name in needed(step) if name in numbers) for step in steps)
-    return [needs.union(range(done)) if at >= done else needs for at, needs in enumerate(named)]
+    """Return each step's dependencies as indexes, ignoring unknown IDs. New steps depend on the first `done` steps."""
+    indexes = {step.id: index for index, step in reversed(list(enumerate(steps)))}
+    named = (frozenset(indexes[name] for name in needed(step) if name in indexes) for step in steps)
+    return [needs.union(range(done)) if position >= done else needs for position, needs in enumerate(named)]
 
 
-def _cycles(looked: Read, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
-    numbers, steps = list(looked.steps), list(looked.steps.values())
+def _cycles(parsed: Read, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
+    indexes, steps = list(parsed.steps), list(parsed.steps.values())
     for cycle in cycles:
-        way = " needs ".join(steps[step].id for step in (*cycle, cycle[0]))
-        remedy = "Take one of these needs or references away"
-        yield problem(
-            Fault.CYCLE, ("steps", numbers[cycle[0]]), f"no step of these could begin: {way}", remedy
-        )
+        chain = " needs ".join(steps[step].id for step in (*cycle, cycle[0]))
+        remedy = "Remove one of these dependencies or references"
+        yield problem(Fault.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy)
 
 
 _TEXT = typed({"type": "string"})
-
-
 _PART = typed({"anyOf": [{"type": "string"}, {"type": "number"}, {"type": "boolean"}]})
 
 
-def reference_problems(located: Located, tool: AnyTool, step: str, others: Referable) -> Iterator[Problem]:
-    """What is wrong with one form in a step's arguments.
-
-    Args:
-        located: The form.
-        tool: The tool whose argument it is.
-        step: The id of the step.
-        others: What it may refer to.
-    """
-    form = located.form
-    if isinstance(form, str):
-        yield problem(Fault.BAD_REFERENCE, located.at, form, "The forms are in the documentation of plans")
+def reference_problems(located: Located, tool: AnyTool, step: str, scope: Referable) -> Iterator[Problem]:
+    """Validate one expression in the arguments that `step` passes to `tool`."""
+    expression = located.form
+    if isinstance(expression, str):
+        yield problem(
+            Fault.BAD_REFERENCE, located.at, expression, "See the plan documentation for the syntax"
+        )
         return
-    target = _PART if located.in_text else _target(tool, located.target)
-    if not isinstance(form, Reference):
+    target = _PART if located.in_join else _target(tool, located.target)
+    if not isinstance(expression, Reference):
         if target is not None and not fits(_TEXT, target):
-            yield _wrong_type(located, "a joined text", _TEXT, target, tool)
+            yield _wrong_type(located, "$join", _TEXT, target, tool)
         return
-    sources = _sources(located, form, step, others)
+    sources = _sources(located, expression, step, scope)
     if isinstance(sources, Problem):
         yield sources
     elif target is not None:
-        yield from _misfits(located, form, sources, target, tool)
+        yield from _misfits(located, expression, sources, target, tool)
 
 
-def _sources(located: Located, form: Reference, step: str, others: Referable) -> list[Typed] | Problem:
-    """What the reference may bring: the result of the step's tool, or that of a substitute."""
-    if form.step == step:
+def _sources(located: Located, expression: Reference, step: str, scope: Referable) -> list[Typed] | Problem:
+    """Return the reference's possible types: one for the referenced step's tool and one per substitute."""
+    if expression.step == step:
         return problem(
-            Fault.BAD_REFERENCE, located.at, f"{form} is of the step itself", "Refer to an earlier step"
+            Fault.BAD_REFERENCE,
+            located.at,
+            f"{expression} refers to its own step",
+            "Refer to an earlier step",
         )
-    referred = others.steps.get(form.step)
-    if form.step in others.unread:
+    referenced = scope.steps.get(expression.step)
+    if expression.step in scope.unread:
         return []
-    if referred is None:
-        words = f"there is no step {form.step!r}"
+    if referenced is None:
+        message = f"there is no step {expression.step!r}"
         return problem(
             Fault.UNKNOWN_STEP,
             located.at,
-            words,
-            f"Refer to a step of this plan.{others.nearest(form.step, others.steps)}",
+            message,
+            f"Refer to a step of this plan.{scope.nearest(expression.step, scope.steps)}",
         )
-    if referred.can_be_skipped and not form.has_otherwise:
-        words = f"{form} may be missing, since the step {form.step} may be skipped"
-        return problem(Fault.MAY_BE_MISSING, located.at, words, 'Add "otherwise" with what is used then')
-    names = dict.fromkeys(name for _, name, _ in referred.tries())
+    if referenced.can_be_skipped and not expression.has_otherwise:
+        message = f"{expression} may be missing because step {expression.step} can be skipped"
+        return problem(Fault.MAY_BE_MISSING, located.at, message, 'Add a default with "otherwise"')
+    names = dict.fromkeys(name for _, name, _ in referenced.tries())
     try:
-        return [_result(others.tools[name], form) for name in names if name in others.tools]
+        return [_result(scope.tools[name], expression) for name in names if name in scope.tools]
     except NoSuchField as error:
-        words = f"{form} leads to nothing: there is no {error.name!r}"
-        remedy = f"Refer to a field of the result.{others.nearest(error.name, error.known)}"
-        return problem(Fault.UNKNOWN_FIELD, located.at, words, remedy)
+        message = f"cannot resolve {expression}: there is no field {error.name!r}"
+        remedy = f"Refer to a field of the result.{scope.nearest(error.name, error.known)}"
+        return problem(Fault.UNKNOWN_FIELD, located.at, message, remedy)
 
 
 def _misfits(
-    located: Located, form: Reference, sources: list[Typed], target: Typed, tool: AnyTool
+    located: Located, expression: Reference, sources: list[Typed], target: Typed, tool: AnyTool
 ) -> Iterator[Problem]:
     for source in sources:
-        sure = without_null(source)
-        if not fits(sure, target):
-            yield _wrong_type(located, str(form), sure, target, tool)
-        elif not form.has_otherwise and not fits(source, target):
-            words = f"{form} may be null, which {tool.name} does not take here"
-            remedy = 'Add "otherwise" with what is used then, or refer to a field that is always there'
-            yield problem(Fault.MAY_BE_MISSING, located.at, words, remedy)
+        non_null = without_null(source)
+        if not fits(non_null, target):
+            yield _wrong_type(located, str(expression), non_null, target, tool)
+        elif not expression.has_otherwise and not fits(source, target):
+            message = f"{expression} may be null, which {tool.name} does not accept here"
+            remedy = 'Add a default with "otherwise", or refer to a field that is always present'
+            yield problem(Fault.MAY_BE_MISSING, located.at, message, remedy)
 
 
-def _result(tool: AnyTool, form: Reference) -> Typed:
-    return result_at(typed(schema_of(tool.result_type, "serialization")), form.path)
+def _result(tool: AnyTool, expression: Reference) -> Typed:
+    return result_at(typed(schema_of(tool.result_type, "serialization")), expression.path)
 
 
 def _target(tool: AnyTool, path: Path) -> Typed | None:
-    """What the request takes at a place; None where it has none, which its model says."""
+    """Return the type of a request field, or None for an unknown field, which argument validation reports."""
     try:
         return functools.reduce(inside, path, typed(schema_of(tool.request_type, "validation")))
     except NoSuchField:
         return None
 
 
-def _wrong_type(located: Located, what: str, source: Typed, target: Typed, tool: AnyTool) -> Problem:
-    words = f"{what} is {source}, and {tool.name} takes {target} here"
+def _wrong_type(located: Located, subject: str, source: Typed, target: Typed, tool: AnyTool) -> Problem:
+    message = f"{subject} has type {source}, but {tool.name} expects {target}"
     return problem(
-        Fault.WRONG_TYPE, located.at, words, "Refer to a field of that type, or join it into a text"
+        Fault.WRONG_TYPE, located.at, message, "Refer to a field of that type, or build a string with $join"
     )

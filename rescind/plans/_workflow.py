@@ -16,25 +16,22 @@ from rescind.saga._saga import Saga
 from rescind.saga._start_activity import start_errand
 
 _NAMED = 10
-"""Problems in a refusal's own words; its details have more."""
-
-
 _RETURNED = 500_000
-"""Bytes of JSON of the results that are returned; the ledger has them all."""
+"""Larger results are omitted from the workflow result. They remain in the ledger."""
 
 
 @workflow.defn(name=EXECUTE, failure_exception_types=[ValidationError])
 class ExecutePlan:
-    """The steps of a plan, together or not at all; it is checked again before the first of them."""
+    """A workflow that validates a plan and runs its steps as one saga."""
 
     @workflow.run
     async def run(self, order: PlanOrder) -> PlanDone:
         """Run the plan.
 
         Raises:
-            ApplicationError: Of type `PlanRefused`: the check has found problems, and nothing was begun.
-            SagaUndone: A step failed, the plan did not go on, and every step before it was undone.
-            UndoIncomplete: A step failed, and something stands or may stand; the report says what.
+            ApplicationError: With type `PlanRefused` if the plan is invalid. No step was started.
+            SagaUndone: A step failed, the plan could not continue, and all earlier steps were undone.
+            UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         catalogue = catalogue_here()
         stages = await _checked(order)
@@ -43,35 +40,36 @@ class ExecutePlan:
             approval_within=order.approval_within,
             reference=order.plan.goal or None,
         ) as saga:
-            run = PlanRun(saga, order.plan, catalogue)
-            going_on = GoingOn(saga, order, run)
+            executor = PlanRun(saga, order.plan, catalogue)
+            replanner = GoingOn(saga, order, executor)
             while stages:
                 try:
-                    await run.stages(stages)
+                    await executor.stages(stages)
                     break
                 except StepFailed as failed:
-                    stages = await going_on.after(failed)
+                    stages = await replanner.after(failed)
             await saga.commit()
-        return PlanDone(steps=_returnable(run.done))
+        return PlanDone(steps=_returnable(executor.done))
 
 
-async def _checked(order: PlanOrder) -> list[list[str]]:
-    """The plan's stages; an activity checks it, so that a later version of check or catalogue changes no replay."""
-    verdict = await start_errand(CHECK, order, "check", f"check the plan of {len(order.plan.steps)} steps")
-    if verdict.found:
-        listed = "; ".join(map(str, verdict.problems[:_NAMED]))
-        more = f"; and {verdict.found - _NAMED} more" if verdict.found > _NAMED else ""
+async def _checked(params: PlanOrder) -> list[list[str]]:
+    """Return the plan's stages. An activity validates, so that changes to rules or tools cannot break replay."""
+    validation = await start_errand(
+        CHECK, params, "check", f"validate the plan ({len(params.plan.steps)} steps)"
+    )
+    if validation.found:
+        listed = "; ".join(map(str, validation.problems[:_NAMED]))
+        more = f"; and {validation.found - _NAMED} more" if validation.found > _NAMED else ""
         raise ApplicationError(
-            f"the plan was refused, and nothing was begun: {listed}{more}",
-            *verdict.problems,
+            f"the plan is invalid, so no step was started: {listed}{more}",
+            *validation.problems,
             type=PLAN_REFUSED,
             non_retryable=True,
         )
-    return verdict.stages
+    return validation.stages
 
 
 def _returnable(done: dict[str, StepDone]) -> dict[str, StepDone]:
-    """What became of the steps, without their results where these are too many to return."""
     if len(to_json(done)) <= _RETURNED:
         return done
-    return {name: each.model_copy(update={"result": None}) for name, each in done.items()}
+    return {name: outcome.model_copy(update={"result": None}) for name, outcome in done.items()}

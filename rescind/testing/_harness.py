@@ -1,4 +1,4 @@
-"""One call of a tool in a saga of its own, driven by hand as a workflow and Temporal drive it."""
+"""Drives one step through the real activity wrappers without Temporal, and simulates worker crashes."""
 
 from __future__ import annotations
 
@@ -37,21 +37,17 @@ T = TypeVar("T")
 
 
 _LONGEST_WAIT = timedelta(seconds=1)
-"""Between two attempts, whatever the tool says: nobody else has to be spared."""
-
+"""Caps the tool's retry interval, since tests need no backoff."""
 
 _PACE = timedelta(seconds=5)
-"""Between two attempts, as they are told: the waits between them are cut short here."""
-
+"""The interval between attempts as reported in activity info. The real waits are shorter."""
 
 _MOST_ATTEMPTS = 200
-
-
 _FINAL = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 
 
 class Pause:
-    """An attempt that stands still after it has begun; it goes on when `go_on` is set."""
+    """Holds a started attempt until `resume` is set."""
 
     def __init__(self) -> None:
         self.reached = asyncio.Event()
@@ -59,7 +55,7 @@ class Pause:
 
 
 class Point(Enum):
-    """Where a worker dies, seen from the ledger."""
+    """The ledger operation at which the worker crashes."""
 
     BEGUN = auto()
     REMEMBERED = auto()
@@ -68,7 +64,7 @@ class Point(Enum):
 
 
 class StoppingLedger(Ledger):
-    """The real ledger, at whose statements the worker that uses it dies or stands still, once."""
+    """A real ledger client that crashes or pauses its caller once, at a chosen operation."""
 
     def __init__(self, dsn: str, *, connections: int) -> None:
         super().__init__(dsn, connections=connections)
@@ -76,26 +72,28 @@ class StoppingLedger(Ledger):
         self.killed_at: Point | None = None
         self.pause: Pause | None = None
 
-    async def begin(self, at: EffectAddress, **rest: Any) -> Go | Replay | Busy | Refused:
-        """Begin, and die or stand still before anything is called."""
-        answer = await super().begin(at, **rest)
-        if isinstance(answer, Go):
+    async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Refused:
+        """Record the attempt, then crash or pause if requested."""
+        result = await super().begin(at, **kwargs)
+        if isinstance(result, Go):
             self._reach(Point.BEGUN)
             await self._stand_still()
-        return answer
+        return result
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
-        """Remember, and die before the call."""
+        """Store the before-image, then crash if requested."""
         stored = await super().remember(at, attempt, before)
         self._reach(Point.REMEMBERED)
         return stored
 
-    async def finish(self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **rest: Any) -> Finished:
-        """Die before the report of an effect, or report."""
+    async def finish(
+        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **kwargs: Any
+    ) -> Finished:
+        """Record the outcome, unless a crash is requested first."""
         self._require_alive()
         if outcome is AttemptOutcome.APPLIED:
             self._reach(Point.ACTED)
-        return await super().finish(at, attempt, outcome, **rest)
+        return await super().finish(at, attempt, outcome, **kwargs)
 
     async def undo_finish(
         self,
@@ -105,21 +103,21 @@ class StoppingLedger(Ledger):
         restoration: JsonValue = None,
         error: str | None = None,
     ) -> RecordState:
-        """Die before the report of an undo that succeeded, or report."""
+        """Record the undo outcome, unless a crash is requested first."""
         if outcome is UndoOutcome.UNDONE:
             self._reach(Point.UNDONE)
         return await super().undo_finish(at, attempt, outcome, restoration, error)
 
     async def skip_flight(self, saga: str) -> None:
-        """Let so much time pass for this saga that nothing of it can be in flight any more."""
+        """Expire the saga's in-flight deadlines instead of waiting for them."""
         try:
             await self._run(_SKIP, saga)
         except (LedgerUnavailable, LedgerNotInstalled):
             raise
         except LedgerError as error:
             raise NoTestLedger(
-                f"a check moves the time of its ledger on, and this role may not: {error} Give it an "
-                "administrator's connection string of a database that is there for tests"
+                f"Conformance checks must update ledger deadlines, but this role cannot: {error} "
+                "Pass an administrator DSN for a test database"
             ) from error
 
     def _reach(self, point: Point) -> None:
@@ -128,7 +126,7 @@ class StoppingLedger(Ledger):
             self._require_alive()
 
     def _require_alive(self) -> None:
-        """A worker that has died within its tool reports nothing of it either."""
+        """Keep a worker that crashed inside the tool from recording an outcome."""
         if self.killed_at:
             raise Killed(self.killed_at.name)
 
@@ -140,10 +138,10 @@ class StoppingLedger(Ledger):
 
 
 class StoppingToolbox(Toolbox):
-    """The worker's side with such a ledger; here an attempt is never too late, since its clock stood still too.
+    """A worker runtime that uses `CrashingLedger`. Attempts never expire, as if a pause also stopped the clock.
 
     Attributes:
-        answered: What a function of the tool has answered last, before it was written down.
+        last_result: The latest return value of a tool function, before serialization.
     """
 
     answered: object = None
@@ -154,67 +152,47 @@ class StoppingToolbox(Toolbox):
     @property
     def ledger(self) -> StoppingLedger:
         """The open ledger."""
-        opened = super().ledger
-        assert isinstance(opened, StoppingLedger)  # noqa: S101  (it is the only kind that this opens)
-        return opened
+        ledger = super().ledger
+        assert isinstance(ledger, StoppingLedger)  # noqa: S101  (this class opens no other type)
+        return ledger
 
     async def run(
         self, function: Callable[[Any], Any], argument: object, attempt: Attempt, *, limit: timedelta
     ) -> Any:
-        """Run a tool's function with all of its time left."""
+        """Run a tool function with its full timeout."""
         attempt.ends = max(attempt.ends, time.monotonic() + (limit + SLACK).total_seconds())
         self.answered = await super().run(function, argument, attempt, limit=limit)
         return self.answered
 
 
 class TriedStep:
-    """One call, with a key that no other has.
-
-    Args:
-        tool: The tool.
-        toolbox: An open toolbox.
-        request: What is asked for.
-    """
+    """Runs one step in its own saga. Methods raise `SimulatedCrash` at an injected crash."""
 
     def __init__(self, tool: AnyTool, toolbox: StoppingToolbox, request: Request) -> None:
         self.tool, self.toolbox = tool, toolbox
-        last = tool.name.rpartition(".")[2]
+        short_name = tool.name.rpartition(".")[2]
         self.order = ForwardOrder(
             saga=f"rescind-laws-{uuid.uuid4()}/run",
             epoch=0,
-            step=f"{last}#1",
+            step=f"{short_name}#1",
             seq=(1,),
             tool=tool.name,
             request=request.model_dump(mode="json"),
-            approval=None if tool.is_reversible else "the check of the tool's laws",
+            approval=None if tool.is_reversible else "conformance check",
         )
         self.call = call_of(tool, self.order.key, self.order.request)
 
     async def attempt(self, number: int = 1) -> StepAnswer:
-        """One attempt of the forward activity.
-
-        Raises:
-            ApplicationError: It failed.
-            Killed: The worker died in it.
-        """
-        answer: StepAnswer = await _in_activity(forward_activity(self.tool, self.toolbox), self.order, number)
-        return answer
+        """Run one attempt of the forward activity. Raise `ApplicationError` if it fails."""
+        result: StepAnswer = await _in_activity(forward_activity(self.tool, self.toolbox), self.order, number)
+        return result
 
     async def attempts(self) -> StepAnswer:
-        """Attempts as Temporal makes them.
-
-        Raises:
-            ApplicationError: The last one failed, and no other is made.
-            Killed: The worker died in one.
-        """
+        """Retry the forward activity as Temporal would. Raise `ApplicationError` if the last attempt fails."""
         return await self._until_final(self.attempt, self.tool.retries)
 
     async def do(self) -> StepAnswer:
-        """Attempts until one succeeds or says that no other is made; settled where that leaves open what happened.
-
-        Returns:
-            What became of the step: applied, absent or in doubt.
-        """
+        """Run the step with retries and settle an unknown outcome. The result is applied, absent or in doubt."""
         try:
             return await self.attempts()
         except ApplicationError as error:
@@ -224,54 +202,45 @@ class TriedStep:
             return settled.model_copy(update={"why": settled.why or error.message})
 
     async def settle(self) -> StepAnswer:
-        """Fence the call, wait out what is in flight, and ask the lookup where there is one."""
-        settling = settle_activity if self.tool.lookup else _generic
-        order = UndoOrder(**self._address())
-        activity = settling(self.tool, self.toolbox)
+        """Fence the step, expire in-flight attempts, and run the lookup if there is one."""
+        make_activity = settle_activity if self.tool.lookup else _generic
+        params = UndoOrder(**self._address())
+        activity = make_activity(self.tool, self.toolbox)
 
         async def attempt(number: int) -> StepAnswer:
-            answer: StepAnswer = await _in_activity(activity, order, number)
-            return answer
+            result: StepAnswer = await _in_activity(activity, params, number)
+            return result
 
         return await self._until_final(attempt, self.tool.undo_retries)
 
     async def undo(self) -> Restoration:
-        """Tries until one succeeds or the step is stuck.
-
-        Raises:
-            ApplicationError: Of type `Conflict` or `Stuck`; the step is stuck.
-            Killed: The worker died in it.
-        """
+        """Undo the step with retries. Raise `ApplicationError` of type `Conflict` or `Stuck` if it gets stuck."""
         activity = undo_activity(self.tool, self.toolbox)
 
         async def attempt(number: int) -> Restoration:
-            answer: Restoration = await _in_activity(activity, UndoOrder(**self._address()), number)
-            return answer
+            result: Restoration = await _in_activity(activity, UndoOrder(**self._address()), number)
+            return result
 
         return await self._until_final(attempt, self.tool.undo_retries)
 
     async def look_up(self) -> Found:
-        """Ask the tool's lookup, with what the call remembered at hand; nothing is decided by it.
-
-        Raises:
-            ApplicationError: It failed.
-        """
+        """Run the lookup with the stored before-image, recording nothing. Raise `ApplicationError` if it fails."""
         view = await self.view()
         limit = self.tool.undo_timeout
         loop = asyncio.get_running_loop()
         attempt = Attempt(view.before if view else None, refuse_to_store, deadline(limit), loop)
 
-        async def ask(_: object) -> Found:
+        async def run_lookup(_: object) -> Found:
             try:
                 return await self.toolbox.look_up(self.tool, self.call, attempt, limit=limit)
             except Exception as error:
                 raise lookup_failed(error) from error
 
-        found: Found = await _in_activity(ask, None, 1)
-        return found
+        result: Found = await _in_activity(run_lookup, None, 1)
+        return result
 
     async def dies(self, point: Point, work: Callable[[], Coroutine[Any, Any, object]]) -> bool:
-        """Let the worker die at a point of some work; False if it never came there, and the work was done."""
+        """Run `work` with a crash injected at `point`. Return False if it finished without reaching that point."""
         self.toolbox.ledger.kill_at = point
         try:
             await work()
@@ -282,7 +251,7 @@ class TriedStep:
         return False
 
     async def paused(self) -> tuple[Pause, asyncio.Task[StepAnswer]]:
-        """An attempt that has begun and stands still before its call."""
+        """Start an attempt and pause it just before it calls the tool."""
         pause = self.toolbox.ledger.pause = Pause()
         running = asyncio.create_task(self.attempt())
         reached = asyncio.create_task(pause.reached.wait())
@@ -292,24 +261,24 @@ class TriedStep:
         return pause, running
 
     async def view(self) -> EffectView | None:
-        """What is on record of the call."""
+        """Return the step's ledger record."""
         saga = await self.toolbox.ledger.show(self.toolbox.saga(self.order.saga))
         return next(iter(saga.effects), None) if saga else None
 
     async def state(self) -> RecordState | None:
-        """In which state the call is on record."""
+        """Return the step's recorded state."""
         view = await self.view()
         return view.state if view else None
 
     async def land(self) -> None:
-        """Let so much time pass that nothing is in flight any more."""
+        """Expire the step's in-flight deadlines."""
         await self.toolbox.ledger.skip_flight(self.toolbox.saga(self.order.saga))
 
     def _address(self) -> dict[str, Any]:
         return self.order.model_dump(exclude={"request", "approval"})
 
     async def _until_final(self, attempt: Callable[[int], Coroutine[Any, Any, T]], retries: Retries) -> T:
-        """Try again as Temporal does, but for waiting for what is in flight: that is skipped."""
+        """Retry as Temporal would, but without waiting for in-flight deadlines."""
         wait = retries.first_wait
         for number in count(1):
             try:
@@ -320,10 +289,10 @@ class TriedStep:
                 if error.type == "InFlight":
                     await self.land()
                     continue
-                longest = min(retries.longest_wait, _LONGEST_WAIT)
-                await asyncio.sleep(min(error.next_retry_delay or wait, longest).total_seconds())
+                max_wait = min(retries.longest_wait, _LONGEST_WAIT)
+                await asyncio.sleep(min(error.next_retry_delay or wait, max_wait).total_seconds())
                 wait *= 2
-        raise AssertionError("count does not end")
+        raise AssertionError("unreachable")
 
 
 def _generic(_: AnyTool, toolbox: StoppingToolbox) -> Any:
@@ -331,7 +300,7 @@ def _generic(_: AnyTool, toolbox: StoppingToolbox) -> Any:
 
 
 async def _in_activity(function: Callable[[Any], Any], argument: BaseModel | None, number: int) -> Any:
-    """Run a function as an activity's attempt, in a context of its own as on a worker."""
+    """Run a function as an activity attempt, in its own context as a worker would."""
     environment = ActivityEnvironment()
     info = environment.info
     started = info.scheduled_time + (number - 1) * _PACE
@@ -355,13 +324,13 @@ _SKIP = (
 
 
 class Killed(BaseException):
-    """The worker is gone: nothing after this point is run, as after SIGKILL."""
+    """Simulates SIGKILL: the rest of the attempt does not run."""
 
 
 class NoTestLedger(RescindError):
-    """The check has no ledger of its own. Nothing was called."""
+    """No usable test ledger is available."""
 
 
 def stopping_bench(catalogue: Catalogue, dsn: str) -> StoppingToolbox:
-    """A toolbox for one check at a time."""
+    """Create a runtime sized for one check at a time."""
     return StoppingToolbox(catalogue, dsn, connections=4, threads=4)

@@ -1,1 +1,1 @@
-"""Try a whole saga: the workflow as it is, with something going wrong at each of its steps, and the world compared."""
+"""Fault injection for unmodified workflows: fail each step in turn and compare the external state."""

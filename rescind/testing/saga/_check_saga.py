@@ -1,4 +1,4 @@
-"""The check itself: which runs there are, and how long they take."""
+"""Chooses the fault injection runs, estimates their duration and collects the results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _LOG = logging.getLogger(__name__)
 _THREADS = 64
 
 _IN_FLIGHT = 12.0
-"""Seconds for which a tool of Rescind waits after a worker's death, until nothing can be in flight any more."""
+"""How long a Rescind tool waits for in-flight calls after a worker crash."""
 
 _EVERY_FAULT = tuple(Fault)
 
@@ -50,150 +50,154 @@ async def check_saga(
     patience: timedelta = timedelta(minutes=1),
     say: Callable[[str], object] = _LOG.info,
 ) -> SagaCheck:
-    """Run a workflow again and again on a real Temporal server, each time with one thing going wrong, and compare.
+    """Run a workflow repeatedly on a Temporal server, injecting one fault per run, and compare the external state.
 
-    It works for any saga on Temporal, by hand or with Rescind. Nothing in the application changes: what goes wrong is
-    planted around its activities by an interceptor of the worker that the check runs. A point is right where all is
-    done, where nothing is left, or where people are told what is left and whose it is.
+    Works with any Temporal saga, with or without Rescind. A worker interceptor injects the faults, so the application
+    needs no changes. A run passes if all effects are applied, none remain, or each remaining effect is reported.
 
     Args:
-        workflow: The workflow's class.
-        make_input: Makes the workflow's argument anew for each run: an order that an earlier run has used up would
-            fail at its first step. It may be an `async def`. A workflow with several parameters gets a tuple's items.
-        world: A function of that argument that answers with what stands of it, as a value that is compared with `==`;
-            then the runs go side by side. Or a `World`, or a function without a parameter, that sees all there is;
-            then they go one after the other.
+        workflow: The workflow class.
+        make_input: Creates a fresh workflow argument for each run, since a reused one could fail at the first step.
+            May be async. Return a tuple if the workflow has several parameters.
+        world: A function from that argument to a snapshot of the run's external state, which allows concurrent
+            runs. With a `World` or a function without parameters, which see all state, runs are sequential.
         activities: The application's activities.
-        workflows: Other workflows that it starts.
-        temporal: A client as the application makes it, or a server's address. None starts a server for this check.
-        plugins: The client's plugins, where `temporal` is no client.
-        worker: Further arguments of the application's `Worker`.
-        people: What people do while a workflow runs, given its handle: approve, send signals.
-        told: Whether people are told what a point has left, for applications that do so in their own way. Without it
-            only a report of Rescind counts.
-        faults: What is tried.
-        at_a_time: Runs at a time, where they can go side by side.
-        patience: How long a run may take; after it the workflow counts as one that does not end.
-        say: Is told beforehand how long it takes.
+        workflows: Other workflows that the workflow starts.
+        temporal: The application's client, or a server address. None starts a temporary server.
+        plugins: Client plugins. Ignored if `temporal` is a client.
+        worker: Additional arguments for `Worker`.
+        people: Receives each workflow's handle and simulates operators, for example by approving or signalling.
+        told: Returns whether the application itself reported a run's remaining effects. By default only Rescind's
+            saga report counts.
+        faults: The faults to inject.
+        at_a_time: Maximum number of concurrent runs.
+        patience: Timeout for one run, after which the workflow counts as hung.
+        say: Receives a message with the estimated duration.
 
     Returns:
-        Each point; `require()` raises when one is wrong.
+        The result of each run. Its `require()` raises if any run failed.
 
     Raises:
-        SagaNotTried: Without trouble the workflow does not complete, has no steps, or changes nothing in this world.
+        SagaNotTried: Without faults, the workflow does not complete, has no steps or changes no observed state.
     """
-    began = time.monotonic()
+    started = time.monotonic()
     application = Application(workflow, make_input, world, people, patience.total_seconds())
-    async with AsyncExitStack() as owned:
-        owned.enter_context(_without_planted_errors())
+    async with AsyncExitStack() as stack:
+        stack.enter_context(_without_planted_errors())
         if temporal is None:
-            temporal = await asyncio.to_thread(owned.enter_context, own_temporal())
+            temporal = await asyncio.to_thread(stack.enter_context, own_temporal())
         if isinstance(temporal, str):
             temporal = await Client.connect(temporal, plugins=plugins, runtime=_quiet())
-        runs = Runs(temporal, application, at_a_time)
-        options = _options(worker or {}, runs)
-        others = [each for each in workflows if each is not workflow]
-        await owned.enter_async_context(
+        runner = Runs(temporal, application, at_a_time)
+        options = _options(worker or {}, runner)
+        others = [other for other in workflows if other is not workflow]
+        await stack.enter_async_context(
             Worker(
                 temporal,
-                task_queue=runs.queue,
+                task_queue=runner.queue,
                 workflows=[workflow, *others],
                 activities=activities,
                 **options,
             )
         )
-        calm, varies = await _calm(runs, application)
-        say(_forecast(application.name, runs, calm, faults))
-        judge = Judge(calm, varies, told)
-        points = [judge.point(each) for each in await _tried(runs, calm, faults)]
+        baseline, varies = await _calm(runner, application)
+        say(_forecast(application.name, runner, baseline, faults))
+        oracle = Judge(baseline, varies, told)
+        points = [oracle.point(result) for result in await _tried(runner, baseline, faults)]
     return SagaCheck(
         workflow=application.name,
-        steps=tuple(calm.run.steps.values()),
-        made=calm.left,
+        steps=tuple(baseline.run.steps.values()),
+        made=baseline.left,
         points=tuple(points),
-        seconds=time.monotonic() - began,
+        seconds=time.monotonic() - started,
     )
 
 
 @contextmanager
 def _without_planted_errors() -> Generator[None]:
-    """Keep what was planted out of the log: the worker tells of each failed attempt with its whole traceback."""
+    """Filter injected errors from the activity log, which would show a traceback for each."""
     log = logging.getLogger("temporalio.activity")
 
-    def is_of_interest(record: logging.LogRecord) -> bool:
+    def should_log(record: logging.LogRecord) -> bool:
         return not record.exc_info or PLANTED not in str(record.exc_info[1])
 
-    log.addFilter(is_of_interest)
+    log.addFilter(should_log)
     try:
         yield
     finally:
-        log.removeFilter(is_of_interest)
+        log.removeFilter(should_log)
 
 
 @cache
 def _quiet() -> Runtime:
-    """Without the core's warnings: that the server does not know an activity any more is what many runs are for."""
+    """Return a runtime without SDK Core warnings. Many runs cause "activity not found" on purpose."""
     errors = TelemetryFilter(core_level="ERROR", other_level="ERROR")
     return Runtime(telemetry=TelemetryConfig(logging=LoggingConfig(filter=errors)))
 
 
-def _options(given: Mapping[str, Any], runs: Runs) -> dict[str, Any]:
+def _options(overrides: Mapping[str, Any], runner: Runs) -> dict[str, Any]:
     threads = {"activity_executor": ThreadPoolExecutor(_THREADS), "max_concurrent_activities": _THREADS}
-    options = {**given} if "activity_executor" in given else {**threads, **given}
-    options["interceptors"] = [*given.get("interceptors", ()), runs.finder]
+    options = {**overrides} if "activity_executor" in overrides else {**threads, **overrides}
+    options["interceptors"] = [*overrides.get("interceptors", ()), runner.finder]
     return options
 
 
-async def _calm(runs: Runs, application: Application) -> tuple[Tried, bool]:
-    """A run without trouble, and whether another one leaves other words in the world."""
-    first, second = await asyncio.gather(runs.one({}), runs.one({}))
-    for each in (first, second):
-        wrong = ""
-        if each.end.status is not WorkflowExecutionStatus.COMPLETED:
-            words = "; ".join([each.end.words, *each.run.failures.values(), *filter(None, [each.unhelped])])
-            wrong = f"has ended as {words}. Give it an input that it can do, and people=... where it waits for them"
-        elif not each.run.steps:
-            wrong = "has run no activity on the check's worker"
-        elif not each.left:
-            wrong = "has changed nothing in the world that was given: let that see what its activities change"
-        if wrong:
-            raise SagaNotTried(
-                f"without any trouble the workflow {application.name} {wrong}. No trouble was tried"
+async def _calm(runner: Runs, application: Application) -> tuple[Tried, bool]:
+    """Run twice without faults. Return the first run, and whether the two runs' effects differ."""
+    first, second = await asyncio.gather(runner.one({}), runner.one({}))
+    for result in (first, second):
+        reason = ""
+        if result.end.status is not WorkflowExecutionStatus.COMPLETED:
+            details = "; ".join(
+                [result.end.words, *result.run.failures.values(), *filter(None, [result.unhelped])]
             )
-    runs.usual = first.run.took
-    return first, {each.what for each in first.left} != {each.what for each in second.left}
+            reason = (
+                f"ended as {details}. Provide valid input, and pass people=... if it waits for an operator"
+            )
+        elif not result.run.steps:
+            reason = "ran no activity on the test worker"
+        elif not result.left:
+            reason = (
+                "changed nothing in the snapshots. Make `world` include the state that its activities change"
+            )
+        if reason:
+            raise SagaNotTried(
+                f"In the baseline run, workflow {application.name} {reason}. No faults were injected"
+            )
+    runner.usual = first.run.took
+    return first, {change.what for change in first.left} != {change.what for change in second.left}
 
 
-async def _tried(runs: Runs, calm: Tried, faults: Collection[Fault]) -> list[Tried]:
-    """Every point: first each step fails, which shows the undos; then all the others."""
-    steps = calm.run.steps
-    failing = await asyncio.gather(*(runs.one({step: Fault.FAILS}) for step in steps))
-    most = max(failing, key=lambda each: len(each.run.steps.keys() - steps.keys()))
+async def _tried(runner: Runs, baseline: Tried, faults: Collection[Fault]) -> list[Tried]:
+    """Fail each step first, which reveals the undo activities, then inject the other faults."""
+    steps = baseline.run.steps
+    failing = await asyncio.gather(*(runner.one({step: Fault.FAILS}) for step in steps))
+    most_undos = max(failing, key=lambda result: len(result.run.steps.keys() - steps.keys()))
     plans = [{step: fault} for fault in IN_STEPS if fault in faults for step in steps]
     plans += [
-        {**most.run.plan, undo: fault}
+        {**most_undos.run.plan, undo: fault}
         for fault in IN_UNDOS
         if fault in faults
-        for undo in most.run.steps
+        for undo in most_undos.run.steps
         if undo not in steps
     ]
-    others = [runs.one(plan) for plan in plans]
-    if calm.run.has_tools and Fault.REGRETTED in faults:
-        others.append(runs.one({}, regret=True))
+    others = [runner.one(plan) for plan in plans]
+    if baseline.run.has_tools and Fault.REGRETTED in faults:
+        others.append(runner.one({}, undo_after=True))
     return [*(failing if Fault.FAILS in faults else ()), *await asyncio.gather(*others)]
 
 
-def _forecast(name: str, runs: Runs, calm: Tried, faults: Collection[Fault]) -> str:
-    """How long it takes, from what the run without trouble has taken and what each trouble adds.
+def _forecast(name: str, runner: Runs, baseline: Tried, faults: Collection[Fault]) -> str:
+    """Estimate the total duration from the baseline and each fault's delay.
 
-    Side by side they wait together, and share the machine: two have run so beside each other without trouble.
+    Concurrent runs overlap their waits but share the CPU. The baseline was measured with two runs at a time.
     """
-    steps = len(calm.run.steps)
-    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT * calm.run.has_tools}
-    each = [waits.get(fault, 1.0) for fault in (Fault.FAILS, *IN_STEPS, *IN_UNDOS) if fault in faults]
-    count, way = steps * len(each), "one after the other"
-    seconds = count * calm.seconds + steps * sum(each)
-    if runs.at_a_time > 1:
-        way = "side by side"
-        seconds = count * calm.seconds / 2 + max([*each, steps * sum(each) / runs.at_a_time])
-    return f"{name}: {steps} steps, some {count} runs {way}; this takes about {math.ceil(seconds)} s"
+    steps = len(baseline.run.steps)
+    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT * baseline.run.has_tools}
+    delays = [waits.get(fault, 1.0) for fault in (Fault.FAILS, *IN_STEPS, *IN_UNDOS) if fault in faults]
+    count, mode = steps * len(delays), "sequential"
+    seconds = count * baseline.seconds + steps * sum(delays)
+    if runner.at_a_time > 1:
+        mode = "concurrent"
+        seconds = count * baseline.seconds / 2 + max([*delays, steps * sum(delays) / runner.at_a_time])
+    return f"{name}: {steps} steps, about {count} {mode} runs; estimated time {math.ceil(seconds)} s"

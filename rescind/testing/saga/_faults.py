@@ -1,4 +1,4 @@
-"""What goes wrong in one run of a workflow, and what is seen of the run meanwhile."""
+"""Injects faults into one workflow run and records what each step does."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ from rescind.worker._runtime import disturbing
 Act: TypeAlias = Callable[[], Awaitable[Any]]
 
 _MOST_LOST = 10
-"""Replies that are lost one after the other, at most: some retry policies have no end."""
+"""Bounds consecutive lost responses, because a retry policy may be unlimited."""
 
 _SOON = 0.1
-"""Seconds until the next attempt after a lost reply, whatever the policy says: nobody has to be spared."""
+"""Overrides the retry policy's interval after a lost response, since tests need no backoff."""
 
 _ON_ITS_WAY = 1.0
-"""Seconds for which a call is held back while its workflow is cancelled or terminated, unless that has closed."""
+"""How long a call is held after its workflow is cancelled or terminated, unless the workflow closes first."""
 
 _LONGEST = 30.0
-"""The same at most, where the workflow has something else to do meanwhile, such as its undos on a busy machine."""
+"""The hold is extended up to this limit while the workflow is busy, for example with undos on a slow machine."""
 
 _NOTICED = 2.0
-"""Seconds until the server notices that a worker is dead, beside three times what the step takes."""
+"""Added to three times the step's baseline duration to get the timeout that detects a crash."""
 
 _TOOLS_MARGIN = timedelta(seconds=6)
-"""Some tools send nothing when less than this is left of their attempt."""
+"""Some tools send nothing if the attempt has less time left than this."""
 
-PLANTED = "planted by the test"
-"""With this begins each error that is planted."""
+PLANTED = "injected by the test"
+"""The log filter recognizes injected errors by this prefix."""
 
 
 class Fault(StrEnum):
-    """What goes wrong at one step."""
+    """A fault that `check_saga` can inject."""
 
     FAILS = "fails for good"
     LOST_ONCE = "its reply is lost once"
@@ -60,24 +60,41 @@ class Fault(StrEnum):
     FAILS_ONCE = "fails at first"
     REGRETTED = "the saga is undone after its success"
 
+    @property
+    def label(self) -> str:
+        """The description shown in reports."""
+        return _FAULT_LABELS[self]
+
+
+_FAULT_LABELS = {
+    Fault.FAILS: "permanent failure",
+    Fault.LOST_ONCE: "response lost once",
+    Fault.LOST: "every response lost",
+    Fault.KILLED: "worker crash after the call",
+    Fault.CANCELLED: "workflow cancelled",
+    Fault.TERMINATED: "workflow terminated",
+    Fault.FAILS_ONCE: "first attempt fails",
+    Fault.REGRETTED: "undo after completion",
+}
+
 
 IN_STEPS = (Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.CANCELLED, Fault.TERMINATED)
-"""What is tried at every step, once it has failed for good there."""
+"""Injected into every step, in addition to `Fault.FAILS`."""
 
 IN_UNDOS = (Fault.FAILS_ONCE, Fault.LOST_ONCE)
-"""What is tried at everything that is done only because a step has failed."""
+"""Injected into activities that run only after a step has failed."""
 
 _LOSES = {Fault.LOST_ONCE: 1, Fault.LOST: _MOST_LOST, Fault.KILLED: 1}
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """An activity that a workflow schedules, by what stays the same from run to run.
+    """Identifies a scheduled activity across runs.
 
     Attributes:
-        place: Where its workflow stands below the first one; empty for that one.
-        activity: The activity's type.
-        number: The how manieth of this type it is in its workflow.
+        workflow_path: Path of the child workflow that scheduled it. Empty for the root workflow.
+        activity: The activity type.
+        number: Its position among that workflow's activities of the same type, starting at 1.
     """
 
     place: str
@@ -86,31 +103,31 @@ class Step:
 
 
 class Run:
-    """One run of the workflow: the trouble that it gets, and what is seen of it.
+    """Injects the faults of one workflow run and records its activity attempts.
 
     Args:
-        plan: What goes wrong at which step.
-        usual: Seconds that each step takes without trouble.
-        look: Looks at the world.
+        plan: The fault for each step.
+        baseline_seconds: Each step's duration without faults.
+        snapshot: Reads the external state.
         stop: Cancels or terminates the workflow.
-        is_busy: Whether a workflow, by its id, has anything to do but to wait for one activity.
+        is_busy: Returns whether the workflow with this ID is doing more than waiting for one activity.
 
     Attributes:
-        steps: All steps so far, in the order in which they have begun, each as a report names it.
-        reached: Those at which what was planted has gone wrong.
-        failures: Those whose last attempt has failed, with the words.
-        whose: Of which step a fact of the world is, come or gone; of several where they were under way side by side.
-        took: Seconds that the longest attempt of each step took.
-        closed: Set by who waits for the workflow's end.
-        idle: Set while no attempt is under way.
-        has_tools: Whether a step was one of a tool of Rescind.
+        steps: The display name of each step, in start order.
+        reached: Steps whose fault was triggered.
+        failures: The error of each step whose last attempt failed.
+        steps_by_change: The steps that were running when each state change was observed.
+        durations: Each step's longest attempt, in seconds.
+        closed: Set by the runner when the workflow ends.
+        idle: Set while no attempt is running.
+        has_tools: Whether any step used a Rescind tool.
     """
 
     def __init__(
         self,
         plan: dict[Step, Fault],
-        usual: Mapping[Step, float],
-        look: Callable[[], Awaitable[Facts]],
+        baseline_seconds: Mapping[Step, float],
+        snapshot: Callable[[], Awaitable[Facts]],
         stop: Callable[[Fault], Awaitable[object]],
         is_busy: Callable[[str], Awaitable[bool]],
     ) -> None:
@@ -122,33 +139,33 @@ class Run:
         )
         self.closed, self.idle, self.has_tools = asyncio.Event(), asyncio.Event(), False
         self.idle.set()
-        self._usual, self._look, self._stop, self._is_busy = usual, look, stop, is_busy
+        self._usual, self._look, self._stop, self._is_busy = baseline_seconds, snapshot, stop, is_busy
         self._calls, self._lost, self._running = Counter[Step](), Counter[Step](), Counter[str]()
         self._last, self._looking = Facts(), asyncio.Lock()
 
     async def begin(self) -> Facts:
-        """Look at the world before anything is done."""
+        """Take the initial snapshot."""
         self._last = await self._look()
         return self._last
 
-    def within(self, step: Step, given: timedelta | None, order: object) -> timedelta | None:
-        """The time-out of an attempt: shorter where a worker dies in it, since the server finds that out by it."""
+    def within(self, step: Step, configured: timedelta | None, params: object) -> timedelta | None:
+        """Return the attempt's timeout, shortened for a simulated crash so that Temporal detects it quickly."""
         if self.plan.get(step) is not Fault.KILLED:
-            return given
-        enough = timedelta(seconds=_NOTICED + 3 * self._usual.get(step, 0))
-        if isinstance(order, ForwardOrder):
-            enough += SLACK + _TOOLS_MARGIN
-        return min(given or enough, enough)
+            return configured
+        timeout = timedelta(seconds=_NOTICED + 3 * self._usual.get(step, 0))
+        if isinstance(params, ForwardOrder):
+            timeout += SLACK + _TOOLS_MARGIN
+        return min(configured or timeout, timeout)
 
-    async def attempt(self, step: Step, order: object, act: Act) -> Any:
-        """One attempt of a step, with what is planted for it."""
-        name, began = self.steps.setdefault(step, _name(step, order)), time.monotonic()
+    async def attempt(self, step: Step, params: object, execute: Act) -> Any:
+        """Run one attempt of a step, injecting its fault."""
+        name, started = self.steps.setdefault(step, _name(step, params)), time.monotonic()
         self._running[name] += 1
         self.idle.clear()
         try:
-            result = await self._disturbed(step, order, act)
+            result = await self._disturbed(step, params, execute)
         except Killed:
-            activity.raise_complete_async()  # nobody will: the server hears nothing more of this attempt
+            activity.raise_complete_async()  # never completed, so the attempt times out
         except Exception as error:
             self.failures[step] = f"{name}: {error}"
             raise
@@ -156,63 +173,63 @@ class Run:
             self.failures.pop(step, None)
             return result
         finally:
-            self.took[step] = max(self.took.get(step, 0), time.monotonic() - began)
+            self.took[step] = max(self.took.get(step, 0), time.monotonic() - started)
             await self._seen()
             self._running[name] -= 1
             if not self._running.total():
                 self.idle.set()
 
-    async def _disturbed(self, step: Step, order: object, act: Act) -> Any:
+    async def _disturbed(self, step: Step, params: object, execute: Act) -> Any:
         fault = self.plan.get(step)
-        in_tool = isinstance(order, ForwardOrder | UndoOrder)
+        in_tool = isinstance(params, ForwardOrder | UndoOrder)
         self.has_tools = self.has_tools or in_tool
         if fault is None:
-            return await act()
-        if in_tool:  # between the ledger's record and the provider, where such things go wrong
+            return await execute()
+        if in_tool:  # inject between the ledger write and the provider call, where real faults occur
             disturbing.set(lambda function: self._around(function, step, fault))
-            return await act()
+            return await execute()
         await self._before(step, fault, _Plain)
-        result = await act()
+        result = await execute()
         self._after(step, fault, _Plain)
         return result
 
     def _around(self, function: Callable[[Any], Any], step: Step, fault: Fault) -> Callable[[Any], Any]:
-        """The function of a tool with trouble before and after it; a `def` stays one, and runs in a thread."""
+        """Wrap a tool function with the fault. A synchronous function stays synchronous and runs in a thread."""
         if inspect.iscoroutinefunction(function):
 
-            async def disturbed(argument: object) -> object:
+            async def with_fault(argument: object) -> object:
                 await self._before(step, fault, _Stated)
                 result = await function(argument)
                 self._after(step, fault, _Stated)
                 return result
 
-            return disturbed
+            return with_fault
         loop = asyncio.get_running_loop()
 
-        def disturbed_in_thread(argument: object) -> object:
+        def with_fault_in_thread(argument: object) -> object:
             asyncio.run_coroutine_threadsafe(self._before(step, fault, _Stated), loop).result()
             result = function(argument)
             self._after(step, fault, _Stated)
             return result
 
-        return disturbed_in_thread
+        return with_fault_in_thread
 
-    async def _before(self, step: Step, fault: Fault, raising: type[_Plain]) -> None:
+    async def _before(self, step: Step, fault: Fault, errors: type[_Plain]) -> None:
         self._calls[step] += 1
         is_first = self._calls[step] == 1
         if fault is Fault.FAILS:
             self.reached.add(step)
-            raising.refuse(f"{PLANTED}: it fails")
+            errors.refuse(f"{PLANTED}: permanent failure")
         if fault is Fault.FAILS_ONCE and is_first:
             self.reached.add(step)
-            raising.lose(f"{PLANTED}: it fails at first")
+            errors.lose(f"{PLANTED}: transient failure")
         if fault in (Fault.CANCELLED, Fault.TERMINATED) and is_first:
             self.reached.add(step)
             await self._stop(fault)
             await self._until_nobody_acts(activity.info().workflow_id or "")
 
     async def _until_nobody_acts(self, workflow_id: str) -> None:
-        """Hold a call back until its workflow has closed, or waits for nothing but this call."""
+        """Hold a call until its workflow has closed or is waiting only for this call."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_LONGEST):
                 while not self.closed.is_set():
@@ -221,65 +238,63 @@ class Run:
                     if not await self._is_busy(workflow_id):
                         return
 
-    def _after(self, step: Step, fault: Fault, raising: type[_Plain]) -> None:
+    def _after(self, step: Step, fault: Fault, errors: type[_Plain]) -> None:
         if self._lost[step] >= _LOSES.get(fault, 0):
             return
         self._lost[step] += 1
         self.reached.add(step)
         if fault is Fault.KILLED and not activity.info().is_local:
             raise Killed(step.activity)
-        raising.lose(f"{PLANTED}: its reply is lost")
+        errors.lose(f"{PLANTED}: response lost")
 
     async def _seen(self) -> None:
-        """Look at the world after an attempt: what is new is of that step, or of one that is still under way."""
+        """Take a snapshot after an attempt, and attribute new changes to the running steps."""
         async with self._looking:
             running = tuple(sorted(+self._running))
-            now = await self._look()
-            self.whose |= dict.fromkeys(changes(self._last, now), running)
-            self._last = now
+            current = await self._look()
+            self.whose |= dict.fromkeys(changes(self._last, current), running)
+            self._last = current
 
 
 class _Plain:
-    """How an activity of the application fails."""
+    """Failures injected into an ordinary activity."""
 
     @staticmethod
-    def refuse(words: str) -> NoReturn:
-        """Nothing has happened, and another attempt is of no use."""
-        raise ApplicationError(words, type="Planted", non_retryable=True)
+    def refuse(message: str) -> NoReturn:
+        """Fail permanently with no effect."""
+        raise ApplicationError(message, type="Planted", non_retryable=True)
 
     @staticmethod
-    def lose(words: str) -> NoReturn:
-        """Nobody knows what has happened; whether there is another attempt is up to the policy, not when."""
-        raise ApplicationError(words, type="ConnectionError", next_retry_delay=timedelta(seconds=_SOON))
+    def lose(message: str) -> NoReturn:
+        """Fail with an unknown outcome. The retry policy decides whether to retry, but not when."""
+        raise ApplicationError(message, type="ConnectionError", next_retry_delay=timedelta(seconds=_SOON))
 
 
 class _Stated(_Plain):
-    """How what a tool does fails, below the wrapper that weighs it."""
+    """Failures injected inside a tool, before the activity wrapper classifies them."""
 
     @staticmethod
-    def refuse(words: str) -> NoReturn:
-        """See base class."""
-        raise Refused(words)
+    def refuse(message: str) -> NoReturn:
+        raise Refused(message)
 
     @staticmethod
-    def lose(words: str) -> NoReturn:
-        """See base class."""
-        raise _Unheard(words)
+    def lose(message: str) -> NoReturn:
+        raise _Unheard(message)
 
 
 class _Unheard(StatedEvidence):
     evidence = UNKNOWN.after(_SOON)
 
 
-def _name(step: Step, order: object) -> str:
-    """What a report calls the step, or would."""
-    if isinstance(order, UndoOrder):
-        return f"undo of {order.step.removesuffix('#1')}"
-    if isinstance(order, ForwardOrder):
-        return order.step.removesuffix("#1")
+def _name(step: Step, params: object) -> str:
+    """Return the step's name in the style of a saga report."""
+    if isinstance(params, UndoOrder):
+        return f"undo of {params.step.removesuffix('#1')}"
+    if isinstance(params, ForwardOrder):
+        return params.step.removesuffix("#1")
     return f"{step.place}{numbered(step.activity, step.number)}"
 
 
 def numbered(name: str, number: int) -> str:
-    """A name with its number, where it is not the first."""
+    """Append `#number` to a name, except for the first occurrence."""
     return f"{name}#{number}" if number > 1 else name

@@ -1,4 +1,4 @@
-"""Finds each step of a workflow by an interceptor of the worker, so that nothing in the application changes."""
+"""A worker interceptor that identifies steps and injects faults without changes to the application."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _HEADER = "rescind-testing-place"
 
 
 class StepFinder(Interceptor):
-    """Worker interceptor: counts the steps of each workflow, and gives the runs that it knows their trouble."""
+    """Numbers each workflow's activities and passes their attempts to the run's `FaultInjector`."""
 
     def __init__(self) -> None:
         self.runs: dict[str, Run] = {}
@@ -45,7 +45,7 @@ class StepFinder(Interceptor):
         input: WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter name)
     ) -> type[WorkflowInboundInterceptor]:
         """See base class."""
-        return type("_CountedHere", (_Counted,), {"runs": self.runs})
+        return type("_BoundNumberingInbound", (_Counted,), {"runs": self.runs})
 
 
 class _InActivity(ActivityInboundInterceptor):
@@ -55,17 +55,17 @@ class _InActivity(ActivityInboundInterceptor):
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         header = input.headers.get(_HEADER)
-        root, place, number = json.loads(header.data) if header else ("", "", 0)
-        run, order = self._runs.get(root), next(iter(input.args), None)
-        if run is None or _is_errand(order):
+        root, workflow_path, number = json.loads(header.data) if header else ("", "", 0)
+        run, params = self._runs.get(root), next(iter(input.args), None)
+        if run is None or _is_errand(params):
             return await super().execute_activity(input)
-        step = Step(place, activity.info().activity_type, number)
-        return await run.attempt(step, order, lambda: super(_InActivity, self).execute_activity(input))
+        step = Step(workflow_path, activity.info().activity_type, number)
+        return await run.attempt(step, params, lambda: super(_InActivity, self).execute_activity(input))
 
 
-def _is_errand(order: object) -> bool:
-    """Whether an activity is one of Rescind's own, which does nothing in the outside world."""
-    return type(order).__module__.startswith("rescind.") and not isinstance(order, ForwardOrder | UndoOrder)
+def _is_errand(params: object) -> bool:
+    """Return whether the input belongs to an internal Rescind activity, which has no external effect."""
+    return type(params).__module__.startswith("rescind.") and not isinstance(params, ForwardOrder | UndoOrder)
 
 
 class _Counted(WorkflowInboundInterceptor):
@@ -80,13 +80,13 @@ class _Counted(WorkflowInboundInterceptor):
         if header is None:
             self._counting.root = workflow.info().workflow_id
         else:
-            self._counting.root, self._counting.place, counted = json.loads(header.data)
-            self._counting.counted.update(counted)
+            self._counting.root, self._counting.place, counts = json.loads(header.data)
+            self._counting.counted.update(counts)
         return await super().execute_workflow(input)
 
 
 class _Counting(WorkflowOutboundInterceptor):
-    """Gives each activity and child workflow its number among those of its type, by a header."""
+    """Numbers activities and child workflows by type, and passes the number in a header."""
 
     def __init__(self, next: WorkflowOutboundInterceptor, runs: Mapping[str, Run]) -> None:  # noqa: A002  (Temporal's own parameter name)
         super().__init__(next)
@@ -110,17 +110,19 @@ class _Counting(WorkflowOutboundInterceptor):
         input.headers = self._with(input.headers, self.place, self.counted)
         super().continue_as_new(input)
 
-    def _prepare(self, given: StartActivityInput | StartLocalActivityInput) -> None:
-        step = Step(self.place, given.activity, self._number(given.activity))
-        given.headers = self._with(given.headers, self.place, step.number)
+    def _prepare(self, options: StartActivityInput | StartLocalActivityInput) -> None:
+        step = Step(self.place, options.activity, self._number(options.activity))
+        options.headers = self._with(options.headers, self.place, step.number)
         if run := self._runs.get(self.root):
-            order = next(iter(given.args), None)
-            given.start_to_close_timeout = run.within(step, given.start_to_close_timeout, order)
+            params = next(iter(options.args), None)
+            options.start_to_close_timeout = run.within(step, options.start_to_close_timeout, params)
 
     def _number(self, name: str) -> int:
         self.counted[name] += 1
         return self.counted[name]
 
-    def _with(self, headers: Mapping[str, Payload], place: str, rest: object) -> dict[str, Payload]:
-        told = json.dumps([self.root, place, rest]).encode()
-        return {**headers, _HEADER: Payload(metadata={"encoding": b"binary/plain"}, data=told)}
+    def _with(
+        self, headers: Mapping[str, Payload], workflow_path: str, numbering: object
+    ) -> dict[str, Payload]:
+        data = json.dumps([self.root, workflow_path, numbering]).encode()
+        return {**headers, _HEADER: Payload(metadata={"encoding": b"binary/plain"}, data=data)}

@@ -1,4 +1,4 @@
-"""What a check of a whole saga has shown, point by point, and whether each is right."""
+"""The results of `check_saga`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rescind.testing.saga._faults import Fault
 
 
 class Found(StrEnum):
-    """How the world was found after a run; the first three are right."""
+    """The verdict for one run. `DONE`, `CLEAN` and `TOLD` pass."""
 
     DONE = "all of it is done"
     CLEAN = "nothing is left"
@@ -24,21 +24,33 @@ class Found(StrEnum):
     UNREACHED = "the trouble was never reached: nothing is shown"
     OTHER = "another step has failed by itself: nothing is shown"
 
+    @property
+    def label(self) -> str:
+        """The description shown in reports."""
+        return _VERDICT_LABELS[self]
 
+
+_VERDICT_LABELS = {
+    Found.DONE: "all effects applied",
+    Found.CLEAN: "no effects remain",
+    Found.TOLD: "reported",
+    Found.SILENT: "not reported",
+    Found.DIFFERENT: "completed, but differs from the baseline",
+    Found.RUNNING: "the workflow did not finish",
+    Found.UNREACHED: "inconclusive, the fault was never triggered",
+    Found.OTHER: "inconclusive, another step failed",
+}
 _LONGEST = 100
-"""Characters of an error's words in a table; `Point.ended` has all of them."""
-
-
 RIGHT = frozenset({Found.DONE, Found.CLEAN, Found.TOLD})
 
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """Something that is other than before the run, and whose it is.
+    """A change in external state that remains after a run.
 
     Attributes:
-        what: What has come, or is gone.
-        whose: The step after which it was seen; several where they were under way side by side.
+        what: The item that was added or removed.
+        whose: The step after which the change appeared, or several if they ran concurrently.
     """
 
     what: str
@@ -50,17 +62,17 @@ class Left:
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One run with one trouble.
+    """The result of one run with one injected fault.
 
     Attributes:
-        step: The step in which it was planted; empty where it is the whole saga.
-        fault: What was planted.
-        after: Where the step is an undo: the step that had failed before it.
-        ended: How the workflow has ended, with its error's words.
-        left: What stands, or is missing, afterwards.
-        seconds: How long it took.
-        found: How the world was found.
-        why: More words on it; may be empty.
+        step: The step that received the fault. Empty if the fault applies to the whole saga.
+        fault: The injected fault.
+        after: If `step` is an undo, the step whose failure triggered it.
+        ended: The workflow's final status and error message.
+        left: The remaining changes in external state.
+        seconds: Duration of the run.
+        found: The verdict.
+        why: Details of the verdict. May be empty.
     """
 
     step: str
@@ -74,41 +86,41 @@ class Point:
 
     @property
     def is_right(self) -> bool:
-        """Whether all is done, nothing is left, or people are told what is left and whose it is."""
+        """Whether the run passed: all effects are applied, none remain, or the remaining ones were reported."""
         return self.found in RIGHT
 
     @property
     def trouble(self) -> str:
-        """What went wrong, in words."""
+        """A description of the fault and its location."""
         if not self.step:
-            return self.fault.value
-        return f"{self.step}: {self.fault.value}{f', after {self.after} has failed' if self.after else ''}"
+            return self.fault.label
+        return f"{self.step}: {self.fault.label}{f', after {self.after} failed' if self.after else ''}"
 
     @property
     def stands(self) -> str:
-        """What became of the world, in words."""
-        listed = ", ".join(map(str, self.left))
-        words = {Found.DONE: "all of it is done", Found.CLEAN: "nothing is left"}
-        told = words.get(self.found) or (f"{listed}: {self.found.value}" if listed else self.found.value)
-        return f"{told} ({self.why})" if self.why else told
+        """A description of the final external state."""
+        summary = self.found.label
+        if self.left and self.found not in (Found.DONE, Found.CLEAN):
+            summary = f"{', '.join(map(str, self.left))}: {summary}"
+        return f"{summary} ({self.why})" if self.why else summary
 
     @property
     def in_words(self) -> tuple[str, str, str]:
-        """What went wrong, what became of the world, and how the workflow has ended."""
+        """The fault, final state and truncated workflow status, as table cells."""
         ended = self.ended if len(self.ended) <= _LONGEST else f"{self.ended[:_LONGEST]}..."
         return self.trouble, self.stands, ended
 
 
 @dataclass(frozen=True, slots=True)
 class SagaCheck:
-    """What became of a saga at every point at which something can go wrong; `print` shows it as a table.
+    """The results of all fault injection runs. `str()` formats them as a table.
 
     Attributes:
-        workflow: The workflow's name.
-        steps: Its steps without trouble, in their order.
-        made: What it makes in the world.
-        points: Each point.
-        seconds: How long the check took.
+        workflow: The workflow type.
+        steps: The baseline run's steps, in order.
+        made: The baseline run's effects.
+        points: The result of each faulted run.
+        seconds: Total duration.
     """
 
     workflow: str
@@ -119,16 +131,12 @@ class SagaCheck:
 
     @property
     def wrong(self) -> tuple[Point, ...]:
-        """The points at which something is left that nobody speaks of, and those that have shown nothing."""
-        return tuple(each for each in self.points if not each.is_right)
+        """The runs that failed or were inconclusive."""
+        return tuple(point for point in self.points if not point.is_right)
 
     def require(self) -> Self:
-        """Answer with the check itself.
-
-        Raises:
-            SagaNotWhole: A point is wrong.
-        """
-        __tracebackhide__ = True  # pytest then ends at the line of the test
+        """Return this result, or raise `SagaNotWhole` if any run failed or was inconclusive."""
+        __tracebackhide__ = True  # makes pytest point at the calling test
         if self.wrong:
             raise SagaNotWhole(self)
         return self
@@ -137,45 +145,43 @@ class SagaCheck:
         return "\n".join([*table(self.points), self._sum])
 
     def as_markdown(self) -> str:
-        """The same as a table for a page."""
+        """Return the results as a Markdown table."""
         rows = [
             " | ".join(
-                ["", "" if each.is_right else "**wrong**", *map(in_markdown, each.in_words), ""]
+                ["", "" if point.is_right else "**failed**", *map(in_markdown, point.in_words), ""]
             ).strip()
-            for each in self.points
+            for point in self.points
         ]
-        head = ["| | what goes wrong | what stands | the workflow |", "|---|---|---|---|"]
+        head = ["| | Fault | External state | Workflow status |", "|---|---|---|---|"]
         return "\n".join([*head, *rows, "", self._sum, ""])
 
     @property
     def _sum(self) -> str:
-        right = len(self.points) - len(self.wrong)
-        return (
-            f"{self.workflow}: {right} of {len(self.points)} points are right, tried in {self.seconds:.0f} s"
-        )
+        passed = len(self.points) - len(self.wrong)
+        return f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
 
 
 def table(points: Sequence[Point]) -> list[str]:
-    """One line for each point."""
-    width = max((len(each.trouble) for each in points), default=0)
+    """Format one line per run."""
+    width = max((len(point.trouble) for point in points), default=0)
     return [
-        f"{'ok ' if each.is_right else 'BAD'} {trouble:{width}} {each.seconds:5.1f} s  {stands}  [{ended}]"
-        for each in points
-        for trouble, stands, ended in [each.in_words]
+        f"{'ok ' if point.is_right else 'BAD'} {fault:{width}} {point.seconds:5.1f} s  {state}  [{status}]"
+        for point in points
+        for fault, state, status in [point.in_words]
     ]
 
 
 class SagaNotWhole(RescindError, AssertionError):
-    """A saga leaves something behind of which nobody speaks. `check` has all points."""
+    """A saga failed at least one fault injection run. `check` holds all results."""
 
     def __init__(self, check: SagaCheck) -> None:
-        listed = "\n".join(table(check.wrong))
+        rows = "\n".join(table(check.wrong))
         super().__init__(
-            f"{check.workflow} is wrong at {len(check.wrong)} of {len(check.points)} points:\n{listed}\n"
-            "What these runs have left stands in the world that the check was given"
+            f"{check.workflow} failed at {len(check.wrong)} of {len(check.points)} fault points:\n{rows}\n"
+            "The effects of these runs remain in the test system"
         )
         self.check = check
 
 
 class SagaNotTried(RescindError):
-    """A saga could not be tried: the run without trouble does not show what it does."""
+    """The baseline run failed or had no observable effect, so no faults were injected."""

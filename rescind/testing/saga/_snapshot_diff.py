@@ -1,4 +1,4 @@
-"""What a world's snapshot holds, fact by fact, so that two of them can be told apart in words."""
+"""Flattens and compares snapshots of external state."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from typing import Any, TypeAlias, cast
 from pydantic import BaseModel
 
 Facts: TypeAlias = Counter[str]
-"""How often each fact holds; one that stands twice is seen to."""
+"""A multiset, so that duplicated effects are detected."""
 
 
 def facts(snapshot: object) -> Facts:
-    """The facts of a snapshot: of a mapping each value under its name, of a list or a set each item."""
+    """Flatten a snapshot into one string per mapping value or collection item."""
     return Counter(_told(snapshot, ""))
 
 
 def changes(before: Facts, after: Facts) -> tuple[str, ...]:
-    """What has come, and what is gone, in words; empty if and only if nothing has changed."""
-    gone = (f"{each} is gone" for each in (before - after).elements())
-    return (*sorted((after - before).elements()), *sorted(gone))
+    """Describe the added and removed entries. The result is empty only if nothing changed."""
+    removed = (f"{item} is gone" for item in (before - after).elements())
+    return (*sorted((after - before).elements()), *sorted(removed))
 
 
-def _told(value: Any, name: str) -> Iterator[str]:
+def _told(value: Any, prefix: str) -> Iterator[str]:
     if isinstance(value, BaseModel):
         value = value.model_dump()
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
         value = dataclasses.asdict(value)
     if isinstance(value, Mapping):
-        for key, inner in cast("Mapping[object, object]", value).items():
-            yield from _told(inner, f"{name}{key}: ")
+        for key, child in cast("Mapping[object, object]", value).items():
+            yield from _told(child, f"{prefix}{key}: ")
     elif isinstance(value, list | tuple | AbstractSet):
-        yield from (f"{name}{each}" for each in cast("list[object]", value))
+        yield from (f"{prefix}{item}" for item in cast("list[object]", value))
     else:
-        yield f"{name}{value}"
+        yield f"{prefix}{value}"

@@ -1,4 +1,4 @@
-"""How a workflow under test has ended, and what its error says of what is left."""
+"""Waits for the workflow under test and extracts its saga report."""
 
 from __future__ import annotations
 
@@ -40,45 +40,38 @@ _WITHOUT_WORDS: dict[type[BaseException], WorkflowExecutionStatus] = {
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """How a workflow has ended; RUNNING is one that has not.
-
-    Attributes:
-        status: Temporal's status of it.
-        error: Its error's words.
-        report: What Rescind tells of the saga; None where it has told nothing.
-        regretted: Whether it was undone after its success.
-    """
+    """A workflow's final status, error message and saga report. `RUNNING` means that the wait timed out."""
 
     status: WorkflowExecutionStatus
     error: str = ""
     report: SagaReport | None = None
-    regretted: bool = False
+    undone_after_commit: bool = False
 
     @property
     def is_undone(self) -> bool:
-        """Whether the workflow has taken its saga back, however it has ended."""
+        """Whether the saga was unwound, regardless of the workflow's status."""
         undone = (Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE)
         return self.report is not None and self.report.outcome in undone
 
     @property
     def left(self) -> tuple[str, ...]:
-        """The steps of which the report says that something is left, or perhaps."""
+        """The steps whose effects may remain, according to the report."""
         if self.report is None:
             return ()
-        differs = (Grade.EQUIVALENT, Grade.RESIDUE)
+        inexact = (Grade.EQUIVALENT, Grade.RESIDUE)
         residue = [
-            each for each in self.report.steps if each.restoration and each.restoration.grade in differs
+            item for item in self.report.steps if item.restoration and item.restoration.grade in inexact
         ]
-        return tuple(each.step.removesuffix("#1") for each in [*self.report.left, *residue])
+        return tuple(item.step.removesuffix("#1") for item in [*self.report.left, *residue])
 
     @property
     def beside(self) -> tuple[str, ...]:
-        """The activities and workflows of which the report says that they ran and have no undo."""
+        """The activities and child workflows that ran without an undo, according to the report."""
         return tuple(self.report.beside) if self.report else ()
 
     @property
     def is_from_outside(self) -> bool:
-        """Whether the workflow's own code could not clean up."""
+        """Whether the workflow was closed without a chance to clean up."""
         return self.status in (WorkflowExecutionStatus.TERMINATED, WorkflowExecutionStatus.TIMED_OUT)
 
     @property
@@ -86,24 +79,26 @@ class End:
         """The status and the error."""
         return f"{self.status.name}: {self.error}" if self.error else self.status.name
 
-    def then(self, undo: End, *, regretted: bool) -> End:
-        """The same once another workflow has undone it."""
-        went_well = undo.status is WorkflowExecutionStatus.COMPLETED
-        return End(self.status, "" if went_well else f"its undo {undo.words}", undo.report, regretted)
+    def then(self, undo: End, *, undone_after_commit: bool) -> End:
+        """Combine this outcome with that of the undo workflow."""
+        succeeded = undo.status is WorkflowExecutionStatus.COMPLETED
+        return End(
+            self.status, "" if succeeded else f"undo workflow {undo.words}", undo.report, undone_after_commit
+        )
 
     def names(self, steps: tuple[str, ...]) -> bool:
-        """Whether the report names one of these steps; where none is known, whether it names any."""
+        """Return whether the report mentions one of these steps, or any step if `steps` is empty."""
         if not steps:
             return bool(self.left or self.beside)
-        known = [each.removeprefix("undo of ") for each in steps]
-        names = {name.partition("#")[0] for step in known for name in step.split("/")}
+        base_names = [item.removeprefix("undo of ") for item in steps]  # added by `_format_step_name`
+        names = {name.partition("#")[0] for step in base_names for name in step.split("/")}
         return bool(names & set(self.beside)) or any(
-            f"{step}/".startswith(f"{each}/") for step in known for each in self.left
+            f"{step}/".startswith(f"{item}/") for step in base_names for item in self.left
         )
 
 
 async def end_of(handle: WorkflowHandle[Any, Any], seconds: float) -> End:
-    """Wait for the end of a workflow, for so long."""
+    """Wait up to `seconds` for the workflow to close."""
     try:
         async with asyncio.timeout(seconds):
             result = await handle.result()
@@ -114,14 +109,14 @@ async def end_of(handle: WorkflowHandle[Any, Any], seconds: float) -> End:
         if status := _WITHOUT_WORDS.get(type(cause)):
             return End(status)
         if isinstance(cause, ApplicationError):
-            told = _report(next(iter(cause.details), None))
-            return End(WorkflowExecutionStatus.FAILED, cause.message, told)
+            report = _report(next(iter(cause.details), None))
+            return End(WorkflowExecutionStatus.FAILED, cause.message, report)
         return End(WorkflowExecutionStatus.FAILED, deepest(cause))
     return End(WorkflowExecutionStatus.COMPLETED, report=_report(result))
 
 
 async def with_report(end: End, handle: WorkflowHandle[Any, Any]) -> End:
-    """The same with what the workflow, which has ended, tells of its saga; its error may say nothing of it."""
+    """Query a closed workflow for its saga report if its result or error had none."""
     if end.report is not None or end.status is WorkflowExecutionStatus.RUNNING:
         return end
     with suppress(WorkflowQueryFailedError, RPCError):
@@ -132,16 +127,16 @@ async def with_report(end: End, handle: WorkflowHandle[Any, Any]) -> End:
 async def taken_back(
     client: Client, handle: WorkflowHandle[Any, Any], queue: str, *, committed: bool
 ) -> WorkflowHandle[object, SagaReport]:
-    """Start the undo of a saga whose workflow has ended; the sweeper would do so within a minute."""
+    """Start undoing a closed workflow's saga, instead of waiting up to a minute for the sweeper."""
     saga = f"{handle.id}/{handle.first_execution_run_id}"
-    order = UndoSagaOrder(
-        saga=saga, who="check_saga", why="tried by a test", committed=committed, task_queue=queue
+    params = UndoSagaOrder(
+        saga=saga, who="check_saga", why="fault injection test", committed=committed, task_queue=queue
     )
-    return await start_undo(client, order, join=True)
+    return await start_undo(client, params, join=True)
 
 
-def _report(said: object) -> SagaReport | None:
+def _report(value: object) -> SagaReport | None:
     try:
-        return SagaReport.model_validate(said)
+        return SagaReport.model_validate(value)
     except ValidationError:
         return None
