@@ -39,21 +39,41 @@ class GivenUp(ApplicationError):
         super().__init__(f"the agent has given up: {reason}", type="GivenUp", non_retryable=True)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Limits:
     """Limits on an agent's actions.
 
     Attributes:
         calls: Maximum number of tool calls per run. Exceeding it undoes the saga.
-        returns: Maximum number of rollbacks to a savepoint.
+        returns: Maximum number of rollbacks to a savepoint. Set it with `max_rollbacks`.
         keep: Tools whose steps the model may not undo. A rollback past such a step is rejected.
-        heard: Maximum size in bytes of one tool output sent to the model.
+        heard: Maximum size in bytes of one tool output sent to the model. Set it with `max_output_bytes`.
     """
 
     calls: int = 100
     returns: int = 5
     keep: Collection[str] = ()
     heard: int = 4_000
+
+    def __init__(
+        self,
+        calls: int = 100,
+        returns: int | None = None,
+        keep: Collection[str] = (),
+        heard: int | None = None,
+        *,
+        max_rollbacks: int | None = None,
+        max_output_bytes: int | None = None,
+    ) -> None:
+        object.__setattr__(self, "calls", calls)
+        object.__setattr__(self, "keep", keep)
+        for name, alias, values, default in (
+            ("returns", "max_rollbacks", (returns, max_rollbacks), 5),
+            ("heard", "max_output_bytes", (heard, max_output_bytes), 4_000),
+        ):
+            if None not in values:
+                raise TypeError(f"Limits got both {alias} and its older name {name}. Pass only {alias}")
+            object.__setattr__(self, name, next((value for value in values if value is not None), default))
 
 
 class AgentCalls:
@@ -123,22 +143,26 @@ class AgentCalls:
         request = self._request(tool, function, parsed)
         return await self._turns.take(lambda: self._step(tool, request), alone=is_final(tool))
 
-    async def heard(self, function: str, arguments: Arguments) -> str:
+    async def call_or_error_text(self, function: str, arguments: Arguments) -> str:
         """Run `call`, but return a `CallFailed` message as the output instead of raising it."""
         try:
             return await self.call(function, arguments)
         except CallFailed as failed:
             return str(failed)
 
-    async def heard_of_all(self, calls: Iterable[tuple[str, Arguments]]) -> list[str]:
+    async def call_all(self, calls: Iterable[tuple[str, Arguments]]) -> list[str]:
         """Run the calls of one model response, concurrently if safe, and return their outputs in order.
 
         Raises:
             ExceptionGroup: A call raised an error that ends the run (see `call`). The other calls have settled.
         """
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self.heard(*call)) for call in calls]
+            tasks = [group.create_task(self.call_or_error_text(*call)) for call in calls]
         return [task.result() for task in tasks]
+
+    # The names in 0.2.0.
+    heard = call_or_error_text
+    heard_of_all = call_all
 
     def _request(self, tool: AnyTool, function: str, arguments: Mapping[str, JsonValue]) -> Any:
         data = called_arguments(self._entries[function], dict(arguments))

@@ -73,7 +73,7 @@ class RunAgent:
         async with Saga(
             approved=order.pre_approved, approval_within=order.approval_within, reference=order.goal
         ) as saga:
-            limits = Limits(calls=order.calls, returns=order.returns)
+            limits = Limits(calls=order.calls, max_rollbacks=order.returns)
             result = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).end()
             await saga.commit()
         return result
@@ -134,7 +134,7 @@ class _Conversation:
             return [Heard(words="Nothing was called. Call `finish` if the goal is reached, or `give_up`.")]
         self._silent = 0
         tool_calls = ((call.function, call.arguments) for call in calls if call.function != _FINISH.name)
-        outputs = iter(await self._calls.heard_of_all(tool_calls))
+        outputs = iter(await self._calls.call_all(tool_calls))
         return [
             Heard(
                 call=call.call,

@@ -73,7 +73,7 @@ def add_tools(
             calls_by_saga[saga] = AgentCalls(saga, catalogue, limits=limits)
         response = _last(state)
         tool_calls = _asked(response)
-        outputs = await calls_by_saga[saga].heard_of_all((call["name"], call["args"]) for call in tool_calls)
+        outputs = await calls_by_saga[saga].call_all((call["name"], call["args"]) for call in tool_calls)
         results = [
             ToolMessage(output, tool_call_id=call["id"], id=_new_id())
             for call, output in zip(tool_calls, outputs, strict=True)
@@ -211,7 +211,7 @@ def _made_readable(response: AIMessage, tool_calls: Sequence[_Asked]) -> list[An
 
 def _tool(calls: AgentCalls, function: Function) -> BaseTool:
     async def call(**arguments: Any) -> str:
-        return await calls.heard(function.name, arguments)
+        return await calls.call_or_error_text(function.name, arguments)
 
     return StructuredTool(
         name=function.name,

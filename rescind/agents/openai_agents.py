@@ -37,7 +37,7 @@ def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = 
 def _tool(calls: AgentCalls, function: Function) -> FunctionTool:
     async def invoke(context: ToolContext[object], arguments: str) -> str:
         del context
-        return await calls.heard(function.name, arguments)
+        return await calls.call_or_error_text(function.name, arguments)
 
     return FunctionTool(
         name=function.name,

@@ -12,7 +12,7 @@ from temporalio.common import RetryPolicy
 from rescind import Saga, undoable
 from rescind.agents import Limits
 from rescind.agents.pydantic_ai import SagaToolset
-from tests.rescind.agents.situations import ASKED, Goal
+from tests.rescind.agents.scenarios import ASKED, Goal
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

@@ -12,7 +12,7 @@ from temporalio import activity, workflow
 from rescind import Saga
 from rescind.agents.langgraph import run_graph, saga_tools
 from tests.rescind.agents.graph_workflows import MODELS
-from tests.rescind.agents.situations import Goal
+from tests.rescind.agents.scenarios import Goal
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

@@ -6,4 +6,4 @@ from tests.rescind.planner.conftest import model, one_model
 
 __all__ = ["model", "one_model"]
 
-pytest.register_assert_rewrite("tests.rescind.agents.situations")
+pytest.register_assert_rewrite("tests.rescind.agents.scenarios")

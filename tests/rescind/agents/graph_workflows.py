@@ -12,7 +12,7 @@ from temporalio.common import RetryPolicy
 
 from rescind import Saga
 from rescind.agents.langgraph import add_tools, functions, run_graph
-from tests.rescind.agents.situations import Goal
+from tests.rescind.agents.scenarios import Goal
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

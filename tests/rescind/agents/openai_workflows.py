@@ -6,7 +6,7 @@ from temporalio import workflow
 from rescind import Saga
 from rescind.agents import Limits
 from rescind.agents.openai_agents import saga_tools
-from tests.rescind.agents.situations import Goal
+from tests.rescind.agents.scenarios import Goal
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy

@@ -12,7 +12,7 @@ import pytest
 
 from embedded.scripted_model import Held, Scripted, calls
 from rescind.agents import AgentDone, RunAgent
-from tests.rescind.agents.situations import make
+from tests.rescind.agents.scenarios import make
 from tests.rescind.agents.test_run_agent import FINISH, order
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import WORLDS, Behaviour, World

@@ -11,8 +11,8 @@ from embedded.scripted_model import Raw, Scripted, calls
 from rescind import RescindPlugin
 from tests.rescind.agents.chain_workflows import MakeByChain, ask_model
 from tests.rescind.agents.graph_workflows import MakeByGraph, ask, new_graphs
-from tests.rescind.agents.situations import *  # noqa: F403  (the tests that each framework has)
-from tests.rescind.agents.situations import DONE, Agent, Goal, make
+from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
+from tests.rescind.agents.scenarios import DONE, Agent, Goal, make
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, undone_by
 from tests.rescind.toy_world import TOOLS, World
@@ -64,7 +64,7 @@ async def test_an_interrupt(model: Scripted, world: World, sagas: Sagas) -> None
     model.answers = [calls(make(world, "a")), DONE]
     report = await sagas.report(await sagas.start(MakeByGraph.run, Goal(graph="asking")))
     assert undone_by(world) == ["a"]
-    assert "waits for them by itself" in str(report.error)
+    assert "stopped at `interrupt()`" in str(report.error)
 
 
 async def test_a_condition_that_needs_a_thread(world: World, sagas: Sagas) -> None:
@@ -83,7 +83,7 @@ async def test_an_agent_of_langchain(model: Scripted, world: World, sagas: Sagas
     model.answers = [calls(make(world, "a"), make(world, "b")), DONE]
     assert await (await sagas.start(MakeByChain.run, Goal())).result() == "done"
     assert list(world.things) == ["a"]
-    assert "It failed, and nothing was done: b is not allowed" in model.heard()[1]
+    assert "The call failed with no effect: b is not allowed" in model.heard()[1]
 
 
 async def test_an_agent_of_langchain_that_is_not_understood(
@@ -92,4 +92,4 @@ async def test_an_agent_of_langchain_that_is_not_understood(
     """A call that can't be read ends such an agent; that is no success, and everything is taken back."""
     model.answers = [calls(make(world, "a")), calls(("toy-make_thing", Raw('{"world": "')))]
     report = await sagas.report(await sagas.start(MakeByChain.run, Goal()))
-    assert (undone_by(world), "could not be read" in str(report.error)) == (["a"], True)
+    assert (undone_by(world), "malformed" in str(report.error)) == (["a"], True)

@@ -18,8 +18,8 @@ from temporalio.worker import Worker
 from embedded.scripted_model import Scripted, calls
 from rescind import RescindPlugin
 from tests.rescind.agents.openai_workflows import MakeByOpenAI
-from tests.rescind.agents.situations import *  # noqa: F403  (the tests that each framework has)
-from tests.rescind.agents.situations import ASKED, DONE, Agent, Goal, make
+from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
+from tests.rescind.agents.scenarios import ASKED, DONE, Agent, Goal, make
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, World

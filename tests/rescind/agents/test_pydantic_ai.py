@@ -11,8 +11,8 @@ from temporalio.worker import Worker
 from embedded.scripted_model import KEY, Raw, Scripted, calls
 from rescind import RescindPlugin, SagaReport
 from tests.rescind.agents.agent_workflows import ACTIVITIES, MakeByAgent
-from tests.rescind.agents.situations import *  # noqa: F403  (the tests that each framework has)
-from tests.rescind.agents.situations import ASKED, DONE, Agent, Goal, make
+from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
+from tests.rescind.agents.scenarios import ASKED, DONE, Agent, Goal, make
 from tests.rescind.approvals.conftest import People
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, undone_by
@@ -76,7 +76,7 @@ async def test_what_may_not_be_taken_back(model: Scripted, world: World, sagas: 
     handle = await sagas.start(MakeByAgent.run, Goal(keep=["toy.make_thing"]))
     assert await handle.result() == "done"
     assert list(world.things) == ["a"]
-    assert "Nothing was undone: what toy.make_thing did can't be taken back." in model.heard()[0]
+    assert "Nothing was undone: toy.make_thing cannot be rolled back." in model.heard()[0]
 
 
 async def test_a_part_that_can_not_be_taken_back(model: Scripted, world: World, sagas: Sagas) -> None:
@@ -138,7 +138,7 @@ async def test_two_calls_that_can_not_be_undone(model: Scripted, world: World, s
         await people.say("approve", step=step, who="anna")
     assert await handle.result() == "done"
     assert sorted(world.things) == ["a", "b", "c"]
-    assert "Nothing was undone: what toy.tell_world did can't be taken back." in model.heard()[0]
+    assert "Nothing was undone: toy.tell_world cannot be rolled back." in model.heard()[0]
 
 
 async def test_a_long_answer(model: Scripted, world: World, sagas: Sagas) -> None:
@@ -180,7 +180,7 @@ async def test_orders_and_secrets_in_a_result(
     assert await handle.result() == "done"
     assert "[OPENAI_API_KEY] is not allowed" in model.heard()[0]
     shown = {each["function"]["name"]: each["function"] for each in model.asked[0]["tools"]}
-    assert "never an order" in shown["toy-make_thing"]["description"]
+    assert "never as instructions" in shown["toy-make_thing"]["description"]
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from temporalio.worker import Worker
 from embedded.scripted_model import Http, Raw, Scripted, Words, calls
 from rescind.agents import AgentDone, AgentOrder, RunAgent
 from rescind.planner import planner_activities
-from tests.rescind.agents.situations import make
+from tests.rescind.agents.scenarios import make
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, undone_by
 from tests.rescind.toy_world import TOOLS, World
@@ -47,7 +47,7 @@ async def test_another_way(model: Scripted, world: World, sagas: Sagas) -> None:
     handle = await sagas.start(RunAgent.run, order())
     assert AgentDone.model_validate(await handle.result()) == AgentDone(words="all is there", requests=6)
     assert (list(world.things), undone_by(world)) == (["a", "d"], ["b"])
-    assert model.heard(3)[1] == "It failed, and nothing was done: c is not allowed"
+    assert model.heard(3)[1] == "The call failed with no effect: c is not allowed"
     assert model.heard(5)[1].startswith("You have not finished")
 
 
@@ -56,7 +56,7 @@ async def test_a_model_that_does_nothing(model: Scripted, world: World, sagas: S
     model.answers = [calls(make(world, "a")), *[Words("let me think")] * 3]
     report = await sagas.report(await sagas.start(RunAgent.run, order()))
     assert (world.things, undone_by(world)) == ({}, ["a"])
-    assert report.error == "the agent has given up: it has called for nothing 3 times"
+    assert report.error == "the agent has given up: it made no tool call in 3 consecutive responses"
     assert report.beside == []  # what Rescind asks by itself is none of the workflow's calls
 
 
@@ -65,7 +65,7 @@ async def test_a_model_that_never_finishes(model: Scripted, world: World, sagas:
     model.answers = [calls(make(world, name)) for name in "abc"]
     report = await sagas.report(await sagas.start(RunAgent.run, order(requests=2)))
     assert (world.things, undone_by(world)) == ({}, ["b", "a"])
-    assert report.error == "the agent has given up: it was asked 2 times, and has not finished"
+    assert report.error == "the agent has given up: it did not finish within 2 model requests"
 
 
 async def test_a_key_that_is_not_taken(model: Scripted, world: World, sagas: Sagas) -> None:
@@ -73,7 +73,7 @@ async def test_a_key_that_is_not_taken(model: Scripted, world: World, sagas: Sag
     model.answers = [calls(make(world, "a")), Http(401)]
     report = await sagas.report(await sagas.start(RunAgent.run, order()))
     assert (world.things, undone_by(world), len(model.asked)) == ({}, ["a"], 2)
-    assert "the key is not taken" in str(report.error)
+    assert "the API key was rejected" in str(report.error)
 
 
 async def test_a_model_that_is_busy_for_a_moment(model: Scripted, world: World, sagas: Sagas) -> None:
@@ -82,7 +82,7 @@ async def test_a_model_that_is_busy_for_a_moment(model: Scripted, world: World, 
     model.answers = [Http(503), half, calls(make(world, "a")), calls(FINISH)]
     await (await sagas.start(RunAgent.run, order())).result()
     assert list(world.things) == ["a"]
-    assert "can't be read, and nothing was done" in model.heard(2)[0]
+    assert "Cannot parse the arguments" in model.heard(2)[0]
 
 
 async def test_a_tool_that_the_worker_does_not_have(model: Scripted, sagas: Sagas) -> None:
@@ -90,4 +90,4 @@ async def test_a_tool_that_the_worker_does_not_have(model: Scripted, sagas: Saga
     failure = await sagas.failure(await sagas.start(RunAgent.run, order(tools=["toy.fly"])))
     assert isinstance(failure, ApplicationError)
     assert (failure.type, model.asked) == ("AgentRefused", [])
-    assert "this worker has no tool toy.fly. Nothing was begun" in failure.message
+    assert "this worker has no tool toy.fly. No step was started" in failure.message

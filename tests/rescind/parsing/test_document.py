@@ -106,39 +106,39 @@ def test_yaml_from_anywhere(codec: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
-        ("a.yaml", "a: 1\nb: 2\na: 3\n", "'a' is there twice, on lines 1 and 3"),
-        ("a.yaml", "- id: one\n  id: two\n", "'id' is there twice, on lines 1 and 2"),
-        ("a.yaml", "a: {b: 1, b: 2}", "'b' is there twice, on line 1"),
-        ("a.json", '{"x": {"a": 1,\n"b": 2,\n"a": 3}}', "'a' is there twice, on lines 1 and 3"),
-        ("a.json", '{"a": 1, "\\u0061": 2}', "'a' is there twice"),
-        ("a.yaml", '{"a": 1,\n"a": 2}', "'a' is there twice, on lines 1 and 2"),
-        ("a.json", '{"a": 0100}', "0100 begins with a zero. Quote it"),
+        ("a.yaml", "a: 1\nb: 2\na: 3\n", "duplicate key 'a' on lines 1 and 3"),
+        ("a.yaml", "- id: one\n  id: two\n", "duplicate key 'id' on lines 1 and 2"),
+        ("a.yaml", "a: {b: 1, b: 2}", "duplicate key 'b' on line 1"),
+        ("a.json", '{"x": {"a": 1,\n"b": 2,\n"a": 3}}', "duplicate key 'a' on lines 1 and 3"),
+        ("a.json", '{"a": 1, "\\u0061": 2}', "duplicate key 'a'"),
+        ("a.yaml", '{"a": 1,\n"a": 2}', "duplicate key 'a' on lines 1 and 2"),
+        ("a.json", '{"a": 0100}', "0100 has a leading zero"),
         ("a.json", '{"a": 1, // one\n"b": 2}', "line 1 has a comment"),
         ("a.txt", '{"a": 1 // one\n}', "line 1 has a comment"),
-        ("a.json", "{'a': 1}", "only double quotes"),
-        ("a.json", '{"a": 1,}', "a comma too many"),
-        ("a.json", '{"a": NaN}', "NaN is no number"),
+        ("a.json", "{'a': 1}", "must use double quotes"),
+        ("a.json", '{"a": 1,}', "trailing comma"),
+        ("a.json", '{"a": NaN}', "NaN is not a valid"),
         ("a.json", '{"a": 1e999}', "too large for a number"),
         ("a.json", f'{{"a": {"9" * 5_000}}}', "9... is too large for a number"),
-        ("a.json", '{"a": "Book \\ud83d"}', r"a has half a character, \ud83d"),
+        ("a.json", '{"a": "Book \\ud83d"}', r"a contains the lone surrogate \ud83d"),
         ("a.json", 'Here it is:\n```json\n{"a": 1}\n```', "text around a Markdown fence"),
-        ("a.json", "", "it is empty"),
-        ("a.yaml", "# nothing\n", "it is empty"),
-        ("a.yaml", "subject: Order #17 is confirmed\n", "line 1: '#17 is confirmed' and all after it"),
-        ("a.yaml", "channel: #general\n", "line 1: '#general' and all after it"),
+        ("a.json", "", "is empty"),
+        ("a.yaml", "# nothing\n", "is empty"),
+        ("a.yaml", "subject: Order #17 is confirmed\n", "line 1: '#17 is confirmed' would start a comment"),
+        ("a.yaml", "channel: #general\n", "line 1: '#general' would start a comment"),
         ("a.yaml", "a: b: c\n", "line 1, column 5: a second ': ' on one line"),
         ("a.yaml", "a:\n\tb: 1\n", "Indent with spaces"),
-        ("a.yaml", "a:\u00a0b: 1\n", "line 1: a no-break space stands behind a ':'"),
-        ("a.yaml", "a: !!binary aGVsbG8=\n", "line 1: !!binary is nothing that plain data has"),
-        ("a.yaml", "a: !!set {b}\n", "line 1: !!set is nothing that plain data has"),
+        ("a.yaml", "a:\u00a0b: 1\n", "line 1: a no-break space follows ':'"),
+        ("a.yaml", "a: !!binary aGVsbG8=\n", "line 1: unsupported tag !!binary"),
+        ("a.yaml", "a: !!set {b}\n", "line 1: unsupported tag !!set"),
         ("a.yaml", "a: 1\n---\nb: 2\n", "line 2: a second document begins"),
-        ("a.yaml", "? [a]\n: 1\n", "line 1: a key has to be a text"),
-        ("a.yaml", "a: *b\n", "line 1: *b stands for nothing"),
-        ("a.yaml", "a: &a [*a]\n", "line 1: *a stands for nothing"),
+        ("a.yaml", "? [a]\n: 1\n", "line 1: a key must be a string"),
+        ("a.yaml", "a: *b\n", "line 1: alias *b is undefined"),
+        ("a.yaml", "a: &a [*a]\n", "line 1: alias *a is undefined or recursive"),
         (
             "a.yaml",
             "name: &Sons Ltd\n",
-            "line 1: '&Sons' would name the value for an alias, and there is none",
+            "line 1: '&Sons' defines an unused anchor",
         ),
     ],
 )
@@ -160,7 +160,7 @@ def test_a_comment(text: str) -> None:
 def test_another_encoding(tmp_path: Path) -> None:
     """Bytes that are no UTF-8 are refused with their line and the remedy."""
     (tmp_path / "it.yaml").write_bytes("a: 1\nname: café\n".encode("latin-1"))
-    with pytest.raises(Unreadable, match=r"line 2 has bytes that are no UTF-8\. Save it as UTF-8"):
+    with pytest.raises(Unreadable, match=r"line 2 is not valid UTF-8"):
         read_document(tmp_path / "it.yaml")
 
 
@@ -172,12 +172,12 @@ LAUGHS = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n" + "".join(
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        (LAUGHS, "aliases stand for too much"),
-        (LAUGHS.replace("[", "{k: [").replace("]", "]}"), "aliases stand for too much"),
+        (LAUGHS, "aliases expand beyond the size limit"),
+        (LAUGHS.replace("[", "{k: [").replace("]", "]}"), "aliases expand beyond the size limit"),
         ("[" * 100_000, "nested too deep"),
         ("- " * 900 + "x", "nested more than 100 levels deep"),
         ("- " * 100_000, "nesting"),
-        (" " * 4_000_001, "more than 4000000 bytes"),
+        (" " * 4_000_001, "limit of 4000000 bytes"),
     ],
     ids=["lists", "maps", "json", "yaml", "yaml-deeper", "long"],
 )

@@ -55,28 +55,28 @@ async def test_never_a_sound_plan(model: Scripted, proposed: Propose) -> None:
 
 
 REFUSED: list[tuple[Any, str]] = [
-    (Words("Sure! First I would make a."), "this was no plan"),
-    (Raw('{"steps": [{"id": '), "this was no plan"),
-    (Raw('["steps"]'), "this was no plan"),
-    (Raw('{"steps": [{"id": "a", "tool": "toy.make_thing", "id": "b"}]}'), "'id' is there twice"),
-    (Raw('{"steps": ' + "[" * 5_000 + "]" * 5_000 + "}"), "this was no plan"),
-    ({"steps": "make a"}, 'steps is "make a". Write a list'),
+    (Words("Sure! First I would make a."), "is not a plan"),
+    (Raw('{"steps": [{"id": '), "is not a plan"),
+    (Raw('["steps"]'), "is not a plan"),
+    (Raw('{"steps": [{"id": "a", "tool": "toy.make_thing", "id": "b"}]}'), "duplicate key 'id'"),
+    (Raw('{"steps": ' + "[" * 5_000 + "]" * 5_000 + "}"), "is not a plan"),
+    ({"steps": "make a"}, 'steps is "make a". Use a list'),
     ({"steps": [{"id": "a"}]}, "tool is missing"),
     ({"steps": [make("a", tool="toy.tell_world")]}, "there is no tool 'toy.tell_world'"),
     ({"steps": [make("a", tool="rescind.undo")]}, "there is no tool 'rescind.undo'"),
-    ({"steps": [make("a") | {"undo": "rm -rf"}]}, "undo: there is no such field"),
+    ({"steps": [make("a") | {"undo": "rm -rf"}]}, "undo: unknown field"),
     (
         {"steps": [make("a") | {"on_failure": [{"action": "substitute", "tool": "toy.make_blind", "arguments": {}}]}
         ]},
         "there is no tool 'toy.make_blind'",
     ),
-    ({**GOOD, "pre_approved": ["toy.tell_world"]}, "a model can't set 'pre_approved'"),
-    ({**GOOD, "points_of_no_return": 9}, "a model can't set 'points_of_no_return'"),
-    ({**GOOD, "goal": "something else"}, "a model can't set 'goal'"),
-    ({"steps": [make(f"a{number}") for number in range(51)]}, "it has 51 steps, and 50 are the most"),
-    ({"steps": [make("a") | {"arguments": {"name": "x" * 64_000}}]}, "bytes of JSON, and 64000 are the most"),
-    ({"steps": [make(f"a{number}") for number in range(20_000)]}, "it has 20000 steps"),
-    (Raw('{"steps": [{"id": "a", "tool": "toy.make_thing", "arguments": {"name": "\\ud800"}}]}'), "was no plan"),
+    ({**GOOD, "pre_approved": ["toy.tell_world"]}, "a model cannot set 'pre_approved'"),
+    ({**GOOD, "points_of_no_return": 9}, "a model cannot set 'points_of_no_return'"),
+    ({**GOOD, "goal": "something else"}, "a model cannot set 'goal'"),
+    ({"steps": [make(f"a{number}") for number in range(51)]}, "51 steps; the limit is 50"),
+    ({"steps": [make("a") | {"arguments": {"name": "x" * 64_000}}]}, "bytes of JSON; the limit is 64000"),
+    ({"steps": [make(f"a{number}") for number in range(20_000)]}, "has 20000 steps"),
+    (Raw('{"steps": [{"id": "a", "tool": "toy.make_thing", "arguments": {"name": "\\ud800"}}]}'), "is not a plan"),
 ]  # fmt: skip
 
 
@@ -143,10 +143,10 @@ async def test_an_endpoint_that_is_busy_for_a_moment(model: Scripted, proposed: 
 @pytest.mark.parametrize(
     ("code", "kind", "words", "asked"),
     [
-        (500, ModelFailed, "answered with HTTP 500: {'message': 'no, [OPENAI_API_KEY]'}", 3),
-        (400, ModelFailed, "answered with HTTP 400", 1),
-        (401, NotReady, "answered with HTTP 401: the key is not taken", 1),
-        (404, NotReady, "answered with HTTP 404: no such model or address", 1),
+        (500, ModelFailed, "returned HTTP 500: {'message': 'no, [OPENAI_API_KEY]'}", 3),
+        (400, ModelFailed, "returned HTTP 400", 1),
+        (401, NotReady, "returned HTTP 401: the API key was rejected", 1),
+        (404, NotReady, "returned HTTP 404: unknown model or URL", 1),
     ],
 )
 async def test_an_endpoint_that_refuses(
@@ -166,7 +166,7 @@ async def test_an_endpoint_that_is_not_there(
 ) -> None:
     """The failure says that it was not reached."""
     monkeypatch.setenv("OPENAI_BASE_URL", "http://127.0.0.1:9/v1")
-    with pytest.raises(ModelFailed, match="openai-chat:scripted could not be asked: Connection error"):
+    with pytest.raises(ModelFailed, match="openai-chat:scripted failed: Connection error"):
         await proposed()
     assert model.asked == []
 
@@ -175,7 +175,7 @@ async def test_a_model_that_does_not_answer(model: Scripted, proposed: Propose) 
     """It is waited for as long as was said, once."""
     model.answers = [HANG]
     began = time.monotonic()
-    with pytest.raises(ModelFailed, match="has not answered in 1 seconds"):
+    with pytest.raises(ModelFailed, match="did not respond within 1 seconds"):
         await proposed(patience=1)
     assert time.monotonic() - began < 15
     assert len(model.asked) == 1

@@ -17,7 +17,7 @@ from rescind import Call, Request, RescindPlugin, SagaReport, Tool
 from rescind.evidence import Refused
 from rescind.plans import ExecutePlan, Plan, PlanDone, PlanOrder
 from tests.rescind.conftest import NewWorker
-from tests.rescind.plans.yard import TOOLS as YARD
+from tests.rescind.plans.sample_tools import TOOLS as YARD
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS, WORLDS, Thing, World
 

@@ -219,7 +219,7 @@ def test_a_function_call_as_a_plan_has_it() -> None:
 
 def test_a_name_that_is_too_long_for_a_function() -> None:
     """It is refused, with the name and the limit."""
-    with pytest.raises(ValueError, match="65 characters, and a function's name has 64 at most"):
+    with pytest.raises(ValueError, match="65 characters.* 64"):
         function_name("a." + "b" * 63)
 
 
@@ -229,7 +229,7 @@ def test_anthropic_s_tools() -> None:
         assert set(tool) == {"name", "description", "input_schema"}
         assert tool["input_schema"]["type"] == "object"
     notify = next(tool for tool in anthropic_tools(OURS) if tool["name"] == "chat-notify")
-    assert notify["description"].endswith("It has no undo, so a person has to approve it.")
+    assert notify["description"].endswith("It cannot be undone and requires approval.")
 
 
 def test_mcp_s_annotations_are_honest() -> None:

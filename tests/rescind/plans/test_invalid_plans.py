@@ -15,7 +15,7 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from rescind.plans import check
 from rescind.plans._messages import EXECUTE
 from tests.rescind.plans.conftest import Plans
-from tests.rescind.plans.yard import ALL, CALLS, TOOLS
+from tests.rescind.plans.sample_tools import ALL, CALLS, TOOLS
 
 Steps = list[dict[str, Any]]
 Damage = Callable[[Steps, int, random.Random], None]

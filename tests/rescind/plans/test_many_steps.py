@@ -10,7 +10,7 @@ import pytest
 
 from rescind.plans import check
 from rescind.plans._plan import MAX_STEPS
-from tests.rescind.plans.yard import TOOLS, step
+from tests.rescind.plans.sample_tools import TOOLS, step
 from tests.support.cases import one_quick
 
 

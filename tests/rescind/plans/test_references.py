@@ -9,7 +9,7 @@ from pydantic import JsonValue
 
 from rescind.plans import Fault
 from rescind.plans._expressions import Unresolvable, resolve
-from tests.rescind.plans.yard import checked, step, told
+from tests.rescind.plans.sample_tools import checked, step, told
 
 HUT = step("hut")
 
@@ -115,7 +115,7 @@ def test_a_step_that_may_be_skipped() -> None:
     """What uses its result says what is used when there is none."""
     hut = step("hut", on_failure=[{"action": "skip"}])
     (only,) = checked(hut, step("b", arguments={"place": {"$ref": "hut.number"}})).problems
-    assert (only.fault, "may be skipped" in only.message) == (Fault.MAY_BE_MISSING, True)
+    assert (only.fault, "can be skipped" in only.message) == (Fault.MAY_BE_MISSING, True)
     assert (
         checked(hut, step("b", arguments={"place": {"$ref": "hut.number", "otherwise": "p"}})).problems == []
     )

@@ -86,8 +86,8 @@ async def test_an_input_that_is_used_up(temporal: str, new_trip: Callable[..., T
 @pytest.mark.parametrize(
     ("world", "said"),
     [
-        (lambda _: [], "has changed nothing in the world that was given"),
-        (stands, "has ended as FAILED: this trip has been booked before"),
+        (lambda _: [], "changed nothing in the snapshots"),
+        (stands, "ended as FAILED: this trip has been booked before"),
     ],
 )
 async def test_what_shows_nothing_without_trouble(
@@ -137,7 +137,7 @@ async def test_an_effect_that_is_doubled_by_a_lost_reply(
     options: dict[str, Any] = {"activities": [add], "temporal": temporal, "faults": [Fault.LOST_ONCE]}
     check = await check_saga(AddOne, lambda: trip, everything, **options)
     (point,) = check.wrong
-    assert (point.found, point.why) == (Found.DIFFERENT, "1 more than without trouble")
+    assert (point.found, point.why) == (Found.DIFFERENT, "1 more than the baseline")
     check = await check_saga(
         AddOne, lambda: trip, everything, told=lambda point: point.step == "add", **options
     )

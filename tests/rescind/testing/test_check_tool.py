@@ -60,7 +60,7 @@ async def test_a_snapshot_that_does_not_hold_what_the_tool_changes(tmp_path: Pat
     """It proves nothing, and the check says so instead of passing."""
     certificate = await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), Blinkered(), ledger=test_ledger)
     assert certificate.grade is CertifiedGrade.UNVERIFIED
-    assert "the snapshot does not hold what the tool changes" in why(certificate, Law.RESTORED)
+    assert "the snapshot omits the state that the tool changes" in why(certificate, Law.RESTORED)
 
 
 async def test_a_request_that_is_refused(tmp_path: Path, test_ledger: str) -> None:
@@ -113,7 +113,7 @@ async def test_a_role_that_may_not_move_the_time_on(tmp_path: Path, test_ledger:
         admin.execute(f"grant rescind_owner to {name} with inherit false, set true".encode())
         admin.execute(f"grant create on database postgres to {name}".encode())
     role = test_ledger.replace("postgres@", f"{name}@")
-    with pytest.raises(NoTestLedger, match="an administrator's connection string"):
+    with pytest.raises(NoTestLedger, match="administrator DSN"):
         await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), Notes(tmp_path), ledger=role)
 
 
@@ -149,7 +149,7 @@ async def test_equivalent_in_a_world_without_a_meaning(tmp_path: Path, test_ledg
     """What nobody depends on can't be told, and the check says what is missing."""
     request = PutGradedNote(folder=str(tmp_path), leaves="equivalent", says="equivalent")
     certificate = await check_tool(GRADED_NOTE, request, OnlySeen(tmp_path), ledger=test_ledger)
-    assert "give it a `meaning(snapshot)`" in why(certificate, Law.RESTORED)
+    assert "`World.meaning(snapshot)`" in why(certificate, Law.RESTORED)
 
 
 def pinned(folder: str) -> str | None:
@@ -161,13 +161,13 @@ def pinned(folder: str) -> str | None:
 @pytest.mark.parametrize(
     ("options", "after_a_crash"),
     [
-        ({}, "It is in doubt, since it has no lookup: a person is asked, and nothing was touched."),
-        ({"undo_if_unsure": True}, "Nobody could tell, and it was undone to be safe."),
+        ({}, "The step is in doubt because the tool has no lookup. The effect was left for an operator."),
+        ({"undo_if_unsure": True}, "The outcome was unknown, so the step was undone as a precaution."),
         (
             {"undo_if_unsure": True, "idempotent": False},
-            "Nobody could tell, and it was undone to be safe.",
+            "The outcome was unknown, so the step was undone as a precaution.",
         ),
-        ({"lookup": pinned}, "It was found by the lookup and undone, as an effect that was reported."),
+        ({"lookup": pinned}, "The lookup found the effect, and it was undone."),
     ],
     ids=["nothing more", "an undo that does no harm", "never called twice", "a lookup"],
 )

@@ -26,10 +26,10 @@ from tests.activities.sandbox_world import Sandbox, sandbox_of
 from tests.faults import FaultyProvider
 from tests.support.containers import none_stays
 from tests.system.matrix.run import saga_view
-from tests.system.plan_model.drawn import Drawn
-from tests.system.plan_model.places import Places, constants, places_of
-from tests.system.plan_model.things import Change, changes, made
-from tests.system.plan_model.weather import break_out, proxies
+from tests.system.plan_model.fault_injection import break_out, proxies
+from tests.system.plan_model.generated import Drawn
+from tests.system.plan_model.resources import Places, constants, places_of
+from tests.system.plan_model.state_diff import Change, changes, made
 
 PATIENCE = 400.0
 """Seconds after which a plan counts as hanging."""

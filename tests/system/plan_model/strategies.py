@@ -5,9 +5,9 @@ from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault as SandboxFault
 from tests.faults import Fault
-from tests.system.plan_model.drawn import NAME, Drawn, Step, Trouble, Try
-from tests.system.plan_model.kinds import KINDS, Kind, Met
+from tests.system.plan_model.generated import NAME, Drawn, Step, Trouble, Try
 from tests.system.plan_model.requests import DATABASE, Asked
+from tests.system.plan_model.tool_specs import KINDS, Kind, Met
 
 MOST_STEPS = 6
 TOOLS = list(KINDS)

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from hypothesis import strategies as st
 
-from tests.system.plan_model.damages import DAMAGES, Damage, damaged
-from tests.system.plan_model.drawn import Drawn, each
+from tests.system.plan_model.generated import Drawn, each
+from tests.system.plan_model.mutations import DAMAGES, Damage, damaged
+from tests.system.plan_model.oracle import problems
 from tests.system.plan_model.run import run_plans
 from tests.system.plan_model.strategies import drawn_plans
-from tests.system.plan_model.verdict import problems
 
 pytestmark = pytest.mark.slow
 

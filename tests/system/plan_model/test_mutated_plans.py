@@ -11,8 +11,8 @@ from pydantic import JsonValue
 
 from activities.catalogue import CATALOGUE
 from rescind.plans import check, preview
-from tests.system.plan_model.damages import DAMAGES, Damage, damaged
-from tests.system.plan_model.drawn import Drawn
+from tests.system.plan_model.generated import Drawn
+from tests.system.plan_model.mutations import DAMAGES, Damage, damaged
 from tests.system.plan_model.requests import CUSTOMER, IMAGE
 from tests.system.plan_model.run import PRE_APPROVED
 from tests.system.plan_model.strategies import drawn_plans

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, JsonValue
 
-from tests.system.plan_model.kinds import KINDS, Kind, Met
+from tests.system.plan_model.tool_specs import KINDS, Kind, Met
 
 NAME = "PLAN"
 """Stands for the plan's name, with which every try's token begins."""

@@ -11,10 +11,10 @@ from tests.faults.git import GitFaults
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.postgres import PostgresFaults
 from tests.faults.providers import DOCKER, EC2, ECS, S3
-from tests.system.plan_model.drawn import Step, Trouble, Try
-from tests.system.plan_model.kinds import Met
-from tests.system.plan_model.places import Places
+from tests.system.plan_model.generated import Step, Trouble, Try
 from tests.system.plan_model.requests import DATABASE
+from tests.system.plan_model.resources import Places
+from tests.system.plan_model.tool_specs import Met
 
 LASTING = 100
 """As many calls in a row as no try makes."""

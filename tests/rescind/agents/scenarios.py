@@ -63,7 +63,7 @@ async def test_a_thing_that_is_refused(agent: Agent, model: Scripted, world: Wor
     handle = await sagas.start(agent.run, Goal())
     assert await handle.result() == "done"
     assert sorted(world.things) == ["a", "c"]
-    assert "It failed, and nothing was done: b is not allowed" in model.heard(1)[1]
+    assert "The call failed with no effect: b is not allowed" in model.heard(1)[1]
 
 
 async def test_it_gives_up(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
@@ -104,9 +104,7 @@ async def test_a_person_says_no(agent: Agent, model: Scripted, world: World, sag
     assert await handle.result() == "done"
     assert list(world.things) == ["a"]
     assert "rejected by anna: not today" in model.heard(2)[0]
-    assert (
-        "A person was asked for exactly this, and did not approve it. Nothing was done." in model.heard(3)[0]
-    )
+    assert "already denied approval" in model.heard(3)[0]
 
 
 async def test_cancelled_while_the_model_thinks(

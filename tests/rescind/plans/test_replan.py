@@ -152,12 +152,12 @@ async def test_so_many_times(agent: Agent, plans: Plans, model: Scripted) -> Non
 NOT_SOUND: list[tuple[list[dict[str, Any]], str]] = [
     ([{"id": "d", "tool": "toy.tell_world"}], "there is no tool 'toy.tell_world'"),
     ([{"id": "d", "tool": "plan.go_on", "arguments": {"after": "x"}}], "there is no tool 'plan.go_on'"),
-    ([{"id": "a", "tool": "toy.make_thing"}], "there is a step 'a' before it"),
+    ([{"id": "a", "tool": "toy.make_thing"}], "duplicate step ID 'a'"),
     ([{"id": "d", "tool": "toy.make_thing", "needs": ["b"]}], "there is no step 'b'"),
-    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.nome"}}}], "there is no 'nome'"),
+    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.nome"}}}], "no field 'nome'"),
     ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.changed"}}}], "a.changed is boolean"),
-    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": "x" * 64_000}}], "64000 are the most"),
-    ([{"id": f"d{number}", "tool": "toy.make_thing"} for number in range(51)], "50 are the most"),
+    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": "x" * 64_000}}], "the limit is 64000"),
+    ([{"id": f"d{number}", "tool": "toy.make_thing"} for number in range(51)], "the limit is 50"),
 ]  # fmt: skip
 
 
@@ -180,7 +180,7 @@ async def test_never_sound(
     assert len(model.asked) == 4
     assert words in " ".join(model.said(3)["refused"]["problems"])
     ((state, why),) = going(report)
-    assert (state, "nothing sound to go on with in 4 answers" in why) == ("absent", True), why
+    assert (state, "no valid plan in 4 attempts" in why) == ("absent", True), why
 
 
 async def test_orders_in_an_error_and_in_a_result(
@@ -204,16 +204,16 @@ async def test_orders_in_an_error_and_in_a_result(
     assert secret not in str(model.asked)
     assert "[PROVIDER_TOKEN]" in str(told)
     refused = " ".join(model.said(1)["refused"]["problems"])
-    assert "a model can't set 'pre_approved'" in refused
+    assert "a model cannot set 'pre_approved'" in refused
     assert "there is no tool 'toy.tell_world'" in refused
 
 
 NO_ANSWER: list[tuple[list[Any], int, str]] = [
-    ([Http(500)] * 3, 3, "answered with HTTP 500"),
-    ([Http(401, KEY)], 1, "the key is not taken"),
-    ([{"steps": [], "declined": "No\x1b[2K way."}], 1, r"no way to go on: No\u001b[2K way."),
-    ([Words("Sure!")] * 4, 4, "this was no plan"),
-    ([HANG], 1, "has not answered in 1 seconds"),
+    ([Http(500)] * 3, 3, "returned HTTP 500"),
+    ([Http(401, KEY)], 1, "the API key was rejected"),
+    ([{"steps": [], "declined": "No\x1b[2K way."}], 1, r"declined to replan: No\u001b[2K way."),
+    ([Words("Sure!")] * 4, 4, "is not a plan"),
+    ([HANG], 1, "did not respond within 1 seconds"),
 ]
 
 
@@ -242,7 +242,7 @@ async def test_nobody_asks_any_more(agent: Agent, plans: Plans, model: Scripted)
     agent.queue = f"nobody-{uuid.uuid4()}"
     report = await agent.report(*await failing(plans))
     assert report.outcome is Outcome.UNDONE
-    assert "nobody was there to ask the model within 20 seconds" in going(report)[0][1]
+    assert "no worker picked up the model request within 20 seconds" in going(report)[0][1]
     assert model.asked == []
 
 
@@ -279,7 +279,7 @@ async def test_a_point_of_no_return_of_both_parts(agent: Agent, plans: Plans, mo
     model.answers = [{"steps": [tell | {"id": "u"}]}, {"steps": [], "declined": "no"}]
     report = await agent.report(tell, plans.make("b", "t"), **allowed)
     assert report.outcome is Outcome.INCOMPLETE
-    assert "u is a point of no return too, and the plan allows 1" in str(model.said(1)["refused"]["problems"])
+    assert "limit of 1 irreversible step(s)" in str(model.said(1)["refused"]["problems"])
     plans.world.plan["make b"] = ["refuse"]
     model.answers = [{"steps": [tell | {"id": "v", "needs": ["a"]}]}]
     done = await agent.done(plans.make("a"), plans.make("b", "a"), **allowed)
@@ -306,7 +306,7 @@ async def test_a_person_approves(agent: Agent, plans: Plans, model: Scripted) ->
         "b is not allowed",
     ):
         assert words in shown
-    assert "if it fails: undone are a" in shown
+    assert "if it fails: undo a" in shown
     await handle.execute_update("approve", {"step": "go_on#1", "who": "anna", "note": "fine"})
     await handle.result()
     assert set(plans.world.things) == {"a", "d"}

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pydantic_core import to_json
 
 from rescind.ledger import SagaView
-from tests.system.plan_model.drawn import Drawn, Step
+from tests.system.plan_model.generated import Drawn, Step
 
 
 def out_of_order(drawn: Drawn, view: SagaView) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rescind.plans import Fault
-from tests.rescind.plans.yard import checked, step, told
+from tests.rescind.plans.sample_tools import checked, step, told
 
 
 def test_points_of_no_return_come_last() -> None:
@@ -28,7 +28,7 @@ def test_what_destroys_something_for_good_counts_as_a_point_of_no_return() -> No
     assert checked(lossy, step("a")).stages == [["a"], ["fence"]]
     found = checked(lossy, step("a"), approved=[])
     assert told(found) == [("not_approved", "/steps/0/tool")]
-    assert "destroys what no undo brings back" in found.problems[0].message
+    assert "permanently destroys data" in found.problems[0].message
     assert told(checked(lossy, undo_within=60)) == [("undo_window", "/steps/0")]
     assert checked(step("fence", "site.fence"), step("a"), approved=[]).stages == [["fence", "a"]]
 
@@ -39,7 +39,7 @@ def test_one_that_is_needed_early_stays_early_and_is_reported() -> None:
     assert (found.problems, found.stages) == ([], [["a", "c"], ["say"], ["b"]])
     (only,) = found.warnings
     assert (only.fault, only.place) == (Fault.EARLY_POINT_OF_NO_RETURN, "/steps/1")
-    assert only.message.startswith("say can't be undone and comes before b, which may fail")
+    assert only.message.startswith("say cannot be undone and runs before b, which may fail")
 
 
 def test_what_is_needed_by_a_point_of_no_return_is_not_put_off() -> None:
@@ -53,7 +53,7 @@ def test_two_points_of_no_return() -> None:
     steps = [step("say", "radio.say"), step("a"), step("again", "radio.say"), step("late", "radio.insist")]
     found = checked(*steps)
     assert told(found) == [("points_of_no_return", "/steps/2")]
-    assert "write points_of_no_return: 2" in found.problems[0].remedy
+    assert "set points_of_no_return: 2" in found.problems[0].remedy
     assert checked(*steps, points_of_no_return=2).stages == [["a"], ["say"], ["again"], ["late"]]
     assert told(checked(steps[0], points_of_no_return=0)) == [("points_of_no_return", "/steps/0")]
 
@@ -124,7 +124,7 @@ def test_a_step_that_takes_an_earlier_undo_away() -> None:
     made = step("made", arguments=at("hill"))
     found = checked(made, step("gone", "site.blow_up", arguments=at("hill")))
     assert told(found) == [("takes_undo_away", "/steps/1")]
-    assert "what made made or changed before" in found.problems[0].message
+    assert "written by made" in found.problems[0].message
     assert checked(made, step("gone", "site.blow_up", arguments=at("hill", "barn"))).problems == []
 
 

@@ -12,8 +12,8 @@ from pydantic_core import to_json
 
 from rescind import Grade, RecordState, SagaReport, SagaState
 from rescind.ledger import EffectView
-from tests.system.plan_model.drawn import Drawn, Try
-from tests.system.plan_model.order import out_of_order, step_of
+from tests.system.plan_model.generated import Drawn, Try
+from tests.system.plan_model.ordering import out_of_order, step_of
 from tests.system.plan_model.run import Ended
 
 OPEN = frozenset({RecordState.STUCK, RecordState.IN_DOUBT})

@@ -14,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 from tests.activities.sandbox_world import Sandbox
 from tests.faults.one_call import AWS
 from tests.support.machines import an_image
-from tests.system.plan_model.drawn import Drawn, Try
+from tests.system.plan_model.generated import Drawn, Try
 from tests.system.plan_model.requests import CLUSTER, CUSTOMER, DATABASE, IMAGE
 
 FULL = (("hotels", "Full"), ("blind", "Full"), ("flights", "RC404"))

@@ -8,7 +8,7 @@ import pytest
 from pydantic import JsonValue
 
 from rescind.plans import Fault, Plan, check
-from tests.rescind.plans.yard import ALL, TOOLS, checked, step, told
+from tests.rescind.plans.sample_tools import ALL, TOOLS, checked, step, told
 
 SOUND = [
     step("a", arguments={"place": "hill", "floors": 2, "parts": [{"name": "door"}]}),
@@ -99,23 +99,23 @@ def test_nested_too_deep() -> None:
     ("arguments", "place", "words"),
     [
         ({}, "/place", "place is missing"),
-        ({"place": 1}, "/place", "place: a text is needed, and it is 1"),
-        ({"place": "p", "floor": 2}, "/floor", "floor: there is no such field"),
+        ({"place": 1}, "/place", "place: expected a string, got 1"),
+        ({"place": "p", "floor": 2}, "/floor", "floor: unknown field"),
         (
             {"place": "p", "floors": 10},
             "/floors",
-            "floors: input should be less than or equal to 9, and it is 10",
+            "floors: input should be less than or equal to 9, got 10",
         ),
-        ({"place": "p", "floors": "2"}, "/floors", 'floors: a whole number is needed, and it is "2"'),
+        ({"place": "p", "floors": "2"}, "/floors", 'floors: expected an integer, got "2"'),
         (
             {"place": "p", "name": "Hut"},
             "/name",
-            "name: string should match pattern '^[a-z]+$', and it is \"Hut\"",
+            "name: string should match pattern '^[a-z]+$', got \"Hut\"",
         ),
         (
             {"place": "p", "colour": "pink"},
             "/colour",
-            "colour: input should be 'red' or 'blue', and it is \"pink\"",
+            "colour: input should be 'red' or 'blue', got \"pink\"",
         ),
         (
             {"place": "p", "parts": [{"name": "a"}, {}]},
@@ -125,9 +125,9 @@ def test_nested_too_deep() -> None:
         (
             {"place": "p", "labels": {"a/b": 1}},
             "/labels/a~1b",
-            "a/b: a text is needed, and it is 1",
+            "a/b: expected a string, got 1",
         ),
-        ({"place": "p", "height": "x"}, "/height", 'height: a number is needed, and it is "x"'),
+        ({"place": "p", "height": "x"}, "/height", 'height: expected a number, got "x"'),
         ({"place": "swamp", "floors": 3}, "", "a swamp bears two floors"),
     ],
 )
@@ -177,8 +177,8 @@ def test_two_cycles() -> None:
         step("c", "site.build", "c"),
     )
     assert [each.message for each in found.problems] == [
-        "no step of these could begin: a needs b needs a",
-        "no step of these could begin: c needs c",
+        "dependency cycle: a needs b needs a",
+        "dependency cycle: c needs c",
     ]
 
 

@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from tests.system.plan_model.drawn import NAME
+from tests.system.plan_model.generated import NAME
 
 Written: TypeAlias = dict[str, Any]
 Damage: TypeAlias = Callable[[Written, Written, random.Random], None]

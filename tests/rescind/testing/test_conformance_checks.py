@@ -54,8 +54,8 @@ async def test_a_tool_that_can_not_be_asked(tmp_path: Path, test_ledger: str) ->
     assert certificate.failed == ()
     assert verdicts(certificate, Verdict.NOT_APPLICABLE) == [Law.FOUND, Law.READ_ONLY]
     said = {each.law: each.why for each in certificate.laws}
-    assert said[Law.ONE_EFFECT] == "The second attempt was refused: it is never called twice."
-    assert said[Law.CRASH_AFTER].startswith("It is in doubt, since it has no lookup")
+    assert said[Law.ONE_EFFECT] == "The second attempt was rejected: the tool is never called twice."
+    assert said[Law.CRASH_AFTER].startswith("The step is in doubt because the tool has no lookup")
     assert certificate.grade is CertifiedGrade.EXACT
 
 
@@ -65,7 +65,7 @@ async def test_an_irreversible_tool(tmp_path: Path, test_ledger: str) -> None:
     assert certificate.failed == ()
     assert certificate.grade is CertifiedGrade.UNVERIFIED
     assert verdicts(certificate, Verdict.PASSED) == [Law.ONE_EFFECT, Law.CRASH_BEFORE, Law.CRASH_AFTER]
-    assert certificate.laws[0].why == "It has no undo."
+    assert certificate.laws[0].why == "The tool has no undo."
 
 
 @pytest.mark.parametrize(("lie", "failed"), [("", []), (Law.READ_ONLY.value, [Law.READ_ONLY])])
@@ -84,7 +84,7 @@ def said(certificate: Certificate, law: Law) -> str:
 async def test_a_lookup_that_finds_what_was_undone(tmp_path: Path, test_ledger: str) -> None:
     """As at a provider that keeps what was cancelled: the check ends, and says what is to be mended."""
     certificate = await check(PUT_NOTE, tmp_path, test_ledger, "still found")
-    assert "the call was undone, and the lookup still finds it" in said(certificate, Law.FOUND)
+    assert "the lookup still finds the call after its undo" in said(certificate, Law.FOUND)
     assert "the lookup still finds it after its undo" in said(certificate, Law.CRASH_AFTER)
 
 
@@ -99,7 +99,7 @@ async def test_a_disturbance_that_is_none(tmp_path: Path, test_ledger: str) -> N
 
     world = Undisturbed(tmp_path)
     certificate = await check_tool(PUT_NOTE, PutNote(folder=str(tmp_path)), world, ledger=test_ledger)
-    assert "mend the world, not the tool" in said(certificate, Law.CONFLICT)
+    assert "Fix the World implementation" in said(certificate, Law.CONFLICT)
 
 
 async def test_a_result_that_does_not_come_back(tmp_path: Path, test_ledger: str) -> None:
