@@ -7,8 +7,8 @@ importing that package loads temporalio, pydantic and psycopg. Each fixture impo
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -20,24 +20,22 @@ TEMPORAL_VARIABLE = "RESCIND_TEST_TEMPORAL_ADDRESS"
 
 
 @pytest.fixture(scope="session")
-def rescind_test_ledger() -> Iterator[str]:
+def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
     """Yield the administrator DSN of the test session's ledger.
 
     The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server.
     """
-    configured = os.environ.get(LEDGER_VARIABLE)
-    with nullcontext(configured) if configured else import_module("rescind.testing").own_database() as dsn:
+    server = import_module("rescind.testing").own_database()
+    with _use_server(LEDGER_VARIABLE, server, pytestconfig) as dsn:
         import_module("rescind.ledger").install(dsn)
         yield dsn
 
 
 @pytest.fixture(scope="session")
-def rescind_test_temporal() -> Iterator[str]:
+def rescind_test_temporal(pytestconfig: pytest.Config) -> Iterator[str]:
     """Yield RESCIND_TEST_TEMPORAL_ADDRESS if it is set, or else the address of a temporary Temporal server."""
-    configured = os.environ.get(TEMPORAL_VARIABLE)
-    with (
-        nullcontext(configured) if configured else import_module("rescind.testing").own_temporal() as address
-    ):
+    server = import_module("rescind.testing").own_temporal()
+    with _use_server(TEMPORAL_VARIABLE, server, pytestconfig) as address:
         yield address
 
 
@@ -53,12 +51,26 @@ def rescind_check_saga(
 ) -> Callable[..., Awaitable[Any]]:
     """Return `check_saga`, bound to the session's server. Its progress messages bypass output capture."""
     terminal = request.config.pluginmanager.get_plugin("terminalreporter")
-    capture = request.config.pluginmanager.get_plugin("capturemanager")
 
     def print_progress(message: str) -> None:
-        if terminal and capture:
-            with capture.global_and_fixture_disabled():
+        if terminal:
+            with _disable_capture(request.config):
                 terminal.write_line(f"\n{message}")
 
     check_saga = import_module("rescind.testing").check_saga
     return partial(check_saga, temporal=rescind_test_temporal, say=print_progress)
+
+
+@contextmanager
+def _use_server(
+    variable: str, temporary_server: AbstractContextManager[str], config: pytest.Config
+) -> Generator[str]:
+    with ExitStack() as stack:
+        with _disable_capture(config):  # shows the progress of a first download
+            address = os.environ.get(variable) or stack.enter_context(temporary_server)
+        yield address
+
+
+def _disable_capture(config: pytest.Config) -> AbstractContextManager[None]:
+    capture = config.pluginmanager.get_plugin("capturemanager")
+    return capture.global_and_fixture_disabled() if capture else nullcontext()

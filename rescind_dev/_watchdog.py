@@ -1,9 +1,8 @@
-"""Runs one program and ends it as soon as the one who asked for it is gone.
+"""Runs a program and stops it when the process that requested it exits.
 
-Called as `leash.py SIGNAL ACCOUNT PROGRAM ARGUMENT…`. The starter holds the other end of standard input;
-when that closes, for whatever reason, the program gets SIGNAL, and SIGKILL after ten seconds. The program's
-process id is the one line on standard output. Uses the standard library only and imports nothing of this
-package, so that it starts fast and runs with `python -I -S`.
+Usage: `_watchdog.py SIGNAL ACCOUNT PROGRAM ARGUMENT...`. The parent holds the write end of stdin. When stdin closes,
+the program receives SIGNAL, and SIGKILL ten seconds later. The only line on stdout is the program's PID. This script
+imports only the standard library, so that it starts quickly and runs with `python -I -S`.
 """
 
 import ctypes
@@ -15,26 +14,26 @@ import subprocess
 import sys
 from types import FrameType
 
-PATIENCE = 10.0  # seconds between the polite signal and SIGKILL
+PATIENCE = 10.0  # between the stop signal and SIGKILL
 SET_PARENT_DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG in <linux/prctl.h>
 KEEP_CAPABILITIES = 8  # PR_SET_KEEPCAPS
 SECURE_BITS, NO_FIX_UP = 28, 4  # PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP
 AMBIENT_CAPABILITY, RAISE = 47, 2  # PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE
-MAY_READ_ANYWHERE = (2, 1)  # CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE in <linux/capability.h>; the least first
+MAY_READ_ANYWHERE = (2, 1)  # CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE; the weaker first
 CAPABILITY_VERSION = 0x20080522
 
 
 def on_linux() -> bool:
-    """True where the calls below exist; a function, so that type checkers look at both sides."""
+    """Return True on Linux. This is a function so that type checkers check both branches of its callers."""
     return sys.platform.startswith("linux")
 
 
 def become(account: str) -> None:
-    """Gives up root for `account`, keeping on Linux what root needs to reach its own private folders.
+    """Switch from root to `account`, keeping on Linux one capability that gives access to root's directories.
 
-    PostgreSQL refuses to run as root, and its files may lie below a folder like /root that no other account
-    may enter. Its programs also ask with access(2), which ignores the capabilities of all but root unless
-    SECBIT_NO_SETUID_FIXUP is set; then the change of account drops no capability by itself, and we do.
+    PostgreSQL does not run as root, but its files may be under a private directory such as /root. It calls
+    access(2), which ignores a non-root user's capabilities unless SECBIT_NO_SETUID_FIXUP is set. With that bit,
+    setuid() drops no capabilities, so they are dropped explicitly.
     """
     entry = pwd.getpwnam(account)
     libc = ctypes.CDLL(None, use_errno=True)
@@ -49,7 +48,7 @@ def become(account: str) -> None:
 
 
 def keep_capabilities(libc: ctypes.CDLL) -> None:
-    """Hands only the first capability of MAY_READ_ANYWHERE that the container grants on to the next program."""
+    """Drop all capabilities except the first available one of FILE_ACCESS_CAPABILITIES, which survives exec."""
     for capability in (*MAY_READ_ANYWHERE, None):
         bit = 0 if capability is None else 1 << capability
         header = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0)
@@ -60,49 +59,49 @@ def keep_capabilities(libc: ctypes.CDLL) -> None:
             return
 
 
-def start(program: list[str], end: signal.Signals, account: str) -> subprocess.Popen[bytes]:
-    """Starts the program; on Linux the kernel ends it should this process be killed."""
-    leash = os.getpid()
+def start(program: list[str], stop_signal: signal.Signals, account: str) -> subprocess.Popen[bytes]:
+    """Start the program. On Linux the kernel stops it if the watchdog is killed."""
+    watchdog_pid = os.getpid()
 
     def prepare() -> None:
         if account:
             become(account)
         if on_linux():
-            # After the change of account, which clears it.
-            ctypes.CDLL(None).prctl(SET_PARENT_DEATH_SIGNAL, int(end), 0, 0, 0)
-            if os.getppid() != leash:
+            # setuid() clears this setting, so it comes second.
+            ctypes.CDLL(None).prctl(SET_PARENT_DEATH_SIGNAL, int(stop_signal), 0, 0, 0)
+            if os.getppid() != watchdog_pid:
                 os._exit(1)
 
-    return subprocess.Popen(  # noqa: S603 - the program is chosen by embedded/, not by a user
+    return subprocess.Popen(  # noqa: S603 - the parent process chooses the program
         program,
         stdin=subprocess.DEVNULL,
         stdout=sys.stderr,
-        preexec_fn=prepare,  # noqa: PLW1509 - there is one thread here
+        preexec_fn=prepare,  # noqa: PLW1509 - this process has one thread
     )
 
 
 def main() -> int:
-    """Returns the program's own exit code, or 128 + N when signal N ended it."""
-    woken, wake = os.pipe()
-    os.set_blocking(wake, False)
-    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
-    told: list[int] = []
+    """Return the program's exit code, or 128 + N if signal N killed it."""
+    wakeup_read, wakeup_write = os.pipe()
+    os.set_blocking(wakeup_write, False)
+    signal.set_wakeup_fd(wakeup_write, warn_on_full_buffer=False)
+    received: list[int] = []
 
-    def note(number: int, _frame: FrameType | None) -> None:
-        told.append(number)
+    def record_signal(number: int, _frame: FrameType | None) -> None:
+        received.append(number)
 
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, note)
-    end = signal.Signals[sys.argv[1]]
-    child = start(sys.argv[3:], end, sys.argv[2])
+        signal.signal(number, record_signal)
+    stop_signal = signal.Signals[sys.argv[1]]
+    child = start(sys.argv[3:], stop_signal, sys.argv[2])
     os.write(1, f"{child.pid}\n".encode())
     os.close(1)
     while child.poll() is None:
-        readable, _, _ = select.select([0, woken], [], [])
-        if woken in readable:
-            os.read(woken, 64)
-        if 0 in readable or set(told) - {signal.SIGCHLD}:
-            child.send_signal(end)
+        readable, _, _ = select.select([0, wakeup_read], [], [])
+        if wakeup_read in readable:
+            os.read(wakeup_read, 64)
+        if 0 in readable or set(received) - {signal.SIGCHLD}:
+            child.send_signal(stop_signal)
             try:
                 child.wait(PATIENCE)
             except subprocess.TimeoutExpired:

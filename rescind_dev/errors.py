@@ -1,42 +1,42 @@
-"""What can go wrong with the servers, said so that a person knows what to do."""
+"""Errors from the local servers."""
 
 from pathlib import Path
 
 
 class StandInError(Exception):
-    """The servers cannot do what was asked; nothing outside their own folder was touched."""
+    """An operation on the local servers failed."""
 
 
 class AlreadyRunningError(StandInError):
-    """Another process holds the servers of this folder; they were left as they are."""
+    """Another process is running the servers of this directory. They were left running."""
 
     def __init__(self, directory: Path, pid: int | None, web_ui: str | None) -> None:
         self.directory = directory
         self.pid = pid
         self.web_ui = web_ui
-        where = f"its Web UI is {web_ui}" if web_ui else "it is still starting"
+        status = f"Web UI at {web_ui}" if web_ui else "still starting"
         super().__init__(
-            f"The servers in {directory} already run: process {pid or 'unknown'}, {where}. "
-            "Use them as they are, or end that process and start again."
+            f"The servers in {directory} are already running (process {pid or 'unknown'}, {status}). "
+            "Use them, or stop that process and retry."
         )
 
 
 class StandInFailedError(StandInError):
-    """One of the servers did not come up; those that did have been stopped again."""
+    """A server did not start, and the others were stopped. `ended` is True if it exited, False if it timed out."""
 
     def __init__(self, name: str, why: str, log: Path, *, ended: bool = True) -> None:
         self.name = name
         self.log = log
         self.ended = ended
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-        said = "".join(f"\n    {line}" for line in _telling(lines))
+        excerpt = "".join(f"\n    {line}" for line in _telling(lines))
         super().__init__(
-            f"The server {name!r} did not start: {why}. All servers are stopped, their data is kept. "
-            f"Its last lines in {log} are:{said or ' (nothing)'}"
+            f"The server {name!r} did not start: {why}. All servers are stopped. "
+            f"Last lines of {log}:{excerpt or ' (empty)'}"
         )
 
 
 def _telling(lines: list[str]) -> list[str]:
-    """The last twelve; a Go program's from its panic on, since what follows that is a long trace."""
-    panics = [place for place, line in enumerate(lines) if line.startswith(("panic:", "fatal error:"))]
+    """Return the last twelve lines, or the first twelve of a Go panic, which ends in a long stack trace."""
+    panics = [index for index, line in enumerate(lines) if line.startswith(("panic:", "fatal error:"))]
     return lines[panics[-1] :][:12] if panics else lines[-12:]

@@ -1,4 +1,4 @@
-"""Finds the servers that run for a folder, so that nobody has to set a variable."""
+"""Discovers the servers of a project directory, so that local programs need no configuration."""
 
 import os
 from collections.abc import MutableMapping
@@ -9,23 +9,23 @@ from rescind_dev.state import Description, running
 
 FOLDER = ".rescind"
 NAMED_BY = ("TEMPORAL_ADDRESS", "TEMPORAL_PROFILE", "TEMPORAL_CONFIG_FILE", "RESCIND_LEDGER_DSN")
-"""Who sets one of these means other servers."""
+"""Setting any of these variables turns discovery off."""
 
 
 def here(start: Path | None = None) -> Description | None:
-    """The servers that run for this folder or for one around it; None if none do."""
+    """Return the servers running for `start` (by default the working directory) or a parent of it, or None."""
     start = start or Path.cwd()
     for folder in (start, *start.parents):
-        if (folder / FOLDER).is_dir() and (found := running(folder / FOLDER, Description)):
-            return found
+        if (folder / FOLDER).is_dir() and (servers := running(folder / FOLDER, Description)):
+            return servers
     return None
 
 
 def use_here(environment: MutableMapping[str, str] = os.environ) -> Description | None:
-    """Let this process use the servers that run here, unless its environment names others."""
+    """Add the discovered servers' addresses to `environment`, unless it already configures other servers."""
     if any(environment.get(name) for name in NAMED_BY):
         return None
-    found = here()
-    if found is not None:
-        environment.update(settings(found))
-    return found
+    servers = here()
+    if servers is not None:
+        environment.update(settings(servers))
+    return servers

@@ -1,9 +1,12 @@
-"""The environment of the servers: nothing in it leads to something real."""
+"""Builds an environment without the user's credentials and endpoints, for local servers and their clients."""
 
 from collections.abc import Mapping
 from pathlib import Path
 
-# Whatever starts so can name a real account, server, repository, engine or secret.
+from rescind_dev._binaries import POSTGRES_BIN_VARIABLE, TEMPORAL_BIN_VARIABLE
+from rescind_dev._conda import MIRROR_VARIABLE
+
+# Variables with these prefixes can name a real account, server, repository, container engine or secret.
 FOREIGN_PREFIXES = (
     *("AWS_", "BOTO_", "ECS_", "S3_", "MOTO_", "TEMPORAL_", "RESCIND_", "GIT_", "GITHUB_", "GITLAB_", "GH_"),
     *("DOCKER_", "COMPOSE_", "BUILDKIT_", "BUILDX_", "CONTAINER_", "PODMAN_", "PG", "SLACK_", "KUBE", "SSH_"),
@@ -25,7 +28,7 @@ EMPTY_FOLDERS = ("DOCKER_CONFIG", "PGSYSCONFDIR", "AWS_DATA_PATH", "GIT_TEMPLATE
 
 
 def isolated(base: Mapping[str, str], directory: Path) -> dict[str, str]:
-    """`base` without any setting that leads to something real, and with an empty file for each such file."""
+    """Return `base` without credentials and endpoints, and with empty configuration files in `directory`."""
     kept = {name: value for name, value in base.items() if not is_foreign(name)}
     empty = directory / "empty"
     empty.mkdir(parents=True, exist_ok=True)
@@ -48,6 +51,8 @@ def isolated(base: Mapping[str, str], directory: Path) -> dict[str, str]:
 
 
 def is_foreign(name: str) -> bool:
-    """True for a variable that could lead to something real."""
+    """Return True if the variable could point a client at a real system."""
+    if name in (POSTGRES_BIN_VARIABLE, TEMPORAL_BIN_VARIABLE, MIRROR_VARIABLE):
+        return False  # a child process must find the same server programs
     upper = name.upper()
     return upper.startswith(FOREIGN_PREFIXES) or upper.endswith(FOREIGN_SUFFIXES) or upper in FOREIGN

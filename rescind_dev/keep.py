@@ -1,4 +1,4 @@
-"""Keeps servers running in the foreground until somebody ends them."""
+"""Runs servers in the foreground until they are interrupted."""
 
 import signal
 import time
@@ -11,15 +11,15 @@ from rescind_dev.state import Found
 
 
 def keep_until_stopped(servers: Servers[Found], started: Callable[[Found], None]) -> None:
-    """Start the servers and keep them until Ctrl-C or SIGTERM; then they are stopped, and their data is kept.
+    """Start the servers, call `started`, and stop them on Ctrl-C or SIGTERM. Their data is kept.
 
     Raises:
-        StandInError: They did not start, or one of them has ended by itself. None runs any more.
+        StandInError: A server did not start or exited unexpectedly. All servers are stopped.
     """
 
     def stop(_number: int, _frame: FrameType | None) -> None:
-        for one in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(one, signal.SIG_IGN)  # a second one must not cut the stop short
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, signal.SIG_IGN)  # a second signal must not interrupt the shutdown
         raise KeyboardInterrupt
 
     signal.signal(signal.SIGTERM, stop)
@@ -35,7 +35,9 @@ def keep_until_stopped(servers: Servers[Found], started: Callable[[Found], None]
 def _watch(servers: Servers[Found]) -> None:
     while True:
         time.sleep(1)
-        found = servers.description
-        if dead := found.dead():
-            logs = ", ".join(dict.fromkeys(str(found.services[name].log) for name in dead))
-            raise StandInError(f"Ended by itself: {', '.join(dead)}. All servers are stopped. See {logs}.")
+        description = servers.description
+        if dead := description.dead():
+            logs = ", ".join(dict.fromkeys(str(description.services[name].log) for name in dead))
+            raise StandInError(
+                f"Exited unexpectedly: {', '.join(dead)}. All servers are stopped. See {logs}."
+            )

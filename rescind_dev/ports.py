@@ -1,4 +1,4 @@
-"""Picks ports on loopback and remembers them, so that a restart keeps every address that is still free."""
+"""Chooses loopback ports and saves them, so that a restart reuses every port that is still free."""
 
 import contextlib
 import json
@@ -11,11 +11,11 @@ import psutil
 
 LOOPBACK = "127.0.0.1"
 OURS = range(10_000, 32_768)
-"""Below those that Linux and others give to outgoing connections, so that none of these takes ours meanwhile."""
+"""Below the ephemeral range, so that no outgoing connection takes a port between choosing and binding it."""
 
 
 def is_free(port: int) -> bool:
-    """True if a server could listen on `port` of 127.0.0.1 now."""
+    """Return True if a server could listen on this loopback port now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -26,14 +26,14 @@ def is_free(port: int) -> bool:
 
 
 def answers(port: int) -> bool:
-    """True if something accepts connections on `port` of 127.0.0.1; waits a second at most."""
+    """Return True if this loopback port accepts a connection within one second."""
     with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, port), timeout=1):
         return True
     return False
 
 
 def holder(port: int) -> str:
-    """Who listens on `port` of this machine, in words; some systems tell it to root only."""
+    """Describe the process that listens on `port`. Some systems reveal it only to root."""
     with contextlib.suppress(psutil.Error, OSError):
         for connection in psutil.net_connections("tcp"):
             listens = connection.status == psutil.CONN_LISTEN and tuple(connection.laddr)[1:] == (port,)
@@ -43,31 +43,31 @@ def holder(port: int) -> str:
 
 
 def choose(names: Iterable[str], memory: Path, wanted: dict[str, int]) -> dict[str, int]:
-    """Gives each name a port that is free now: the one it wants, else the one it had, else any.
+    """Assign each name a free port: the `wanted` one, else its previous one, else a random one.
 
-    The choice is written to `memory`. A wanted port of 0 means any free one.
+    The result is saved in the file `memory`. A wanted port of 0 means no preference.
     """
-    had = remembered(memory)
+    previous = remembered(memory)
     chosen: dict[str, int] = {}
     for name in names:
-        tries = (wanted.get(name, 0), had.get(name, 0))
-        port = next((p for p in tries if p and p not in chosen.values() and is_free(p)), None)
+        candidates = (wanted.get(name, 0), previous.get(name, 0))
+        port = next((p for p in candidates if p and p not in chosen.values() and is_free(p)), None)
         chosen[name] = port or any_free(chosen.values())
     memory.write_text(json.dumps(chosen, indent=2) + "\n")
     return chosen
 
 
 def any_free(given: Collection[int] = ()) -> int:
-    """A port that nobody has now and that is not `given` away; by chance, so that two who ask hardly meet."""
+    """Return a free port that is not in `given`. It is random, so that concurrent callers rarely collide."""
     while (port := random.choice(OURS)) in given or not is_free(port):  # noqa: S311 - no secret
         pass
     return port
 
 
 def remembered(memory: Path) -> dict[str, int]:
-    """What `choose` wrote last; empty if there is nothing readable."""
+    """Return the ports that `choose` last saved, or an empty dict if the file is unreadable."""
     try:
-        read = json.loads(memory.read_text())
-        return {str(name): int(port) for name, port in read.items()}
+        saved = json.loads(memory.read_text())
+        return {str(name): int(port) for name, port in saved.items()}
     except (OSError, ValueError, TypeError, AttributeError):
         return {}

@@ -1,4 +1,4 @@
-"""Starts servers on a leash, waits until they answer, and stops them or what an earlier run left behind."""
+"""Starts servers under a watchdog, waits until they are ready, and stops them."""
 
 import contextlib
 import os
@@ -17,18 +17,20 @@ from rescind_dev.errors import StandInFailedError
 from rescind_dev.state import Identity, Service
 
 LEASH = Path(__file__).with_name("_watchdog.py")
-START_LIMIT = 60.0  # seconds; a first start on a busy machine takes some five
-STOP_LIMIT = 15.0  # seconds; the leash itself kills after ten
+START_LIMIT = 60.0  # seconds; a first start on a busy machine takes about five
+STOP_LIMIT = 15.0  # seconds; the watchdog sends SIGKILL after ten
 POLL = 0.02  # seconds
 
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """One process to run: the command, where it will listen, and how to ask whether it is ready.
+    """A server process to launch: its command, port and readiness check.
 
     Attributes:
-        name: What its log is called, and its one server.
-        also: More servers in the same process, by name, and their ports.
+        name: The name of the service and of its log file.
+        end: The signal that stops the process gracefully.
+        account: The account to run as, or an empty string for the current user.
+        also: The ports of additional services in the same process, by name.
     """
 
     name: str
@@ -43,39 +45,39 @@ class Program:
 
 @dataclass(slots=True)
 class Leashed:
-    """A server that runs; it ends when this process does."""
+    """A running server. Its watchdog process, `leash`, stops it when this process exits."""
 
     program: Program
     leash: subprocess.Popen[bytes]
     service: Service = field(init=False)
 
     def services(self) -> dict[str, Service]:
-        """The servers of the process by name; all but the first one are those in `also`."""
-        more = {
+        """Return the process's services by name, including those in `Program.also`."""
+        additional = {
             name: self.service.model_copy(update={"name": name, "port": port})
             for name, port in self.program.also.items()
         }
-        return {self.program.name: self.service, **more}
+        return {self.program.name: self.service, **additional}
 
     def wait_until_ready(self, given_up: threading.Event) -> None:
-        """Returns once the server answers, or when `given_up` is set; raises if it ends or takes a minute."""
-        limit = time.monotonic() + START_LIMIT
+        """Wait until the server is ready or `given_up` is set. Raise `StandInFailedError` on exit or timeout."""
+        deadline = time.monotonic() + START_LIMIT
         while not given_up.is_set() and not self.program.ready():
             if self.leash.poll() is not None:
-                why = f"it ended with code {self.leash.returncode}"
-                raise StandInFailedError(self.program.name, why, self.service.log)
-            if time.monotonic() > limit:
-                why = f"it does not answer after {START_LIMIT:.0f} seconds"
-                raise StandInFailedError(self.program.name, why, self.service.log, ended=False)
+                reason = f"it exited with code {self.leash.returncode}"
+                raise StandInFailedError(self.program.name, reason, self.service.log)
+            if time.monotonic() > deadline:
+                reason = f"it was not ready after {START_LIMIT:.0f} seconds"
+                raise StandInFailedError(self.program.name, reason, self.service.log, ended=False)
             time.sleep(POLL)
 
     def let_go(self) -> None:
-        """Asks the server to end; returns at once."""
+        """Request a graceful stop without waiting for it."""
         if self.leash.stdin:
             self.leash.stdin.close()
 
     def wait_until_gone(self) -> None:
-        """Returns when the server has ended, killed if need be."""
+        """Wait for the server to exit, and kill it after `STOP_LIMIT` seconds."""
         try:
             self.leash.wait(STOP_LIMIT)
         except subprocess.TimeoutExpired:
@@ -84,80 +86,80 @@ class Leashed:
 
 
 def launch(program: Program, log: Path) -> Leashed:
-    """Starts the server in a session of its own, so that Ctrl-C in a terminal reaches only its owner."""
+    """Start the server in its own session, so that Ctrl-C in a terminal reaches only this process."""
     command = leashed_command(program.command, program.end, program.account)
-    with log.open("ab") as out:
-        leash = subprocess.Popen(  # noqa: S603 - commands are built in embedded/
+    with log.open("ab") as log_file:
+        watchdog = subprocess.Popen(  # noqa: S603 - the caller builds the command
             command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=out,
+            stderr=log_file,
             env=dict(program.environment),
             start_new_session=True,
         )
-    started = Leashed(program, leash)
-    assert leash.stdout is not None  # noqa: S101 - it is a pipe
-    line = leash.stdout.readline()
-    leash.stdout.close()
+    started = Leashed(program, watchdog)
+    assert watchdog.stdout is not None  # noqa: S101 - it is a pipe
+    line = watchdog.stdout.readline()
+    watchdog.stdout.close()
     try:
         service = Service(
             name=program.name,
             port=program.port,
             process=Identity.of(int(line)),
-            leash=Identity.of(leash.pid),
+            leash=Identity.of(watchdog.pid),
             end=program.end.name,
             log=log,
         )
     except (ValueError, psutil.NoSuchProcess):
-        code = leash.wait()
-        raise StandInFailedError(program.name, f"it ended at once with code {code}", log) from None
+        code = watchdog.wait()
+        started.let_go()
+        raise StandInFailedError(program.name, f"it exited immediately with code {code}", log) from None
     started.service = service
     return started
 
 
 def leashed_command(command: list[str], end: signal.Signals, account: str = "") -> list[str]:
-    """The command that runs `command` for as long as its standard input is held open."""
+    """Wrap `command` in the watchdog, which runs it until stdin is closed."""
     return [sys.executable, "-I", "-S", str(LEASH), end.name, account, *command]
 
 
 def run(command: list[str], environment: Mapping[str, str], *, account: str = "") -> None:
-    """Runs a short program to its end; raises `subprocess.CalledProcessError` with what it said."""
-    read, held = os.pipe()
+    """Run a command to completion. Raise `subprocess.CalledProcessError`, with its output, if it fails."""
+    read_end, write_end = os.pipe()
     try:
-        subprocess.run(  # noqa: S603 - commands are built in embedded/
+        subprocess.run(  # noqa: S603 - the caller builds the command
             leashed_command(command, signal.SIGTERM, account),
-            stdin=read,
+            stdin=read_end,
             env=dict(environment),
             check=True,
             capture_output=True,
             text=True,
         )
     finally:
-        os.close(read)
-        os.close(held)
+        os.close(read_end)
+        os.close(write_end)
 
 
 def end_all(services: Iterable[Service], *, patience: float = STOP_LIMIT) -> list[str]:
-    """Ends those servers that still live, politely first, and returns their names once all are gone.
+    """Stop the services that are still running, wait for them to exit, and return their names.
 
-    A process that merely has the number of one of ours is left alone. Waits `patience` seconds before it
-    kills.
+    A service is killed after `patience` seconds. An unrelated process that reuses a PID is left alone.
     """
     alive: list[psutil.Process] = []
     names: list[str] = []
     for service in services:
-        leash, server = service.leash.process(), service.process.process()
-        if leash or server:
+        watchdog, server = service.leash.process(), service.process.process()
+        if watchdog or server:
             names.append(service.name)
-        alive += [process for process in (leash, server) if process]
+        alive += [process for process in (watchdog, server) if process]
         with contextlib.suppress(psutil.NoSuchProcess):
-            if leash:
-                leash.terminate()
+            if watchdog:
+                watchdog.terminate()
             elif server:
                 server.send_signal(signal.Signals[service.end])
-    _, stubborn = psutil.wait_procs(alive, timeout=patience)
-    for process in stubborn:
+    _, survivors = psutil.wait_procs(alive, timeout=patience)
+    for process in survivors:
         with contextlib.suppress(psutil.NoSuchProcess):
             process.kill()
-    psutil.wait_procs(stubborn, timeout=STOP_LIMIT)
+    psutil.wait_procs(survivors, timeout=STOP_LIMIT)
     return names

@@ -1,4 +1,4 @@
-"""Starts all servers of one folder together, and stops what it started."""
+"""Starts and stops all servers of one data directory together."""
 
 import fcntl
 import os
@@ -20,15 +20,15 @@ from rescind_dev.state import FILE, Description, Found, Identity, recorded
 PORTS = ("temporal", "temporal-http", "ui", "postgres")
 UI_PORT = 8233
 NAMES = {"ui": "the Web UI", "temporal": "Temporal"}
-STARTS = 3  # of a server that ended: another program may have had one of the ports that it picks for itself
+STARTS = 3  # attempts for a server that exits at start: a port that it picks itself may have been taken
 
 
 class Servers(Generic[Found]):
-    """The servers of one folder, which live as long as this process, however it ends.
+    """The servers of one data directory. They stop when this process exits, even if it is killed.
 
-    A second one for the same folder raises `AlreadyRunningError`. What a killed one left behind is ended
-    first. The data stays in the folder and is used again. When a port is taken another one is used, and
-    `description.notes` says so.
+    Starting a second instance for the directory raises `AlreadyRunningError`. Processes left by a killed instance
+    are stopped first, and existing data is reused. If a port is taken, another is chosen and reported in
+    `description.notes`.
     """
 
     ports: tuple[str, ...] = PORTS
@@ -46,7 +46,7 @@ class Servers(Generic[Found]):
 
     @property
     def description(self) -> Found:
-        """What runs where; raises `StandInError` before `start` and after `stop`."""
+        """The servers' addresses and processes. Raises `StandInError` unless they are running."""
         if self._found is None:
             raise StandInError("The servers are not started. Call start() or use the `with` statement.")
         return self._found
@@ -61,7 +61,7 @@ class Servers(Generic[Found]):
         self.stop()
 
     def start(self) -> Found:
-        """Returns once every server answers; on a failure all is stopped again, and the data is kept."""
+        """Start the servers and wait until all are ready. On failure, stop them and keep the data."""
         self._given_up.clear()
         try:
             self.directory.mkdir(parents=True, exist_ok=True)
@@ -72,8 +72,8 @@ class Servers(Generic[Found]):
                 "start as the user who owns it."
             ) from error
         try:
-            left = recorded(self.directory, Description)
-            notes = left_over_note(end_all(left.services.values())) if left else []
+            previous = recorded(self.directory, Description)
+            notes = left_over_note(end_all(previous.services.values())) if previous else []
             self._start_all(notes)
         except BaseException:
             self.stop()
@@ -81,11 +81,11 @@ class Servers(Generic[Found]):
         return self.description
 
     def stop(self) -> None:
-        """Returns once every server that this stack started is gone; the data stays."""
-        for leashed in self._leashed:
-            leashed.let_go()
-        for leashed in self._leashed:
-            leashed.wait_until_gone()
+        """Stop the servers that this instance started and wait for them to exit. The data is kept."""
+        for process in self._leashed:
+            process.let_go()
+        for process in self._leashed:
+            process.wait_until_gone()
         self._leashed = []
         self._found = None
         if self._lock is not None:
@@ -94,7 +94,7 @@ class Servers(Generic[Found]):
             self._lock = None
 
     def _take_lock(self) -> None:
-        """Holds the folder's lock until `stop`; the kernel drops it when this process is killed."""
+        """Lock the directory until `stop`. The kernel releases the lock if this process is killed."""
         lock = (self.directory / "lock").open("a+")
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -102,8 +102,8 @@ class Servers(Generic[Found]):
             lock.seek(0)
             holder = lock.read().strip()
             lock.close()
-            found = recorded(self.directory, Description)
-            web_ui = found.web_ui if found and found.ready else None
+            description = recorded(self.directory, Description)
+            web_ui = description.web_ui if description and description.ready else None
             raise AlreadyRunningError(
                 self.directory, int(holder) if holder.isdigit() else None, web_ui
             ) from None
@@ -116,6 +116,8 @@ class Servers(Generic[Found]):
         environment = isolated(os.environ, self.directory)
         (self.directory / "log").mkdir(parents=True, exist_ok=True)
         server = temporal.find_program(environment)
+        # Download now, while Ctrl-C can interrupt it and no server's start timeout is running.
+        postgres.binaries(self.directory / "postgres")
         chosen = self._choose_ports(notes)
         if server.note:
             notes.append(server.note)
@@ -142,10 +144,10 @@ class Servers(Generic[Found]):
         ]
         starts += self._beside(environment)
         with ThreadPoolExecutor(len(starts)) as pool:
-            starting = [pool.submit(start) for start in starts]
+            futures = [pool.submit(start) for start in starts]
             try:
-                for one in starting:
-                    one.result()
+                for future in futures:
+                    future.result()
             except BaseException:
                 self._given_up.set()
                 raise
@@ -153,24 +155,24 @@ class Servers(Generic[Found]):
         self._found.write()
 
     def _describe(self, found: Description, environment: dict[str, str]) -> Found:
-        """What others find the servers by."""
+        """Return the description to publish for other processes."""
         raise NotImplementedError
 
     def _others(self, port: dict[str, int], environment: dict[str, str]) -> list[Callable[[], Program]]:
-        """The servers beside Temporal and PostgreSQL."""
+        """Return factories for the servers to run in addition to Temporal and PostgreSQL."""
         del port, environment
         return []
 
     def _beside(self, environment: dict[str, str]) -> list[Callable[[], object]]:
-        """What else is made ready meanwhile."""
+        """Return setup tasks to run while the servers start."""
         del environment
         return []
 
     def _choose_ports(self, notes: list[str]) -> dict[str, int]:
         if self.ui_port and not ports.is_free(self.ui_port):
             raise StandInError(
-                f"Port {self.ui_port}, asked for the Web UI, is taken by {ports.holder(self.ui_port)}. Nothing was "
-                "started. End that program, or ask for another port; 0 takes any free one."
+                f"Port {self.ui_port}, requested for the Web UI, is taken by {ports.holder(self.ui_port)}. Nothing "
+                "was started. Stop that program or choose another port; 0 selects any free port."
             )
         wanted = {"ui": UI_PORT if self.ui_port is None else self.ui_port, **self.wanted}
         chosen = ports.choose(self.ports, self.directory / "ports.json", wanted)
@@ -194,32 +196,32 @@ class Servers(Generic[Found]):
             raise
 
     def _launch_and_wait(self, program: Program) -> None:
-        for tries_left in reversed(range(STARTS)):
+        for attempts_left in reversed(range(STARTS)):
             try:
                 self._launch_once(program)
-            except StandInFailedError as failed:
-                if not (failed.ended and tries_left) or self._given_up.is_set():
+            except StandInFailedError as error:
+                if not (error.ended and attempts_left) or self._given_up.is_set():
                     raise
             else:
                 return
 
     def _launch_once(self, program: Program) -> None:
-        leashed = launch(program, self.directory / "log" / f"{program.name}.log")
+        process = launch(program, self.directory / "log" / f"{program.name}.log")
         with self._writing:
-            self._leashed.append(leashed)
-            services = {**self.description.services, **leashed.services()}
+            self._leashed.append(process)
+            services = {**self.description.services, **process.services()}
             self._found = self.description.model_copy(update={"services": services})
             self._found.write()
-        leashed.wait_until_ready(self._given_up)
+        process.wait_until_ready(self._given_up)
 
 
 def left_over_note(names: list[str]) -> list[str]:
-    """A line for people about what a killed run had left running."""
-    return [f"Ended what an earlier run had left: {', '.join(names)}."] if names else []
+    """Return a note that names the servers left running by a killed process, if there were any."""
+    return [f"Stopped servers left over from an earlier run: {', '.join(names)}."] if names else []
 
 
 def password(directory: Path) -> str:
-    """The databases' password, made at the first start and kept in a file that only its owner reads."""
+    """Return the database password. It is generated on first use and saved in a file that only its owner can read."""
     file = directory / "password"
     if not file.exists():
         handle = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -229,9 +231,9 @@ def password(directory: Path) -> str:
 
 
 class DevServers(Servers[Description]):
-    """Temporal and PostgreSQL, and nothing else."""
+    """The servers of `rescind dev`: Temporal and PostgreSQL."""
 
-    wanted = MappingProxyType({"temporal": 7233})  # where everybody's programs look first
+    wanted = MappingProxyType({"temporal": 7233})  # the default of Temporal clients
 
     def _describe(self, found: Description, environment: dict[str, str]) -> Description:
         del environment

@@ -1,4 +1,4 @@
-"""What is known of running servers, in one file that others find them by."""
+"""The state file through which other processes find running servers."""
 
 import os
 import tempfile
@@ -14,29 +14,29 @@ FILE = "stack.json"
 
 
 class Identity(BaseModel, frozen=True):
-    """One process, told apart from a later one with the same number by its start time in seconds."""
+    """A process ID with the process's start time in seconds, which detects PID reuse."""
 
     pid: int
     started: float
 
     @classmethod
     def of(cls, pid: int) -> "Identity":
-        """The process that has this number now; raises `psutil.NoSuchProcess` if there is none."""
+        """Identify the process that has this PID now. Raise `psutil.NoSuchProcess` if there is none."""
         return cls(pid=pid, started=psutil.Process(pid).create_time())
 
     def process(self) -> psutil.Process | None:
-        """The same process while it lives, else None; a zombie is not alive."""
+        """Return the process, or None if it has exited or is a zombie."""
         try:
-            found = psutil.Process(self.pid)
+            process = psutil.Process(self.pid)
             # Start times are kept in clock ticks and rounded differently across versions of psutil.
-            same = abs(found.create_time() - self.started) < 1.5
-            return found if same and found.status() != psutil.STATUS_ZOMBIE else None
+            same = abs(process.create_time() - self.started) < 1.5
+            return process if same and process.status() != psutil.STATUS_ZOMBIE else None
         except (psutil.NoSuchProcess, psutil.AccessDenied):
             return None
 
 
 class Service(BaseModel):
-    """One server: where it answers, its process, and the leash that ends it with its owner."""
+    """A server's port and process. `leash` is its watchdog, and `end` names the signal that stops it."""
 
     model_config = ConfigDict(frozen=True)
     name: str
@@ -71,11 +71,11 @@ class Description(BaseModel):
         return f"http://{ports.LOOPBACK}:{self.ui_port}"
 
     def dead(self) -> list[str]:
-        """The names of the servers whose process is gone."""
+        """Return the names of the servers that have exited."""
         return [name for name, service in self.services.items() if service.process.process() is None]
 
     def write(self) -> None:
-        """Replaces the file in one step, readable by its owner only: others see the old or the new one."""
+        """Replace the state file atomically. Only its owner can read it."""
         with tempfile.NamedTemporaryFile("w", dir=self.directory, prefix=FILE, delete=False) as new:
             new.write(self.model_dump_json(indent=2) + "\n")
         Path(new.name).replace(self.directory / FILE)
@@ -85,7 +85,7 @@ Found = TypeVar("Found", bound=Description)
 
 
 def recorded(directory: Path, kind: type[Found]) -> Found | None:
-    """What was written last, running or not; None if there is nothing readable."""
+    """Return the saved description, even if the servers have stopped, or None if it is unreadable."""
     try:
         return kind.model_validate_json((directory / FILE).read_text())
     except (OSError, ValidationError):
@@ -93,9 +93,9 @@ def recorded(directory: Path, kind: type[Found]) -> Found | None:
 
 
 def running(directory: Path | str, kind: type[Found]) -> Found | None:
-    """The servers of this folder if they are up: all processes live and every port answers."""
-    found = recorded(Path(os.path.realpath(directory)), kind)
-    if found is None or not found.ready or found.owner.process() is None or found.dead():
+    """Return the directory's servers if every process is alive and every port accepts connections, else None."""
+    servers = recorded(Path(os.path.realpath(directory)), kind)
+    if servers is None or not servers.ready or servers.owner.process() is None or servers.dead():
         return None
-    listening = [service.port for service in found.services.values()] + [found.ui_port]
-    return found if all(map(ports.answers, listening)) else None
+    listening = [service.port for service in servers.services.values()] + [servers.ui_port]
+    return servers if all(map(ports.answers, listening)) else None

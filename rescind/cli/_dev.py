@@ -15,6 +15,8 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._terminal import Text
 from rescind.ledger import install
 from rescind.reconciliation import ensure_search_attributes
+from rescind_dev import settings
+from rescind_dev._extras import require_extra
 
 if TYPE_CHECKING:
     from rescind_dev import Description
@@ -22,43 +24,44 @@ if TYPE_CHECKING:
 
 def dev(
     *,
-    directory: Annotated[Path, typer.Option(help="Where the data is kept.")] = Path(".rescind"),
+    directory: Annotated[Path, typer.Option(help="Data directory.")] = Path(".rescind"),
     ui_port: Annotated[
         int | None,
-        typer.Option(help="The Web UI's port; 0 takes any free one. [default: 8233 if it is free]"),
+        typer.Option(help="Web UI port; 0 selects any free port. [default: 8233 if it is free]"),
     ] = None,
 ) -> None:
-    """Run Temporal with its Web UI and a ledger until Ctrl-C; their data stays in the folder."""
+    """Run Temporal, its Web UI and a PostgreSQL ledger locally until Ctrl-C. Data is kept between runs.
+
+    Uses RESCIND_TEMPORAL_BIN (a program) and RESCIND_POSTGRES_BIN (a directory) if set, then installed programs.
+    Missing programs are downloaded from conda-forge once.
+    """
     try:
-        from rescind_dev import DevServers, StandInError  # noqa: PLC0415  (only who has the extra `dev` can)
-        from rescind_dev.keep import keep_until_stopped  # noqa: PLC0415
+        require_extra("dev")
     except ImportError as error:
-        raise Stopped(
-            f"The servers for development are not installed: {error.name} is missing. Nothing was started. Install "
-            "Rescind with its extra `dev`.",
-            ExitCode.BAD_INPUT,
-        ) from None
+        raise Stopped(str(error), ExitCode.BAD_INPUT) from None
+    from rescind_dev import DevServers, StandInError  # noqa: PLC0415 - needs the extra
+    from rescind_dev.keep import keep_until_stopped  # noqa: PLC0415 - needs the extra
+
     console = Console()
     try:
         keep_until_stopped(DevServers(directory, ui_port=ui_port), partial(_started, console))
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
-    console.print("All is stopped; the data is kept.")
+    console.print("Servers stopped. Their data is kept.")
 
 
-def _started(console: Console, found: Description) -> None:
-    from rescind_dev.postgres import LEDGER_LOGIN  # noqa: PLC0415
-    from rescind_dev.settings import settings  # noqa: PLC0415
+def _started(console: Console, servers: Description) -> None:
+    from rescind_dev.postgres import LEDGER_LOGIN  # noqa: PLC0415 - needs the extra
 
-    where = settings(found)
-    install(where["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-    asyncio.run(_with_attributes(where["TEMPORAL_ADDRESS"]))
+    variables = settings(servers)
+    install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+    asyncio.run(_with_attributes(variables["TEMPORAL_ADDRESS"]))
     for line in (
-        *found.notes,
-        f"Temporal  {where['TEMPORAL_ADDRESS']}",
-        f"Web UI    {found.web_ui}",
-        f"Ledger    {where['RESCIND_LEDGER_DSN']}",
-        f"Programs and commands in {found.directory.parent} find them by themselves. Ctrl-C stops them.",
+        *servers.notes,
+        f"Temporal  {variables['TEMPORAL_ADDRESS']}",
+        f"Web UI    {servers.web_ui}",
+        f"Ledger    {variables['RESCIND_LEDGER_DSN']}",
+        f"Programs run in {servers.directory.parent} find these servers automatically. Press Ctrl-C to stop.",
     ):
         console.print(Text(line), soft_wrap=True, highlight=False)
 

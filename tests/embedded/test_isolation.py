@@ -14,6 +14,7 @@ import pytest
 from embedded import NotLoopbackError, environment, require_loopback, require_stand_ins
 from embedded.environment import ADDRESSES
 from tests.embedded.up import ROOT, up
+from tests.support.stack_fixture import server_binary_variables
 
 # What an unsuspecting client does: no endpoint, no address, only what the environment says.
 CLIENT = """
@@ -166,7 +167,7 @@ def test_a_hostile_user(tmp_path: Path, canary: Canary) -> None:
     home = tmp_path / "home"
     hostile_home(home, canary.port)
     settings = hostile_environment(home, canary.port)
-    with up(tmp_path / "data", environment=settings) as started:
+    with up(tmp_path / "data", environment=settings | server_binary_variables()) as started:
         found = started.ready()
         listed = subprocess.run(
             [sys.executable, "-m", "embedded", "world", "--directory", str(tmp_path / "data")],

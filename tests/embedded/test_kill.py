@@ -107,7 +107,7 @@ def test_started_again_at_once_after_a_kill(tmp_path: Path) -> None:
         started.kill_group()
     with up(directory) as again:
         second = again.ready()
-        assert any("Ended what an earlier run had left: " in note for note in second.notes)
+        assert any("left over from an earlier run: " in note for note in second.notes)
         assert second.services["postgres"].process != found.services["postgres"].process
     wait_until_gone(found)
 

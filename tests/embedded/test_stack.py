@@ -60,10 +60,9 @@ def test_a_second_start_finds_the_first(stack: Description) -> None:
     """It refuses, names the process and the Web UI, and leaves the first as it is."""
     with pytest.raises(AlreadyRunningError) as refused:
         Stack(stack.directory).start()
-    assert str(refused.value) == (
-        f"The servers in {stack.directory} already run: process {stack.owner.pid}, its Web UI is {stack.web_ui}. "
-        "Use them as they are, or end that process and start again."
-    )
+    error = refused.value
+    assert (error.directory, error.pid, error.web_ui) == (stack.directory, stack.owner.pid, stack.web_ui)
+    assert f"process {stack.owner.pid}" in str(error)
     assert running(stack.directory) == stack
 
 
@@ -107,7 +106,7 @@ def test_one_server_dies(tmp_path: Path) -> None:
         sandbox.kill()
         assert started.process.wait(60) == 1
         said = " ".join(started.said().split())
-        assert "Ended by itself: sandbox, mail, stripe. All servers are stopped." in said
+        assert "Exited unexpectedly: sandbox, mail, stripe. All servers are stopped." in said
         assert said.count("sandbox.log") == 1
     wait_until_gone(found)
 

@@ -1,4 +1,4 @@
-"""Workers over the toy world, on the real server and the real ledger."""
+"""Workers with the toy tools, on a real Temporal server and ledger."""
 
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -20,14 +20,14 @@ NewWorker = Callable[..., AbstractAsyncContextManager[Worker]]
 
 @pytest.fixture(scope="session")
 def ledger_dsn(stack_environment: dict[str, str]) -> str:
-    """The ledger, installed, for the worker's role."""
+    """The worker role's DSN of an installed ledger."""
     install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     return stack_environment["RESCIND_LEDGER_DSN"]
 
 
 @pytest.fixture(scope="session")
 async def ledger(ledger_dsn: str) -> AsyncIterator[Ledger]:
-    """The ledger, to look at what is on record."""
+    """A ledger client for inspecting records."""
     async with Ledger(ledger_dsn, connections=2) as opened:
         yield opened
 
@@ -41,13 +41,13 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
 
 @pytest.fixture
 def task_queue() -> str:
-    """A queue of this test's own."""
+    """A task queue unique to this test."""
     return f"toy-{uuid.uuid4()}"
 
 
 @pytest.fixture
 def new_worker(client: Client, task_queue: str) -> NewWorker:
-    """Makes workers of the toy workflows, without a workflow cache, so that each task replays from the start."""
+    """A factory of toy workers. They have no workflow cache, so that each task replays from the start."""
 
     @asynccontextmanager
     async def worker(**options: Any) -> AsyncGenerator[Worker]:
@@ -60,14 +60,14 @@ def new_worker(client: Client, task_queue: str) -> NewWorker:
 
 @pytest.fixture
 async def toy_worker(new_worker: NewWorker) -> AsyncIterator[Worker]:
-    """One such worker."""
+    """A running toy worker."""
     async with new_worker() as running:
         yield running
 
 
 @pytest.fixture
 def world() -> World:
-    """A world of this test's own."""
+    """External state unique to this test."""
     name = f"world-{uuid.uuid4()}"
     made = WORLDS[name]
     made.name = name
@@ -76,5 +76,5 @@ def world() -> World:
 
 @pytest.fixture
 def sagas(client: Client, ledger: Ledger, task_queue: str) -> Sagas:
-    """Starts toy workflows and looks at them."""
+    """A helper that starts and inspects toy workflows."""
     return Sagas(client, ledger, task_queue)

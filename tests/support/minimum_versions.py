@@ -1,4 +1,4 @@
-"""The oldest releases that the package asks for, as pip's constraints."""
+"""The oldest dependency versions that the package allows, as pip constraints."""
 
 import tomllib
 from itertools import chain
@@ -9,13 +9,13 @@ from tests.docs.pages import text
 
 
 def oldest() -> dict[str, str]:
-    """Each library that pyproject.toml names for users, with what pins it to its lowest bound."""
+    """Return a constraint for each dependency, including those of extras, that pins it to its lower bound."""
     project = tomllib.loads(text("pyproject.toml"))["project"]
-    named = chain(project["dependencies"], *project["optional-dependencies"].values())
-    asked = [Requirement(each) for each in named]
+    declared = chain(project["dependencies"], *project["optional-dependencies"].values())
+    requirements = [Requirement(requirement) for requirement in declared]
     return {
-        each.name: f"{each.name}=={bound.version}"
-        for each in asked
-        for bound in each.specifier
+        requirement.name: f"{requirement.name}=={bound.version}"
+        for requirement in requirements
+        for bound in requirement.specifier
         if bound.operator == ">="
     }

@@ -17,8 +17,8 @@ import pytest
 from embedded import Stack, StandInError, environment
 from rescind_dev.ports import choose, is_free
 from rescind_dev.postgres import remove_stale_lock
-from rescind_dev.temporal import find_program, packaged
 from tests.embedded.up import up
+from tests.support.stack_fixture import server_binary_variables
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def test_a_port_that_was_asked_for_is_taken(tmp_path: Path) -> None:
     with taken_port() as port, pytest.raises(StandInError) as refused:
         Stack(tmp_path, ui_port=port).start()
     assert str(refused.value).startswith(
-        f"Port {port}, asked for the Web UI, is taken by process {os.getpid()} ("
+        f"Port {port}, requested for the Web UI, is taken by process {os.getpid()} ("
     )
     assert not (tmp_path / "stack.json").exists()
     assert not (tmp_path / "temporal.db").exists()
@@ -117,41 +117,10 @@ def test_a_start_with_stale_files(tmp_path: Path) -> None:
         assert stack.description.ready
 
 
-def program(folder: Path, says: str) -> Path:
-    """A `temporal` program that only tells its version."""
-    folder.mkdir()
-    made = folder / "temporal"
-    made.write_text(f"#!/bin/sh\necho '{says}'\n")
-    made.chmod(0o755)
-    return made
-
-
-@pytest.mark.parametrize(
-    ("says", "why"),
-    [
-        ("temporal version 0.12.0 (Server 1.24.2, UI 2.28.0)", "its server is older than 1.28"),
-        ("something else", "it does not name its server's version ('something else')"),
-    ],
-)
-def test_an_unusable_temporal_on_the_path(tmp_path: Path, says: str, why: str) -> None:
-    """The packaged one is used, and a note says why."""
-    made = program(tmp_path / "bin", says)
-    found = find_program({"PATH": f"{made.parent}:/usr/bin:/bin"})
-    assert found.path == packaged()[0]
-    assert found.note.startswith(f"{made} is not used: {why}")
-
-
-def test_a_good_temporal_on_the_path(tmp_path: Path) -> None:
-    """It is preferred to the packaged one."""
-    made = program(tmp_path / "bin", "temporal version 1.9.1 (Server 1.32.0, UI 2.54.1)")
-    found = find_program({"PATH": f"{made.parent}:/usr/bin:/bin"})
-    assert (found.path, found.note) == (made, "")
-
-
 def test_without_git(tmp_path: Path) -> None:
     """The message says that git is missing, and everything is stopped again."""
     (tmp_path / "bin").mkdir()
-    nothing = {**os.environ, "PATH": str(tmp_path / "bin")}
+    nothing = {**os.environ, **server_binary_variables(), "PATH": str(tmp_path / "bin")}
     with up(tmp_path / "data", environment=nothing) as started:
         assert started.process.wait(90) == 1
         assert "git is missing" in started.said()

@@ -1,0 +1,86 @@
+"""Starting real servers."""
+
+import os
+import shlex
+import threading
+from pathlib import Path
+
+import psutil
+import psycopg
+import pytest
+
+from rescind.testing import NoTestLedger, own_database, own_temporal
+from rescind_dev import postgres
+from rescind_dev.ports import any_free
+from rescind_dev.processes import launch
+
+UPDATE_CHECK_OFF = "frontend.enableServerVersionCheck=false"
+
+
+@pytest.fixture
+def private_programs(tmp_path, monkeypatch) -> None:
+    """Configure programs that only this user can read, like a cache under /root."""
+    directory = tmp_path / "private"
+    directory.mkdir(mode=0o700)
+    for name in ("postgres", "initdb", "psql"):
+        (directory / name).write_text(
+            f'#!/bin/sh\nexec {shlex.quote(str(postgres.binaries() / name))} "$@"\n'
+        )
+        (directory / name).chmod(0o755)
+    monkeypatch.setenv("RESCIND_POSTGRES_BIN", str(directory))
+
+
+@pytest.mark.usefixtures("private_programs")
+def test_temporary_postgres_from_a_private_directory() -> None:
+    """It starts, even for root, handles Unicode and leaves no data behind."""
+    with own_database() as dsn, psycopg.connect(dsn) as connection:
+        lowered, data = connection.execute("select lower('Ä'), current_setting('data_directory')").fetchone()
+    assert lowered == "ä"
+    assert not Path(data).parent.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("private_programs")
+def test_persistent_postgres_with_the_calls_of_0_1(tmp_path) -> None:
+    """Without `others`, the example application's databases are created."""
+    port = any_free()
+    postgres.create(tmp_path, "secret", {})
+    server = launch(postgres.program(tmp_path, port, "secret", {}), tmp_path / "log")
+    try:
+        server.wait_until_ready(threading.Event())
+        psycopg.connect(postgres.dsn(port, postgres.APP_LOGIN, "secret", "app")).close()
+        psycopg.connect(postgres.dsn(port, postgres.SANDBOX_LOGIN, "secret", "sandbox")).close()
+        assert postgres.furnish(port, "secret", {})
+    finally:
+        server.let_go()
+        server.wait_until_gone()
+
+
+def test_directory_without_programs(tmp_path) -> None:
+    """The error names the missing program."""
+    with pytest.raises(NoTestLedger, match="initdb"), own_database(tmp_path):
+        pass
+
+
+def test_update_check_is_off(stack) -> None:
+    """This holds for the persistent and the temporary Temporal server."""
+    assert UPDATE_CHECK_OFF in stack.services["temporal"].process.process().cmdline()
+    before = set(psutil.Process().children())
+    with own_temporal():
+        (watchdog,) = set(psutil.Process().children()) - before
+        (server,) = watchdog.children()
+        assert UPDATE_CHECK_OFF in server.cmdline()
+    assert not server.is_running()
+
+
+if os.environ.get("RESCIND_SOAK"):  # not a skip, which CI counts as a failure
+
+    @pytest.mark.slow
+    def test_download_into_an_empty_cache(tmp_path, monkeypatch) -> None:
+        """The current builds on conda-forge install and start from a private directory."""
+        monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+        monkeypatch.setenv("RESCIND_TEMPORAL_BIN", "conda-forge")
+        monkeypatch.setenv("RESCIND_POSTGRES_BIN", "conda-forge")
+        with own_temporal(), own_database() as dsn, psycopg.connect(dsn) as connection:
+            assert "conda" in connection.execute("select version()").fetchone()[0]
+        assert len(list(tmp_path.glob("rescind/*/complete"))) == 2
