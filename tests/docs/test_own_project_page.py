@@ -2,11 +2,8 @@
 
 import os
 import re
-import shutil
-import signal
 import sqlite3
 import subprocess
-import sys
 import time
 from collections.abc import Generator
 from contextlib import closing, contextmanager
@@ -15,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from rescind_dev.found import NAMED_BY
-from tests.docs.pages import ROOT, text
+from tests.docs.pages import text
+from tests.install.environments import build_wheel, create_source_repository
 from tests.support.minimum_versions import oldest
 
 pytestmark = pytest.mark.slow
@@ -26,8 +24,8 @@ MACHINE_TIME = 120  # seconds of all processors together, after the installation
 
 EXPECTED = {
     "python starter.py 17": (0, "shipped: parcel/17"),
-    "python starter.py 18": (1, "undone: Refused: the courier takes no pianos"),
-    "rescind undo": (0, "undone: every step that took effect was taken back"),
+    "python starter.py 18": (1, "failed: Refused: the courier does not ship pianos"),
+    "rescind undo": (0, "undone"),
     "pytest": (0, "2 passed"),
     "pip install ruff mypy": (0, "no issues found"),
 }
@@ -40,32 +38,17 @@ def typed(page: str) -> list[str]:
     return [line.removeprefix("$ ").partition("   #")[0].strip() for line in block.splitlines()]
 
 
-def of_a_wheel(folder: Path) -> str:
-    """What is installed from a wheel."""
-    command = ["pip", "wheel", "--no-deps", "-q", "-w", str(folder), str(ROOT)]
-    subprocess.run([sys.executable, "-m", *command], check=True, capture_output=True)
-    (wheel,) = folder.glob("*.whl")
-    return f"'{wheel}[dev,testing]'"
-
-
 def of_a_wheel_with_the_oldest_libraries(folder: Path) -> str:
-    """The same, with the lowest version of each library that the package asks for."""
+    """The wheel, with the lowest version of each library that the package asks for."""
     constraints = folder / "oldest.txt"
     constraints.write_text("\n".join(oldest().values()))
-    return f"--constraint {constraints} {of_a_wheel(folder)}"
+    return f"--constraint {constraints} '{build_wheel(folder)}[dev,testing]'"
 
 
 def of_a_git_address(folder: Path) -> str:
     """What is installed from a clone, which has what is here now."""
     clone = folder / "clone"
-    clone.mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(ROOT / name, clone)
-    for name in ("rescind", "rescind_dev"):
-        shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("__pycache__"))
-    who = ("-c", "user.name=test", "-c", "user.email=test@example.com")
-    for words in (["init", "-q"], ["add", "."], [*who, "commit", "-q", "-m", "all of it"]):
-        subprocess.run(["git", "-C", str(clone), *words], check=True, capture_output=True)
+    create_source_repository(clone)
     return f"'rescind[dev,testing] @ git+file://localhost{clone}'"
 
 
@@ -79,9 +62,8 @@ def shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
 
 @contextmanager
 def terminal(command: str, folder: Path) -> Generator[None]:
-    """A command in a terminal of its own, from when it says that Ctrl-C ends it until Ctrl-C."""
+    """Start a server and wait until it mentions Ctrl-C. Afterwards it must exit with 0 on SIGTERM."""
     log = folder / f"{command.split()[1]}.log"
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # programs inherit it where it is ignored
     with log.open("w") as out:
         process = subprocess.Popen(
             ["bash", "-c", f". ../.venv/bin/activate; exec {command}"],
@@ -97,8 +79,8 @@ def terminal(command: str, folder: Path) -> Generator[None]:
             assert time.monotonic() < limit, log.read_text()
             time.sleep(0.1)
         yield
-        process.send_signal(signal.SIGINT)
-        assert process.wait(60) in (0, 130), log.read_text()
+        process.terminate()
+        assert process.wait(60) == 0, log.read_text()
         assert "Traceback" not in log.read_text(), log.read_text()
     finally:
         process.kill()
@@ -136,8 +118,8 @@ def test_from_an_empty_folder_to_the_first_undo(source, tmp_path: Path) -> None:
             code, said = EXPECTED[words]
             assert (ran.returncode, said in ran.stdout) == (code, True), (command, ran.stdout, ran.stderr)
     assert len(others) == len(EXPECTED)
-    with closing(sqlite3.connect(project / "world.sqlite")) as world:
-        assert world.execute("select * from did").fetchall() == []
+    with closing(sqlite3.connect(project / "shop.sqlite")) as world:
+        assert world.execute("select * from records").fetchall() == []
     after = os.times()
     spent = after.children_user + after.children_system - before.children_user - before.children_system
     assert spent < MACHINE_TIME

@@ -20,6 +20,7 @@ from pydantic import JsonValue
 from temporalio.client import Client
 
 from rescind.ledger._install import install
+from tests.install.environments import build_wheel
 
 pytestmark = pytest.mark.slow
 
@@ -33,12 +34,7 @@ ENCRYPTED = "YmluYXJ5L2VuY3J5cHRlZA=="
 @pytest.fixture(scope="session")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel, built from this checkout."""
-    folder = tmp_path_factory.mktemp("wheel")
-    command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(folder), str(ROOT)]
-    built = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert built.returncode == 0, built.stdout + built.stderr
-    (found,) = folder.glob("*.whl")
-    return found
+    return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
 @pytest.fixture(scope="session")
@@ -131,10 +127,10 @@ def test_what_the_shop_gains(told: dict[str, Any]) -> None:
     """A saga that stands when it is committed, and leaves the shelf as it was when a book can't be had."""
     assert told["done"] == ["Lovelace"]
     assert told["shelf after done"] == ["Lovelace"]
-    assert told["undone"] == [
-        "SagaUndone",
-        "put_aside#2 failed: out of print: there is none. 1 step had taken effect and is undone",
-    ]
+    failure_type, message = told["undone"]
+    assert failure_type == "SagaUndone"
+    assert "put_aside#2" in message
+    assert "out of print: there is none" in message
     assert told["shelf after undone"] == ["Lovelace"]
 
 

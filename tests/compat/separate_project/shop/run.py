@@ -14,6 +14,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, Worker
 
 import rescind
+from rescind.cli import leave
 
 from .codec import CONVERTER
 from .counting import Counting
@@ -73,7 +74,4 @@ def _shelf() -> list[str]:
 if __name__ == "__main__":
     told = asyncio.run(run(sys.argv[1], sys.argv[2], Path(sys.argv[3]).read_text()))
     sys.stdout.write(json.dumps(told))
-    sys.stdout.flush()
-    os._exit(
-        0
-    )  # the SDK's native threads may crash an interpreter that exits in the usual way (sdk-python 300)
+    leave(0)
