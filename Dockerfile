@@ -1,14 +1,14 @@
-# The image of the workers, of the ledger's installation, and of our own servers in docker-compose.yml.
+# The image for the workers, the ledger installation job, the git server and the fake providers in docker-compose.yml.
 FROM python:3.13.14-slim-trixie AS build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore \
     PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY rescind rescind
-# After the group come the packages of the sandbox, the mail server and the Stripe stand-in;
-# those of the other stand-ins stay out.
+COPY rescind_dev rescind_dev
+# The packages after the `app` group are for the fake providers: the sandbox, mail and stripe services.
 RUN python -m venv --without-pip /opt/rescind \
-    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi localstripe psutil uvicorn .
+    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi localstripe psutil psycopg-pool uvicorn .
 
 FROM python:3.13.14-slim-trixie
 RUN apt-get update \
@@ -17,7 +17,7 @@ RUN apt-get update \
     && python -m pip uninstall --yes --root-user-action=ignore pip \
     && groupadd --gid 10001 rescind \
     && useradd --uid 10001 --gid 10001 --no-create-home --shell /usr/sbin/nologin rescind \
-    # A named volume that is mounted here for the first time takes over the owner.
+    # A new named volume inherits the owner of its mount point.
     && install --directory --owner=rescind --group=rescind /data /srv/git
 COPY --from=build /opt/rescind /opt/rescind
 ENV PATH=/opt/rescind/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
@@ -26,6 +26,7 @@ COPY worker.py starter.py starter_business.py ./
 COPY workflows workflows
 COPY activities activities
 COPY embedded embedded
+COPY reports/conformance reports/conformance
 COPY deploy/worker_health.py deploy/worker_health.py
 USER 10001:10001
 HEALTHCHECK --interval=60s --timeout=30s --start-period=60s --retries=3 CMD ["python", "deploy/worker_health.py"]

@@ -1,10 +1,10 @@
-# Rescind for a team, on one machine: what each part is, and how to change it, is in docs/deployment.md.
-# Every password below is a default FOR LOCAL USE ONLY; copy deploy/example.env to .env and set your own
-# before anybody but you can reach this machine. All ports are on loopback.
+# A single-machine deployment of Rescind; see docs/deployment.md. All ports are published on loopback.
+# The default passwords are FOR LOCAL USE ONLY. Copy deploy/example.env to .env and change them before
+# anyone else can reach this machine.
 x-database: &database
   image: postgres:18.6
   restart: unless-stopped
-  stop_grace_period: 60s  # a checkpoint; PostgreSQL is killed after it
+  stop_grace_period: 60s  # time for the shutdown checkpoint
 
 x-database-health: &database-health
   interval: 5s
@@ -13,10 +13,11 @@ x-database-health: &database-health
   start_period: 30s
 
 x-job: &job
-  restart: "no"  # a failed job stops what depends on it, where a person sees it; `up` runs it again
+  restart: "no"  # a failed job blocks its dependents; `up` runs it again
 
-x-ours: &ours
-  image: rescind:0.1.0
+# No `image` key: concurrent builds of one tag can fail with "already exists". Compose gives each service its
+# own tag, and the images share their layers.
+x-application: &application
   build: .
   init: true
   read_only: true
@@ -27,14 +28,14 @@ x-ours: &ours
   security_opt:
     - no-new-privileges:true
 
-x-our-health: &our-health
+x-application-health: &application-health
   interval: 10s
   timeout: 10s
   retries: 6
   start_period: 30s
 
 services:
-  # Temporal: its own database server, so that its volume can be thrown away and the ledger's kept.
+  # Temporal has its own database server, so its volume can be deleted without losing the ledger.
   temporal-db:
     <<: *database
     environment:
@@ -45,7 +46,7 @@ services:
       - temporal-db:/var/lib/postgresql
     healthcheck:
       <<: *database-health
-      # Over TCP: the image's first, temporary server listens on its socket only.
+      # Check over TCP: the temporary server that initializes the database listens only on a Unix socket.
       test: ["CMD", "pg_isready", "--host=127.0.0.1", "--username=temporal", "--dbname=postgres"]
 
   temporal-schema:
@@ -82,16 +83,17 @@ services:
       POSTGRES_USER: temporal
       POSTGRES_PWD: ${TEMPORAL_DB_PASSWORD:-local-only}
       BIND_ON_IP: 0.0.0.0
-      # Fixed for ever when the database is first filled.
+      # Cannot be changed after the first start.
       NUM_HISTORY_SHARDS: ${TEMPORAL_HISTORY_SHARDS:-4}
       DYNAMIC_CONFIG_FILE_PATH: /etc/temporal/config/dynamicconfig/rescind.yaml
       LOG_LEVEL: ${TEMPORAL_LOG_LEVEL:-warn}
+      TEMPORAL_VERSION_CHECK_DISABLED: "1"
     ports:
       - "127.0.0.1:${TEMPORAL_PORT:-7233}:7233"
     volumes:
       - ./deploy/temporal/dynamic-config.yaml:/etc/temporal/config/dynamicconfig/rescind.yaml:ro
     healthcheck:
-      # The frontend's HTTP twin: it answers only when the frontend does, which an open port does not say.
+      # Unlike an open port, a response from the HTTP API shows that the frontend is serving.
       test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:7243/api/v1/system-info"]
       interval: 5s
       timeout: 5s
@@ -124,8 +126,9 @@ services:
       TEMPORAL_DEFAULT_NAMESPACE: ${TEMPORAL_NAMESPACE:-default}
       TEMPORAL_UI_PORT: "8080"
       TEMPORAL_CORS_ORIGINS: "http://localhost:${UI_PORT:-8233},http://127.0.0.1:${UI_PORT:-8233}"
-      TEMPORAL_CSRF_COOKIE_INSECURE: "true"  # plain http on loopback; not behind a real name
+      TEMPORAL_CSRF_COOKIE_INSECURE: "true"  # for plain HTTP on loopback; remove it behind a TLS proxy
       TEMPORAL_DISABLE_NEWS_FETCH: "true"
+      TEMPORAL_NOTIFY_ON_NEW_VERSION: "false"
     ports:
       - "127.0.0.1:${UI_PORT:-8233}:8080"
     healthcheck:
@@ -135,7 +138,7 @@ services:
       retries: 6
       start_period: 30s
 
-  # The ledger: what was done and what is left of it. Back this volume up; it outlives Temporal's retention.
+  # The ledger records every step and its state. Back up this volume: it outlives Temporal's retention period.
   ledger-db:
     <<: *database
     environment:
@@ -151,7 +154,7 @@ services:
       test: ["CMD", "pg_isready", "--host=127.0.0.1", "--username=rescind_admin", "--dbname=ledger"]
 
   ledger-install:
-    <<: [*job, *ours]
+    <<: [*job, *application]
     depends_on:
       ledger-db:
         condition: service_healthy
@@ -177,7 +180,7 @@ services:
     entrypoint: ["/bin/sh"]
     command: ["/deploy/ledger/create-logins.sh"]
 
-  # The systems that a saga changes. Each stands for one of yours: replace it, or point the workers elsewhere.
+  # Example systems that the sagas modify. Replace them, or point the workers at your own.
   app-db:
     <<: *database
     environment:
@@ -198,7 +201,7 @@ services:
     environment:
       VGW_BACKEND: posix
       VGW_BACKEND_ARG: /data
-      VGW_VERSIONING_DIR: /versions # buckets may keep versions; without it the gateway does not know what they are
+      VGW_VERSIONING_DIR: /versions  # required for bucket versioning
       VGW_PORT: ":7070"
       VGW_REGION: ${S3_REGION:-us-east-1}
       VGW_HEALTH: /health
@@ -217,7 +220,7 @@ services:
       start_period: 10s
 
   git:
-    <<: *ours
+    <<: *application
     restart: unless-stopped
     ports:
       - "127.0.0.1:${GIT_PORT:-9418}:9418"
@@ -226,10 +229,10 @@ services:
       - ./deploy/git:/deploy/git:ro
     command: ["sh", "/deploy/git/serve.sh", "/srv/git"]
     healthcheck:
-      <<: *our-health
+      <<: *application-health
       test: ["CMD", "git", "ls-remote", "--exit-code", "git://127.0.0.1/app.git", "refs/heads/main"]
 
-  # The business systems: CRM, flights, hotels, chat, mail and Stripe, which misbehave when they are told to.
+  # Fake providers with fault injection: CRM, flights, hotels, chat, mail and Stripe.
   sandbox-db:
     <<: *database
     environment:
@@ -243,7 +246,7 @@ services:
       test: ["CMD", "pg_isready", "--host=127.0.0.1", "--username=sandbox", "--dbname=sandbox"]
 
   sandbox:
-    <<: *ours
+    <<: *application
     restart: unless-stopped
     depends_on: &after-sandbox-db
       sandbox-db:
@@ -254,11 +257,11 @@ services:
       - "127.0.0.1:${SANDBOX_PORT:-8091}:8080"
     command: ["python", "-m", "embedded", "sandbox", "--host", "0.0.0.0", "--port", "8080"]
     healthcheck:
-      <<: *our-health
+      <<: *application-health
       test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:8080/health', timeout=5)"]
 
   mail:
-    <<: *ours
+    <<: *application
     restart: unless-stopped
     depends_on: *after-sandbox-db
     environment: *sandbox-database
@@ -266,11 +269,11 @@ services:
       - "127.0.0.1:${MAIL_PORT:-8025}:8025"
     command: ["python", "-m", "embedded", "mail", "--host", "0.0.0.0", "--port", "8025"]
     healthcheck:
-      <<: *our-health
+      <<: *application-health
       test: ["CMD", "python", "-c", "import smtplib; smtplib.SMTP('127.0.0.1', 8025, timeout=5).noop()"]
 
   stripe:
-    <<: *ours
+    <<: *application
     restart: unless-stopped
     depends_on: *after-sandbox-db
     environment: *sandbox-database
@@ -278,10 +281,10 @@ services:
       - "127.0.0.1:${STRIPE_PORT:-8420}:8420"
     command: ["python", "-m", "embedded", "stripe", "--host", "0.0.0.0", "--port", "8420"]
     healthcheck:
-      <<: *our-health
+      <<: *application-health
       test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:8420/health', timeout=5)"]
 
-  # ECS in memory, for trying the container step without an AWS account: `--profile stand-ins`.
+  # In-memory ECS, to run the container step without an AWS account. Enable it with `--profile stand-ins`.
   ecs:
     image: motoserver/moto:5.2.3
     profiles: ["stand-ins"]
@@ -296,10 +299,10 @@ services:
       start_period: 30s
 
   worker:
-    <<: *ours
+    <<: *application
     restart: unless-stopped
     scale: 2
-    stop_grace_period: 680s  # longer than the worker waits for its running steps; a mail may take eleven minutes
+    stop_grace_period: 680s  # exceeds the worker's graceful shutdown; sending an email can take 11 minutes
     depends_on:
       temporal-namespace:
         condition: service_completed_successfully

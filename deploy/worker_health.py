@@ -1,4 +1,4 @@
-"""Tells Docker by its exit code whether Temporal has lately heard from the worker of this container."""
+"""Docker health check: exits with 0 if this container's worker has polled Temporal recently, otherwise with 1."""
 
 import asyncio
 import os
@@ -12,14 +12,14 @@ from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest
 from temporalio.client import Client
 from temporalio.envconfig import ClientConfig
 
-# A worker asks again after at most 70 seconds (the SDK's long poll); two of them, and time for the clocks.
-SILENCE = timedelta(minutes=3)
+# Two of the SDK's 70-second long polls, plus a margin for clock skew.
+MAX_POLL_AGE = timedelta(minutes=3)
 
 
-async def last_heard(task_queue: str) -> datetime | None:
-    """When the server last heard from a worker of this host on the task queue; None if it knows of none.
+async def fetch_last_poll_time(task_queue: str) -> datetime | None:
+    """Return when a worker on this host last polled the task queue, or None if Temporal lists no such worker.
 
-    A worker that leaves `identity` alone is known as `<pid>@<host name>`.
+    This relies on the SDK's default worker identity, `<pid>@<host name>`.
     """
     client = await Client.connect(**ClientConfig.load_client_connect_config())
     request = DescribeTaskQueueRequest(
@@ -27,25 +27,26 @@ async def last_heard(task_queue: str) -> datetime | None:
         task_queue=TaskQueue(name=task_queue),
         task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW,
     )
-    answer = await client.workflow_service.describe_task_queue(request)
-    ours = [poller for poller in answer.pollers if poller.identity.endswith("@" + socket.gethostname())]
-    return max((poller.last_access_time.ToDatetime(UTC) for poller in ours), default=None)
+    response = await client.workflow_service.describe_task_queue(request)
+    pollers = [poller for poller in response.pollers if poller.identity.endswith("@" + socket.gethostname())]
+    return max((poller.last_access_time.ToDatetime(UTC) for poller in pollers), default=None)
 
 
 def main(task_queue: str) -> int:
-    """Prints one line on what was found and returns the exit code: 0 heard from it, 1 not."""
+    """Print one status line and return the exit code."""
     try:
-        heard = asyncio.run(asyncio.wait_for(last_heard(task_queue), timeout=20))
-    except (RuntimeError, OSError) as error:  # RuntimeError: the SDK's own when no server answers
-        print(f"Temporal did not answer: {error}")  # noqa: T201 - Docker keeps what a health check prints
+        last_poll = asyncio.run(asyncio.wait_for(fetch_last_poll_time(task_queue), timeout=20))
+    except (RuntimeError, OSError) as error:  # The SDK raises RuntimeError if it cannot connect.
+        print(f"Cannot reach Temporal: {error}")  # noqa: T201 - Docker stores the output of a health check
         return 1
-    healthy = heard is not None and datetime.now(UTC) - heard < SILENCE
-    print(f"last heard on {task_queue}: {heard.isoformat() if heard else 'never'}")  # noqa: T201 - as above
+    healthy = last_poll is not None and datetime.now(UTC) - last_poll < MAX_POLL_AGE
+    print(f"last poll of {task_queue}: {last_poll.isoformat() if last_poll else 'never'}")  # noqa: T201 - as above
     return 0 if healthy else 1
 
 
 if __name__ == "__main__":
     code = main(sys.argv[1] if len(sys.argv) > 1 else "rescind")
     sys.stdout.flush()
-    # The SDK's threads sometimes crash a short-lived process at interpreter exit (sdk-python 300).
+    # The SDK's threads can crash the process at interpreter exit (sdk-python issue 300). `rescind.cli.leave`
+    # does the same, but importing it would slow down every check.
     os._exit(code)

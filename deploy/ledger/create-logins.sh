@@ -1,7 +1,7 @@
 #!/bin/sh
-# Creates the ledger's two logins, or gives them their passwords anew; harmless when run again.
-# The worker may execute the ledger's functions, the reader may read its views, and neither may do anything else.
-# Connects as PGHOST, PGUSER, PGPASSWORD and PGDATABASE say; runs after `python -m rescind.ledger install`.
+# Creates the ledger's two login roles, or resets their passwords. Idempotent.
+# The worker can only execute the ledger's functions, and the reader can only read its views.
+# Connects with PGHOST, PGUSER, PGPASSWORD and PGDATABASE. Run it after `python -m rescind.ledger install`.
 set -eu
 : "${WORKER_PASSWORD:?}" "${READER_PASSWORD:?}"
 

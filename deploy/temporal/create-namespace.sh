@@ -1,23 +1,23 @@
 #!/bin/sh
-# Makes sure that the namespace exists, with its retention, and that the server serves it; harmless when run again.
-# TEMPORAL_ADDRESS: host:port. TEMPORAL_NAMESPACE: its name. RETENTION: how long closed workflows are kept, e.g. 720h.
+# Creates the namespace or updates its retention period, then waits until it is usable. Idempotent.
+# Requires TEMPORAL_ADDRESS (host:port), TEMPORAL_NAMESPACE and RETENTION (for example 720h).
 set -eu
 : "${TEMPORAL_ADDRESS:?}" "${TEMPORAL_NAMESPACE:?}" "${RETENTION:?}"
 
-patiently() {  # a command, tried once a second for a minute
-    tries=0
-    until "$@" >/tmp/answer 2>&1; do
-        tries=$((tries + 1))
-        if [ "$tries" -ge 60 ]; then
-            cat /tmp/answer >&2
-            echo "Gave up after 60 tries: $*" >&2
+retry() {  # Runs a command until it succeeds, up to 60 times, one second apart.
+    attempts=0
+    until output=$("$@" 2>&1); do
+        attempts=$((attempts + 1))
+        if [ "$attempts" -ge 60 ]; then
+            printf '%s\n' "$output" >&2
+            echo "Gave up after 60 attempts: $*" >&2
             return 1
         fi
         sleep 1
     done
 }
 
-patiently temporal operator cluster health
+retry temporal operator cluster health
 
 if temporal operator namespace describe --namespace "$TEMPORAL_NAMESPACE" >/dev/null 2>&1; then
     temporal operator namespace update --namespace "$TEMPORAL_NAMESPACE" --retention "$RETENTION"
@@ -25,6 +25,6 @@ else
     temporal operator namespace create --namespace "$TEMPORAL_NAMESPACE" --retention "$RETENTION"
 fi
 
-# A new namespace is known to every part of the server only some seconds after it was created.
-patiently temporal workflow list --namespace "$TEMPORAL_NAMESPACE" --limit 1
+# A new namespace takes a few seconds to reach all of Temporal's services.
+retry temporal workflow list --namespace "$TEMPORAL_NAMESPACE" --limit 1
 echo "Namespace $TEMPORAL_NAMESPACE is ready at $TEMPORAL_ADDRESS."

@@ -1,10 +1,10 @@
-# Read again by the server every 60 seconds.
+# The server reloads this file every 60 seconds.
 
-# PostgreSQL's columns for ids hold 255 characters; the server's own limit is 1000.
+# The PostgreSQL schema limits IDs to 255 characters; the server's default limit is 1000.
 limit.maxIDLength:
   - value: 255
 
-# Each history shard looks for work at most 20 times a second by default, which holds back a short saga's steps.
+# By default, each history shard polls for tasks at most 20 times per second, which slows down short sagas.
 history.transferProcessorMaxPollRPS:
   - value: 2000
 history.timerProcessorMaxPollRPS:

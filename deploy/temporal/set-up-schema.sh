@@ -1,16 +1,16 @@
 #!/bin/sh
-# Creates Temporal's two databases and brings their schemas to this image's version; harmless when run again.
-# The address, user and password come from SQL_HOST, SQL_PORT, SQL_USER, SQL_PASSWORD and SQL_PLUGIN.
+# Creates Temporal's two databases and migrates their schemas to this image's version. Idempotent.
+# Connects with SQL_HOST, SQL_PORT, SQL_USER, SQL_PASSWORD and SQL_PLUGIN.
 set -eu
 
 schema=/etc/temporal/schema/postgresql/v12
 
-set_up() {  # database, folder of its versioned schema
+migrate_database() {  # Arguments: database name, schema directory.
     temporal-sql-tool --db "$1" create-database
     temporal-sql-tool --db "$1" setup-schema --version 0.0
     temporal-sql-tool --db "$1" update-schema --schema-dir "$schema/$2/versioned"
 }
 
-set_up temporal temporal
-set_up temporal_visibility visibility
+migrate_database temporal temporal
+migrate_database temporal_visibility visibility
 echo "Temporal's databases are up to date."

@@ -9,6 +9,7 @@ import pytest
 
 from embedded import Description, environment
 from rescind_dev.postgres import binaries
+from rescind_dev.temporal import find_program
 from tests.support.stack_fixture import fresh_stack
 
 DEPLOY = Path(__file__).parent.parent.parent / "deploy"
@@ -25,6 +26,10 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Description]:
 @pytest.fixture
 def surroundings(servers: Description) -> dict[str, str]:
     """The environment of a job: the stand-ins' addresses, and a PATH with `psql` and `temporal`."""
-    found = environment(servers)
-    programs = [str(binaries()), str(Path(sys.executable).parent), found["PATH"]]
-    return found | {"PATH": os.pathsep.join(programs)}
+    return environment(servers) | {"PATH": build_job_path()}
+
+
+def build_job_path() -> str:
+    """Return a PATH with this environment's `python` and the development servers' `psql` and `temporal`."""
+    directories = (Path(sys.executable).parent, binaries(), find_program(os.environ).path.parent)
+    return os.pathsep.join([*map(str, directories), os.environ["PATH"]])

@@ -106,7 +106,7 @@ def git_url(tmp_path: Path, surroundings: dict[str, str]) -> Iterator[str]:
         port = taken.getsockname()[1]
     command = ["sh", str(DEPLOY / "git/serve.sh"), str(tmp_path / "repositories")]
     (tmp_path / "repositories").mkdir()
-    server = subprocess.Popen(command, env=surroundings | {"PORT": str(port)})
+    server = subprocess.Popen(command, env=surroundings | {"PORT": str(port), "LISTEN_ADDRESS": "127.0.0.1"})
     url = f"git://127.0.0.1:{port}/app.git"
     while git("ls-remote", "--exit-code", url, check=False).returncode and server.poll() is None:
         time.sleep(0.05)

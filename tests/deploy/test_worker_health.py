@@ -47,12 +47,12 @@ async def test_a_worker_that_asks_for_work(surroundings: dict[str, str]) -> None
             code, said = await health("asked", surroundings)
             tries += 1
     assert code == 0, said
-    assert said.startswith("last heard on asked: 20")
+    assert said.startswith("last poll of asked: 20")
 
 
 async def test_no_worker_on_the_task_queue(surroundings: dict[str, str]) -> None:
     """It is not healthy when nobody has asked for work there, as with a wrong task queue."""
-    assert await health("nobody", surroundings) == (1, "last heard on nobody: never\n")
+    assert await health("nobody", surroundings) == (1, "last poll of nobody: never\n")
 
 
 async def test_a_worker_of_another_host(surroundings: dict[str, str]) -> None:
@@ -67,5 +67,5 @@ async def test_no_server(surroundings: dict[str, str]) -> None:
     """It is not healthy when Temporal does not answer, and says so without a traceback."""
     code, said = await health("asked", surroundings | {"TEMPORAL_ADDRESS": "127.0.0.1:1"})
     assert code == 1
-    assert said.startswith("Temporal did not answer: ")
+    assert said.startswith("Cannot reach Temporal: ")
     assert "Traceback" not in said

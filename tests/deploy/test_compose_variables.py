@@ -54,7 +54,7 @@ def test_our_services_get_only_variables_that_are_read() -> None:
     given = {
         name: value
         for service in services().values()
-        if service["image"].startswith("rescind:")
+        if "build" in service
         for name, value in service.get("environment", {}).items()
     }
     ours = {name for name in given if name.startswith("RESCIND_")}

@@ -28,6 +28,10 @@ def tools() -> list[Tool[Any, Any]]:
     return [value for module in modules for value in vars(module).values() if isinstance(value, Tool)]
 
 
+def list_pulled_images() -> list[str]:
+    return [service["image"] for service in services().values() if "build" not in service]
+
+
 def is_job(service: dict[str, Any]) -> bool:
     return bool(service["restart"] == "no")
 
@@ -53,18 +57,30 @@ def test_no_service_takes_the_hosts_network() -> None:
 
 def test_every_image_is_pinned() -> None:
     """Each image has a tag with a version."""
-    images = [service["image"] for service in services().values()]
-    assert [image for image in images if not TAG.match(image)] == []
+    assert [image for image in list_pulled_images() if not TAG.match(image)] == []
 
 
 def test_one_version_of_each_image() -> None:
     """Services of one image run one version, and Temporal's tools are of the server's version."""
     tags: dict[str, set[str]] = {}
-    for service in services().values():
-        image, tag = service["image"].split(":")
+    for reference in list_pulled_images():
+        image, tag = reference.split(":")
         tags.setdefault(image, set()).add(tag)
     assert {image: found for image, found in tags.items() if len(found) > 1} == {}
     assert tags["temporalio/admin-tools"] == tags["temporalio/server"]
+
+
+def test_built_services_share_no_tag() -> None:
+    """Compose names each built image, so concurrent builds cannot collide and none is pulled from a registry."""
+    assert [name for name, service in services().items() if {"build", "image"} <= service.keys()] == []
+
+
+def test_update_checks_are_off() -> None:
+    """Temporal and its Web UI are configured not to fetch version information or news."""
+    assert services()["temporal"]["environment"]["TEMPORAL_VERSION_CHECK_DISABLED"]
+    web_ui = services()["temporal-ui"]["environment"]
+    assert web_ui["TEMPORAL_NOTIFY_ON_NEW_VERSION"] == "false"
+    assert web_ui["TEMPORAL_DISABLE_NEWS_FETCH"] == "true"
 
 
 def test_nothing_deprecated() -> None:
@@ -113,7 +129,7 @@ def test_data_of_a_database_lies_in_its_volume() -> None:
     targets = {
         name: service["volumes"]
         for name, service in services().items()
-        if service["image"].startswith("postgres:") and not is_job(service)
+        if service.get("image", "").startswith("postgres:") and not is_job(service)
     }
     assert targets == {
         name: [f"{name}:/var/lib/postgresql"] for name in ("temporal-db", "ledger-db", "app-db", "sandbox-db")
@@ -159,7 +175,7 @@ def test_two_workers_that_may_finish() -> None:
 
 def test_our_containers_have_no_rights_to_spare() -> None:
     """What runs our code cannot write outside its volumes and /tmp and cannot gain privileges."""
-    ours = [service for service in services().values() if service["image"].startswith("rescind:")]
+    ours = [service for service in services().values() if "build" in service]
     assert len(ours) == 6
     for service in ours:
         assert service["read_only"] is True

@@ -1,0 +1,140 @@
+"""Two ways to run the Compose services that use the Dockerfile: as local processes, and in real containers."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import ssl
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from tests.install.environments import CLEAN_ENVIRONMENT, ROOT, VirtualEnv, run_command
+from tests.support.private_docker import own_engine
+
+Services = dict[str, dict[str, Any]]
+_, BUILD_STAGE, FINAL_STAGE = re.split(r"(?m)^FROM ", (ROOT / "Dockerfile").read_text())
+
+
+def resolve_command(service: dict[str, Any], volumes: Path) -> list[str]:
+    """Return a service's command with its mount points replaced by local paths."""
+    command = [*service.get("entrypoint", []), *service["command"]]
+    for mount in service.get("volumes", []):
+        source, target = mount.split(":")[:2]
+        local = (ROOT if source.startswith(".") else volumes) / source
+        command = [argument.replace(target, str(local)) for argument in command]
+    return command
+
+
+def copy_stage_files(stage: str, workdir: Path) -> None:
+    """Apply the COPY instructions that a Dockerfile stage takes from the build context."""
+    for instruction in re.findall(r"(?m)^COPY (?!--from)(.*)", stage):
+        *sources, target = instruction.split()
+        for source in sources:
+            if (ROOT / source).is_dir():
+                shutil.copytree(ROOT / source, workdir / target, ignore=shutil.ignore_patterns("__pycache__"))
+            else:
+                (workdir / os.path.split(target)[0]).mkdir(parents=True, exist_ok=True)
+                shutil.copy(ROOT / source, workdir / target)
+
+
+class ProcessRunner:
+    """Runs services with only the files that the Dockerfile copies and the packages that it installs."""
+
+    def __init__(self, services: Services, directory: Path, cleanup: ExitStack) -> None:
+        self.services, self.directory, self.cleanup = services, directory, cleanup
+        self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
+        self.workdir = directory / "app"
+        copy_stage_files(BUILD_STAGE, directory / "src")
+        copy_stage_files(FINAL_STAGE, self.workdir)
+        (packages,) = re.findall(r"pip --python \S+ install (.*)", BUILD_STAGE)
+        self.venv = VirtualEnv(directory / "src")
+        self.venv.install(*shlex.split(packages))
+
+    def run_job(self, name: str) -> None:
+        self.execute(name, *resolve_command(self.services[name], self.directory))
+
+    def start(self, name: str) -> None:
+        command = resolve_command(self.services[name], self.directory)
+        for _ in range(self.services[name].get("scale", 1)):
+            process = subprocess.Popen(command, cwd=self.workdir, env=self._build_environment(name))
+            self.cleanup.enter_context(process)
+            self.cleanup.callback(process.terminate)
+            self.processes.setdefault(name, []).append(process)
+
+    def execute(self, name: str, *command: str, exit_code: int = 0) -> str:
+        return run_command(*command, cwd=self.workdir, env=self._build_environment(name), exit_code=exit_code)
+
+    def stop(self, name: str) -> list[int]:
+        """Send SIGTERM to a service's replicas and return their exit codes."""
+        for process in self.processes[name]:
+            process.terminate()
+        return [process.wait(60) for process in self.processes[name]]
+
+    def _build_environment(self, name: str) -> dict[str, str]:
+        path = f"{self.venv.bin}{os.pathsep}{os.defpath}"
+        return {"PATH": path, "HOME": str(self.directory / "no-home")} | self.services[name]["environment"]
+
+
+class ContainerRunner:
+    """Builds the unmodified Dockerfile and runs services with docker-compose on a private Docker engine.
+
+    That engine has no bridge, so the containers use the host's network and service names resolve to loopback.
+    """
+
+    def __init__(self, services: Services, directory: Path, cleanup: ExitStack) -> None:
+        self.directory = directory
+        self.environment = {
+            "PATH": CLEAN_ENVIRONMENT["PATH"],
+            "HOME": str(directory),
+            "DOCKER_HOST": cleanup.enter_context(own_engine()),
+            "DOCKER_BUILDKIT": "0",
+            "COMPOSE_PROJECT_NAME": "rescind",
+        }
+        self._build_base_image()
+        overrides = {
+            "build": {"context": str(ROOT), "network": "host"},
+            "network_mode": "host",
+            "extra_hosts": [f"{name}:127.0.0.1" for name in services],
+            "ports": [],
+            "depends_on": {},
+        }
+        built = {name: service | overrides for name, service in services.items() if "build" in service}
+        (directory / "docker-compose.yml").write_text(json.dumps({"services": built, "volumes": {"git": {}}}))
+        shutil.copytree(ROOT / "deploy", directory / "deploy")
+        self._run("docker-compose", "build")
+        cleanup.callback(subprocess.run, ["docker-compose", "logs"], cwd=directory, env=self.environment)
+
+    def run_job(self, name: str) -> None:
+        self._run("docker-compose", "run", "--rm", "-T", name)
+
+    def start(self, name: str) -> None:
+        self._run("docker-compose", "up", "--detach", name)
+
+    def execute(self, name: str, *command: str, exit_code: int = 0) -> str:
+        return self._run("docker-compose", "exec", "-T", name, *command, exit_code=exit_code)
+
+    def stop(self, name: str) -> list[int]:
+        """Send SIGTERM to a service's replicas and return their exit codes."""
+        containers = self._run("docker-compose", "ps", "--quiet", name).split()
+        self._run("docker-compose", "stop", name)
+        return [int(code) for code in self._run("docker", "wait", *containers).split()]
+
+    def _build_base_image(self) -> None:
+        """Bootstrap the base image's Debian release with Debian's Python, and give it the base image's tag."""
+        tag, root = BUILD_STAGE.split()[0], self.directory / "base"
+        release = tag.rpartition("-")[2]
+        self._run("debootstrap", "--variant=minbase", "--include=python3-venv,ca-certificates", release, root)
+        self._run("chroot", root, "/usr/bin/python3", "-m", "venv", "/usr/local")
+        # Trust the same certificate authorities as the host, which may reach the package index through a mirror.
+        shutil.copy(ssl.get_default_verify_paths().cafile, root / "etc/host-ca.pem")
+        self._run("tar", "--create", "--file=base.tar", "--directory", root, ".")
+        settings = "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_CERT=/etc/host-ca.pem"
+        self._run("docker", "import", "--change", settings, "base.tar", tag)
+        shutil.rmtree(root)
+        (self.directory / "base.tar").unlink()
+
+    def _run(self, *command: str | Path, exit_code: int = 0) -> str:
+        return run_command(*command, cwd=self.directory, env=self.environment, exit_code=exit_code)
