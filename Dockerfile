@@ -22,7 +22,7 @@ RUN apt-get update \
 COPY --from=build /opt/rescind /opt/rescind
 ENV PATH=/opt/rescind/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 WORKDIR /app
-COPY worker.py starter.py starter_business.py ./
+COPY worker.py starter.py ./
 COPY workflows workflows
 COPY activities activities
 COPY embedded embedded

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 MODULES_BY_EXTRA = {
     "aws": ["rescind.evidence.aws", "boto3"],
-    "dev": ["rescind_dev.stack", "rescind_dev.keep"],
+    "dev": ["rescind_dev.stack", "rescind_dev.keep", "rattler"],
     "docker": ["rescind.evidence.docker"],
     "http": ["rescind.evidence.http"],
     "langgraph": ["rescind.agents.langgraph"],
@@ -21,7 +21,7 @@ MODULES_BY_EXTRA = {
     "pydantic-ai": ["rescind.agents.pydantic_ai"],
     "smtp": ["rescind.evidence.smtp"],
     "stripe": ["rescind.evidence.stripe"],
-    "testing": ["rescind.testing.plugin", "rescind_dev.temporal", "rescind_dev.postgres", "pytest_asyncio"],
+    "testing": ["rescind.testing.plugin", "rescind_dev.stack", "pytest_asyncio", "rattler"],
     "yaml": ["rescind.parsing._yaml"],
 }
 
