@@ -1,1 +1,1 @@
-"""An activity that an application has already, as a tool: `undoable(charge, undo=refund)`."""
+"""Adapts existing activities into tools: `undoable(charge, undo=refund)`."""

@@ -1,4 +1,4 @@
-"""The arguments and results of existing activities as JSON, by the application's own payload converter."""
+"""Converts the arguments and results of existing activities to JSON with the application's payload converter."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadConverter, value_to_type
 
 _OTHER = "rescind.payload"
-"""The one key of a value that has no form in plain JSON, such as bytes or half an emoji: its payload, in base64."""
+"""Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
 
 
 def written(value: Any, converter: PayloadConverter) -> JsonValue:
-    """A value as it travels, for the ledger and for people."""
+    """Encode a value as JSON for the ledger and for reports."""
     payload = converter.to_payload(value)
     match payload.metadata["encoding"]:
         case b"json/plain":
-            with suppress(ValueError):  # Temporal's converter also writes what others refuse to read
+            with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
                 return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
         case b"binary/null":
             return None
@@ -32,47 +32,42 @@ def written(value: Any, converter: PayloadConverter) -> JsonValue:
 
 
 def read(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
-    """The value again, as the activity is given it without a saga."""
+    """Decode a value into what the activity would receive without a saga."""
     if value is None:
         return None
-    carried = _carried(value)
-    if carried is None:
+    wrapped = _carried(value)
+    if wrapped is None:
         payload = Payload(metadata={"encoding": b"json/plain"}, data=to_json(value))
     else:
-        payload = Payload.FromString(b64decode(carried))
+        payload = Payload.FromString(b64decode(wrapped))
     return converter.from_payload(payload, hint)
 
 
 def _carried(value: object) -> str | None:
-    """The payload in a value that has no form in plain JSON; None for any other."""
     fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
     return str(fields[_OTHER]) if fields.keys() == {_OTHER} else None
 
 
 def converter_here() -> PayloadConverter:
-    """The worker's payload converter in an activity; Temporal's own elsewhere, as in a unit test."""
+    """Return the worker's payload converter, or the default one outside an activity."""
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
 class Typed:
-    """The type of a field that holds a value as JSON: it takes what Temporal would hand to the activity.
-
-    Args:
-        hint: The annotation of the activity's parameter, or of what it returns.
-    """
+    """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
 
     def __init__(self, hint: Any) -> None:
         self._hint = hint
 
     def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
-        """A plan's argument is refused where the activity could not read it."""
+        """Reject plan arguments that the activity could not decode."""
         return no_info_plain_validator_function(self._fitting)
 
     def __get_pydantic_json_schema__(self, _: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
-        """What a planner is told of it."""
+        """Return the JSON schema shown to planners."""
         try:
             return handler(TypeAdapter(self._hint).core_schema)
-        except Exception:  # noqa: BLE001  (a type that Pydantic can't describe is any)
+        except Exception:  # noqa: BLE001  (a type without a schema accepts any value)
             return {}
 
     def _fitting(self, value: object) -> object:
@@ -80,6 +75,6 @@ class Typed:
             return value
         try:
             value_to_type(self._hint, value)
-        except Exception:  # noqa: BLE001  (whatever Temporal's converter can't read, Pydantic may)
+        except Exception:  # noqa: BLE001  (Pydantic may decode what Temporal's converter cannot)
             TypeAdapter(self._hint).validate_json(to_json(value))
         return value

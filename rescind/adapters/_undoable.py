@@ -1,4 +1,4 @@
-"""`undoable`: says beside an existing activity what undoes it, which makes a tool of it."""
+"""`undoable`: turns an existing activity and its compensation into a tool."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
+from rescind._temporal_compat import get_activity_name, get_workflow_name
 from rescind.adapters._payloads import Typed, converter_here, read, written
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import (
@@ -44,9 +45,9 @@ _key: ContextVar[str | None] = ContextVar("rescind_idempotency_key", default=Non
 
 
 def idempotency_key() -> str:
-    """The key that an existing activity passes to its provider: the same for every attempt of this call.
+    """Return an idempotency key for the current activity that is stable across its attempts.
 
-    It works in a saga and without one. An undo has a key of its own.
+    Works inside and outside a saga. A compensation gets a different key from the call that it undoes.
     """
     info = activity.info()
     return _key.get() or f"{info.workflow_run_id}-{info.activity_id}"
@@ -66,47 +67,46 @@ def undoable(
     risk: Risk = Risk.MEDIUM,
     **options: Unpack[ToolOptions],
 ) -> Tool[Any, Any]:
-    """Say how an existing activity is undone: in a saga's block each call of it is a step from then on.
+    """Declare how to undo an existing activity, so that each call to it in a saga block becomes a step.
 
-    The calls stay `workflow.execute_activity(...)`, and both activities stay what they are for everybody else. The
-    worker finds them in its list of activities.
+    Workflows keep calling `workflow.execute_activity(...)`, and other callers are unaffected. Register both activities
+    with the worker as usual.
 
     Args:
-        do: The activity: a function, or a method of its class.
-        undo: The activity that takes it back, or its name. One that answers with a `Restoration` says itself how well
-            it restored, and raises `rescind.evidence.Conflict` where undoing would destroy somebody else's work; of any
-            other the report says `unverified`, unless there is a lookup to compare by.
-        undo_args: `(arguments, result) -> [...]`, what the undo is given; by default those arguments of the activity
-            that it has parameters for, by name and type.
-        undo_if_unsure: The undo does no harm where there is nothing to undo, so that it also runs where nobody can tell
-            whether the activity took effect; the result is None then. Otherwise that is for a person to say.
-        lookup: An activity or function with the parameters of `do` that answers with its result, or with None where it
-            has not taken effect. It is asked after a lost reply, and after the undo.
-        idempotent: Calling it again after a lost reply does no harm. Otherwise it is not called again.
-        refused: Errors, or their types' names, that prove that nothing happened.
-        name: The tool's name, which the ledger keeps for ever; by default `activity.` and the activity's.
-        description: What it does, for people and planners; by default the first paragraph of its docstring. What undoes
-            it is added.
-        risk: How bad it is when it does the wrong thing.
-        options: The other parts of a `Tool`: times, retries, `late_for`, `undo_within`, `acts_on`, `proves`. By default
-            an undo has a minute.
+        do: The activity function or method.
+        undo: The compensating activity, or its name. It may return a `Restoration`, and raise
+            `rescind.evidence.Conflict` to protect another writer's changes. With neither a `Restoration` nor a lookup,
+            the undo is reported as `unverified`.
+        undo_args: `(arguments, result) -> [...]`, which builds the arguments of `undo`. By default they are matched
+            with the arguments of `do` by name and type.
+        undo_if_unsure: If the call's outcome is unknown, run `undo` with a result of None instead of alerting an
+            operator. `undo` must be harmless if nothing happened.
+        lookup: An activity or function with the parameters of `do` that returns the call's result, or None if the call
+            had no effect. It runs after a lost response and after the undo.
+        idempotent: Whether `do` is safe to retry after a lost response.
+        refused: Exception types, or their names, which guarantee that the call had no effect.
+        name: The tool name, stored permanently in the ledger. Defaults to `activity.` plus the activity name.
+        description: Shown to operators and planners, followed by the name of the undo. Defaults to the first paragraph
+            of the activity's docstring.
+        risk: How much damage a wrong call can do.
+        options: Other `Tool` options. `undo_timeout` defaults to one minute.
 
     Returns:
-        The tool, for a catalogue, for plans, and for `rescind.testing`.
+        The tool, for use in a catalogue, in plans and with `rescind.testing`.
 
     Raises:
-        ToolRefused: The undo can't be called with what is known, or the activity has an undo already.
+        ToolRefused: The arguments of `undo` cannot be derived, or the activity is already declared undoable.
     """
     activity_name = name_of(do)
-    known = UNDOABLE.get(activity_name)
-    if known and unsafe.in_sandbox():  # the module is run again for each workflow, and says the same
-        return known.tool
-    if known and known.do == do:
+    existing = UNDOABLE.get(activity_name)
+    if existing and unsafe.in_sandbox():  # the sandbox re-imports the module for each workflow
+        return existing.tool
+    if existing and existing.do == do:
         raise ToolRefused(
-            activity_name, ["it is declared undoable already, and one of the two would be forgotten"]
+            activity_name, ["the activity is already declared undoable; remove one declaration"]
         )
     if "quick" in options:
-        raise ToolRefused(activity_name, ["it can't be quick, since each call of it keeps its own options"])
+        raise ToolRefused(activity_name, ["quick is not supported, because each call keeps its own options"])
     undone_by = undo if isinstance(undo, str) else undo.__name__
     declared = _Declaration(
         name=activity_name,
@@ -117,7 +117,7 @@ def undoable(
         undo_args=undo_args,
         undo_if_unsure=undo_if_unsure,
         idempotent=idempotent,
-        refused=frozenset(each if isinstance(each, str) else each.__name__ for each in refused),
+        refused=frozenset(error if isinstance(error, str) else error.__name__ for error in refused),
         tool_name=name or _tool_name(activity_name),
         description=f"{(description or _first_words(do)).rstrip('.')}. Undone by {undone_by}.",
         risk=risk,
@@ -129,14 +129,7 @@ def undoable(
 
 @dataclass(frozen=True)
 class Undoable:
-    """An existing activity that has an undo.
-
-    Attributes:
-        name: The activity's name, by which workflows call it.
-        do: Its function.
-        tool: The tool that it is.
-        declared: How the tool is made.
-    """
+    """An existing activity, under its registered name, with the tool built from its declaration."""
 
     name: str
     do: Function
@@ -144,60 +137,60 @@ class Undoable:
     declared: _Declaration
 
     def request(self, args: Sequence[Any], converter: PayloadConverter) -> Request | None:
-        """The tool's request for a call with these arguments; None where the activity does not take so many."""
+        """Build the tool request for a call, or return None if it has too many arguments."""
         if len(args) > len(self.declared.parameters):
             return None
-        given = {
+        fields = {
             name: written(arg, converter) for name, arg in zip(self.declared.parameters, args, strict=False)
         }
-        request: Request = self.tool.request_type.model_construct(set(given), **given)
+        request: Request = self.tool.request_type.model_construct(set(fields), **fields)
         return request
 
 
 UNDOABLE: dict[str, Undoable] = {}
-"""The existing activities that have an undo, by the names by which workflows call them."""
+"""The activities declared with `undoable`, by activity type."""
 
 
 PARTS: set[str] = set()
-"""The existing workflows that are a part of the saga whose workflow starts them, by their names."""
+"""The workflow types declared with `saga_part`."""
 
 
 def saga_part(definition: type[T]) -> type[T]:
-    """Say that an existing workflow is a part of the saga in whose block another workflow starts it as its child.
+    """Make an existing workflow class a child saga whenever it is started as a child inside a saga block.
 
-    Its calls of undoable activities are steps of that saga then, and are undone with it, also where the child has
-    completed. Started in any other way it runs as ever. The child has no `async with Saga()` of its own.
+    Its calls to undoable activities become steps of the parent's saga and are undone with it, even after the child has
+    completed. The workflow must not open its own `Saga`, and is unaffected when started in any other way.
 
-    Args:
-        definition: The workflow's class, which is answered, so that this is a decorator, too.
+    Returns:
+        The class, so that this function also works as a decorator.
     """
-    PARTS.add(str(getattr(definition, "__temporal_workflow_definition").name))
+    PARTS.add(get_workflow_name(definition))
     return definition
 
 
 def among(activities: Iterable[Function]) -> list[Tool[Any, Any]]:
-    """The tools among a worker's activities, whose methods are bound as they are there.
+    """Build tools for a worker's undoable activities, using the worker's bound methods.
 
     Raises:
-        ToolRefused: The worker has an activity, and not the one that undoes it.
+        ToolRefused: An activity is registered without its compensation.
     """
-    bound = {name: each for each in activities if (name := _defined(each))}
+    bound = {name: function for function in activities if (name := get_activity_name(function))}
     return [UNDOABLE[name].declared.tool(bound) for name in bound if name in UNDOABLE]
 
 
 def lacks(tool: Tool[Any, Any]) -> list[str]:
-    """What Rescind can't tell of a tool's steps, since its declaration lacks a part; it can be added at any time."""
+    """Return a warning for each optional safeguard, such as a lookup, that the tool lacks."""
     if tool.read_only:
         return []
-    declared = next((each.declared for each in UNDOABLE.values() if each.tool.name == tool.name), None)
+    declared = next((entry.declared for entry in UNDOABLE.values() if entry.tool.name == tool.name), None)
     if declared is not None:
         return declared.lacks()
-    return [] if tool.lookup else [_NO_LOOKUP.format("is for a person to settle")]
+    return [] if tool.lookup else [_NO_LOOKUP.format("must be resolved by an operator")]
 
 
 def are_unchanged_calls(tools: Collection[str]) -> bool:
-    """Whether there are steps, and those of these tools are all calls that stayed as they were without a saga."""
-    return bool(tools) and {*tools} <= {each.tool.name for each in UNDOABLE.values()}
+    """Return whether `tools` is non-empty and names only tools declared with `undoable`."""
+    return bool(tools) and {*tools} <= {entry.tool.name for entry in UNDOABLE.values()}
 
 
 @dataclass(frozen=True)
@@ -225,56 +218,61 @@ class _Declaration:
     options: ToolOptions
 
     def tool(self, bound: Mapping[str, Function]) -> Tool[Any, Any]:
-        """The tool, with the functions as a worker has them; without one, as they were declared."""
+        """Build the tool, preferring the worker's functions in `bound` to the declared ones."""
         do, undo = bound.get(self.name, self.do), self._undo(bound)
-        lookup = self.lookup and bound.get(_defined(self.lookup) or "", self.lookup)
-        wanted = () if self.undo_args or isinstance(undo, str) else self._wanted(undo)
-        takes, gives = self._models()
-        call, applied, receipt = _of(Call, takes), _of(Applied, gives), _of(Receipt, takes, gives)
+        lookup = self.lookup and bound.get(get_activity_name(self.lookup) or "", self.lookup)
+        undo_parameters = () if self.undo_args or isinstance(undo, str) else self._wanted(undo)
+        input_type, result_type = self._models()
+        call, applied, receipt = (
+            _of(Call, input_type),
+            _of(Applied, result_type),
+            _of(Receipt, input_type, result_type),
+        )
 
-        def undone(receipt: Any) -> Sequence[Any]:
+        def undo_arguments(receipt: Any) -> Sequence[Any]:
             args = self._arguments(receipt.call)
             if self.undo_args:
                 return self.undo_args(SimpleNamespace(**args), self._result(receipt.result))
-            return [args[each] for each in wanted]
+            return [args[parameter] for parameter in undo_parameters]
 
-        def given(call: Any) -> Sequence[Any]:
+        def forward_arguments(call: Any) -> Sequence[Any]:
             return [
                 value
                 for name, value in self._arguments(call).items()
                 if name in call.request.model_fields_set
             ]
 
-        def answered(value: Any) -> Any:
-            return gives(value=_plain(value))
+        def to_result(value: Any) -> Any:
+            return result_type(value=_plain(value))
 
-        def found(value: Any) -> Any:
-            return Absent() if value is None else applied(result=answered(value))
+        def to_lookup_result(value: Any) -> Any:
+            return Absent() if value is None else applied(result=to_result(value))
 
-        def part(role: str, function: Function, takes: Any, answers: Any) -> Function:
+        def define_activity(role: str, function: Function, input_type: Any, return_type: Any) -> Function:
             function.__annotations__ = {
-                next(iter(inspect.signature(function).parameters)): takes,
-                "return": answers,
+                next(iter(inspect.signature(function).parameters)): input_type,
+                "return": return_type,
             }
             return activity.defn(name=f"{self.name}.{role}", no_thread_cancel_exception=True)(function)
 
-        look = _calling(lookup, given, found) if lookup else None
+        adapted_lookup = _calling(lookup, forward_arguments, to_lookup_result) if lookup else None
         repeat = Repeat.LOOKED_UP if lookup else Repeat.DEDUPLICATED if self.idempotent else Repeat.NEVER
-        compensate = _calling(undo, undone, _restored) if not isinstance(undo, str) else _not_here(undo)
-        if look:
-            compensate = _compared(compensate, look)
-        options: ToolOptions = {
-            "proves": self._proves,
-            "repeat": repeat,
-            "undo_timeout": _ONE_MINUTE,
-            **self.options,
-        }
+        compensate = (
+            _calling(undo, undo_arguments, _restored) if not isinstance(undo, str) else _not_here(undo)
+        )
+        if adapted_lookup:
+            compensate = _compared(compensate, adapted_lookup)
+        options: ToolOptions = {"repeat": repeat, "undo_timeout": _ONE_MINUTE, **self.options}
+        if "classify_error" not in options:
+            options.setdefault("proves", self._proves)
         tool: Tool[Any, Any] = Tool(
             name=self.tool_name,
             description=self.description,
-            forward=part("step", _calling(do, given, answered), call, gives),
-            compensate=part("undo", compensate, receipt, Restoration),
-            lookup=part("lookup", look, call, applied | Absent | Unknown) if look else None,
+            forward=define_activity("step", _calling(do, forward_arguments, to_result), call, result_type),
+            compensate=define_activity("undo", compensate, receipt, Restoration),
+            lookup=define_activity("lookup", adapted_lookup, call, applied | Absent | Unknown)
+            if adapted_lookup
+            else None,
             is_reversible=True,
             risk=self.risk,
             undo_if_unsure=self.undo_if_unsure,
@@ -283,179 +281,171 @@ class _Declaration:
         return tool
 
     def lacks(self) -> list[str]:
-        """What is missing for the full form of a tool, and what that means."""
+        """Describe the missing safeguards and their consequences."""
         if self.lookup:
             return []
-        found = [
-            _NO_LOOKUP.format("is undone to be safe" if self.undo_if_unsure else "is for a person to settle")
+        warnings = [
+            _NO_LOOKUP.format(
+                "is undone to be safe" if self.undo_if_unsure else "must be resolved by an operator"
+            )
         ]
         if isinstance(self.undo, str) or typing.get_type_hints(self.undo).get("return") is not Restoration:
-            found.append("no comparison: its undo is unverified")
-        return found
+            warnings.append("no comparison: its undo is unverified")
+        return warnings
 
     def _undo(self, bound: Mapping[str, Function]) -> Function | str:
-        """The undo as the worker has it: a test's own where a worker is given one, and never another one's."""
-        name = self.undo if isinstance(self.undo, str) else _defined(self.undo) or ""
+        """Return the undo registered with this worker, which may be a test's mock."""
+        name = self.undo if isinstance(self.undo, str) else get_activity_name(self.undo) or ""
         if name in bound:
             return bound[name]
         if bound and name:
-            words = (
-                f"its undo {name!r} is not among the worker's activities, so that nothing could take it back"
-            )
-            raise ToolRefused(self.name, [words])
+            message = f"the undo {name!r} is not among the worker's activities; register it"
+            raise ToolRefused(self.name, [message])
         return self.undo
 
     def _wanted(self, undo: Function) -> Sequence[str]:
-        """The arguments that the undo is given by default."""
-        taken = parameters(undo, self.name)
-        wanted = [name for name, each in taken.items() if name in self.parameters or each.default is _NONE]
-        for name in wanted:
-            has = self.parameters.get(name)
-            if has is None or not _is_alike(has.kind, taken[name].kind):
-                what = "of another type" if has else "which is none of its arguments"
-                words = (
-                    f"its undo {undo.__name__} takes {name!r}, {what}; say what it is given: "
-                    "undo_args=lambda args, result: [...]"
+        """Return the names of the forward arguments that the undo receives by default."""
+        undo_parameters = parameters(undo, self.name)
+        names = [
+            name
+            for name, parameter in undo_parameters.items()
+            if name in self.parameters or parameter.default is _NONE
+        ]
+        for name in names:
+            source = self.parameters.get(name)
+            if source is None or not _is_alike(source.kind, undo_parameters[name].kind):
+                problem = (
+                    "which has another type in the activity" if source else "which the activity does not take"
                 )
-                raise ToolRefused(self.name, [words])
-        return wanted
+                message = (
+                    f"the undo {undo.__name__} takes {name!r}, {problem}; "
+                    "pass undo_args=lambda args, result: [...]"
+                )
+                raise ToolRefused(self.name, [message])
+        return names
 
     def _models(self) -> tuple[Any, Any]:
         fields: dict[str, Any] = {
-            name: (Annotated[Any, Typed(each.kind)], ... if each.default is _NONE else _shown(each.default))
-            for name, each in self.parameters.items()
+            name: (
+                Annotated[Any, Typed(parameter.kind)],
+                ... if parameter.default is _NONE else _shown(parameter.default),
+            )
+            for name, parameter in self.parameters.items()
         }
-        takes = create_model(
+        request_type = create_model(
             self.name, __base__=_Arguments, __doc__=f"The arguments of {self.name}.", **fields
         )
         value: Any = (Annotated[Any, Typed(self._returns())], None)
-        return takes, create_model(
-            f"{self.name}_result", __base__=_Answer, __doc__=f"What {self.name} answers.", value=value
+        return request_type, create_model(
+            f"{self.name}_result", __base__=_Answer, __doc__=f"The result of {self.name}.", value=value
         )
 
     def _returns(self) -> Any:
         return typing.get_type_hints(self.do).get("return", Any)
 
     def _arguments(self, call: Any) -> dict[str, Any]:
-        """The arguments of a call, with the defaults of those that it does not have."""
+        """Decode a call's arguments, filling in defaults."""
         request, converter = call.request, converter_here()
         return {
-            name: read(getattr(request, name), each.kind, converter)
+            name: read(getattr(request, name), parameter.kind, converter)
             if name in request.model_fields_set
-            else each.default
-            for name, each in self.parameters.items()
+            else parameter.default
+            for name, parameter in self.parameters.items()
         }
 
     def _result(self, result: Any) -> Any:
         return read(result.value, self._returns(), converter_here())
 
     def _proves(self, error: BaseException) -> Evidence | None:
-        """Only what was declared proves anything; the call's own retry policy says how often it is tried."""
-        said = error if isinstance(error, ApplicationError) else None
-        names = {each.__name__ for each in type(error).__mro__}
-        if said and said.type:
-            names.add(said.type)
-        delay = said.next_retry_delay if said else None
+        """Treat only the `refused` errors as having no effect. The call's retry policy limits the attempts."""
+        failure = error if isinstance(error, ApplicationError) else None
+        names = {base.__name__ for base in type(error).__mro__}
+        if failure and failure.type:
+            names.add(failure.type)
+        delay = failure.next_retry_delay if failure else None
         return Evidence(
             nothing_happened=bool(names & self.refused),
-            try_again=not (said and said.non_retryable),
+            try_again=not (failure and failure.non_retryable),
             retry_after=delay.total_seconds() if delay else None,
         )
 
 
 _NO_LOOKUP = "no lookup: a call whose reply is lost {}"
-
 _NONE: Any = inspect.Parameter.empty
-
 _ONE_MINUTE = timedelta(minutes=1)
-"""For an undo: by hand its call has a time of its own, and nobody has thought of one here."""
+"""Generous, because no call site sets a timeout for the undo."""
 
 
 class _Arguments(Request):
     @model_serializer(mode="wrap")
     def _given(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Without those that the call leaves to their defaults."""
         return {name: value for name, value in handler(self).items() if name in self.model_fields_set}
 
 
 class _Answer(Result):
     @model_validator(mode="before")
     @classmethod
-    def _bare(cls, given: object) -> object:
-        """A person who says what a call has answered says just that."""
-        return given if isinstance(given, cls) or _has_fields(given) else {"value": given}
+    def _bare(cls, value: object) -> object:
+        """Let an operator supply the activity's return value without the wrapper."""
+        return value if isinstance(value, cls) or _has_fields(value) else {"value": value}
 
 
-def _has_fields(given: object) -> bool:
-    """Whether it is a result as JSON, and not just what the call has answered."""
-    return isinstance(given, dict) and cast("dict[str, object]", given).keys() <= {"changed", "value"}
+def _has_fields(value: object) -> bool:
+    return isinstance(value, dict) and cast("dict[str, object]", value).keys() <= {"changed", "value"}
 
 
 def _of(generic: Any, *models: Any) -> Any:
-    """A generic model of models that are known at run time."""
+    """Subscript a generic model with types that are known only at run time."""
     return generic[models]
 
 
 def _tool_name(activity_name: str) -> str:
-    words = re.sub(r"[^A-Za-z0-9]+|(?<=[a-z0-9])(?=[A-Z])", "_", activity_name)
-    return f"activity.{words.strip('_').lower()}"
+    snake_case = re.sub(r"[^A-Za-z0-9]+|(?<=[a-z0-9])(?=[A-Z])", "_", activity_name)
+    return f"activity.{snake_case.strip('_').lower()}"
 
 
 def name_of(function: Function) -> str:
-    """The name by which workflows call an activity.
-
-    Raises:
-        ToolRefused: It is none.
-    """
-    name = _defined(function)
+    """Return the activity's registered name, or raise `ToolRefused` if it has none."""
+    name = get_activity_name(function)
     if name is None:
-        shown = getattr(function, "__name__", repr(function))
-        raise ToolRefused(
-            shown, ["it is no activity with a name of its own; decorate it with @activity.defn"]
-        )
+        label = getattr(function, "__name__", repr(function))
+        raise ToolRefused(label, ["not a named activity; decorate it with @activity.defn"])
     return name
 
 
 def parameters(function: Function, activity_name: str) -> dict[str, Parameter]:
-    """The parameters of an activity by their names, without `self`.
-
-    Raises:
-        ToolRefused: It takes any number of arguments, so that these have no names.
-    """
+    """Return an activity's parameters, without `self`. Raise `ToolRefused` unless all are named and positional."""
     function = getattr(function, "__func__", function)
-    known = list(inspect.signature(function).parameters.values())
+    declared = list(inspect.signature(function).parameters.values())
     hints = typing.get_type_hints(function)
-    if any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.KEYWORD_ONLY) for each in known):
-        words = f"{function.__name__} takes arguments without a name or a place, by which the ledger could keep them"
-        raise ToolRefused(activity_name, [words])
+    if any(
+        parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.KEYWORD_ONLY)
+        for parameter in declared
+    ):
+        message = f"{function.__name__} has variadic or keyword-only parameters; the ledger needs named positional ones"
+        raise ToolRefused(activity_name, [message])
     return {
-        each.name: Parameter(hints.get(each.name, Any), each.default)
-        for each in known[_is_of_a_class(function) :]
+        parameter.name: Parameter(hints.get(parameter.name, Any), parameter.default)
+        for parameter in declared[_is_of_a_class(function) :]
     }
 
 
-def _defined(function: Function) -> str | None:
-    name: str | None = getattr(getattr(function, "__temporal_activity_definition", None), "name", None)
-    return name
-
-
 def _shown(default: Any) -> JsonValue:
-    """A parameter's default as a planner is told of it; a call without the argument leaves it to the activity."""
+    """Encode a default for the planner's schema only; calls that omit the argument use the real default."""
     with suppress(Exception):
         return written(default, PayloadConverter.default)
     return None
 
 
 def _is_of_a_class(function: Function) -> bool:
-    """Whether it is a method that has no object yet."""
     if inspect.ismethod(function):
         return False
-    named = list(inspect.signature(function).parameters)
-    return bool(named) and named[0] == "self"
+    names = list(inspect.signature(function).parameters)
+    return bool(names) and names[0] == "self"
 
 
-def _is_alike(one: Any, other: Any) -> bool:
-    return Any in (one, other) or one == other
+def _is_alike(first: Any, second: Any) -> bool:
+    return Any in (first, second) or first == second
 
 
 def _plain(value: Any) -> Any:
@@ -465,59 +455,61 @@ def _plain(value: Any) -> Any:
 def _restored(value: Any) -> Restoration:
     if isinstance(value, Restoration):
         return value
-    return Restoration.unverified("the undo ended without an error, and nothing has compared the world")
+    return Restoration.unverified("the undo succeeded, but the resulting state was not checked")
 
 
-def _calling(function: Function, arguments: Function, answer: Function) -> Function:
-    """A tool's function around an existing one: `async def` where that is."""
+def _calling(function: Function, arguments: Function, convert_result: Function) -> Function:
+    """Wrap a function in the tool signature, keeping it async or synchronous."""
 
     async def run(call: Any) -> Any:
         with _keyed(call):
-            return answer(await function(*arguments(call)))
+            return convert_result(await function(*arguments(call)))
 
     def run_in_thread(call: Any) -> Any:
         with _keyed(call):
-            return answer(function(*arguments(call)))
+            return convert_result(function(*arguments(call)))
 
     return run if inspect.iscoroutinefunction(function) else run_in_thread
 
 
-def _compared(undo: Function, look: Function) -> Function:
-    """The undo, and then the lookup, which has to find nothing of it any more."""
+def _compared(undo: Function, lookup: Function) -> Function:
+    """Wrap an undo so that it fails if the lookup still finds the effect afterwards."""
 
-    def graded(restoration: Restoration, found: Any) -> Restoration:
-        if not isinstance(found, Absent):
-            raise RuntimeError(
-                "the undo ended without an error, and the lookup still finds what was to be undone"
-            )
-        is_open = restoration.grade == "unverified"
-        return Restoration.equivalent("its lookup finds nothing of it any more") if is_open else restoration
+    def verify(restoration: Restoration, lookup_result: Any) -> Restoration:
+        if not isinstance(lookup_result, Absent):
+            raise RuntimeError("the undo reported success, but the lookup still finds the effect")
+        is_unverified = restoration.grade == "unverified"
+        return (
+            Restoration.equivalent("the lookup no longer finds the effect") if is_unverified else restoration
+        )
 
     async def run(receipt: Any) -> Restoration:
         restoration = await undo(receipt)
-        is_async = inspect.iscoroutinefunction(look)
-        return graded(
-            restoration, await (look(receipt.call) if is_async else asyncio.to_thread(look, receipt.call))
+        is_async = inspect.iscoroutinefunction(lookup)
+        return verify(
+            restoration, await (lookup(receipt.call) if is_async else asyncio.to_thread(lookup, receipt.call))
         )
 
     def run_in_thread(receipt: Any) -> Restoration:
         restoration = undo(receipt)
-        found = look(receipt.call)
-        return graded(restoration, asyncio.run(found) if inspect.iscoroutine(found) else found)
+        lookup_result = lookup(receipt.call)
+        return verify(
+            restoration, asyncio.run(lookup_result) if inspect.iscoroutine(lookup_result) else lookup_result
+        )
 
     return run if inspect.iscoroutinefunction(undo) else run_in_thread
 
 
 def _not_here(name: str) -> Function:
     async def undo(_: Any) -> Restoration:
-        raise LookupError(f"no worker with the activity {name!r} was asked")
+        raise LookupError(f"the undo activity {name!r} is not registered with this worker")
 
     return undo
 
 
 @contextmanager
-def _keyed(given: Any) -> Generator[None]:
-    token = _key.set(given.key if isinstance(given, Call) else given.call.undo_key)
+def _keyed(call: Any) -> Generator[None]:
+    token = _key.set(call.key if isinstance(call, Call) else call.call.undo_key)
     try:
         yield
     finally:

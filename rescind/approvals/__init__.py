@@ -1,4 +1,4 @@
-"""Approvals: a step that can't be undone waits for people, who say `approve` or `reject` by an Update."""
+"""Approvals: an irreversible step waits for an `approve` or `reject` Update."""
 
 from rescind.approvals._decisions import NOT_APPROVED, Opinion, Verdict, approvals_for, is_denied
 

@@ -1,4 +1,4 @@
-"""What people say of a point of no return, and the sentences with which they are answered."""
+"""Validates approval decisions and determines how many approvers a step needs."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from rescind.protocol._operator_input import Note, StepName, Who, word_of
 from rescind.protocol._step_record import Waiting
 
 NOT_APPROVED = "NotApproved"
-"""The type of the failure of a step that people have rejected, or that nobody has approved in time."""
+"""The failure type of a step whose approval was rejected or has expired."""
 
 
 class Verdict(StrEnum):
-    """What a person can say, by the Update of this name."""
+    """An approver's choices. The values are the Update names."""
 
     APPROVE = "approve"
     REJECT = "reject"
 
 
 class Opinion(BaseModel):
-    """What a person says of one step that waits; the argument of both Updates.
+    """The argument of the `approve` and `reject` Updates.
+
+    Either `step` or `digest` is required, so that a decision cannot apply to the wrong step.
 
     Attributes:
-        step: The step's name and number, `notify#1`.
-        digest: Of the request that the person has seen; where it is given, a changed request is refused.
-            One of step and digest has to be given, so that a word can't open another step than was meant.
-        who: Who says it; taken on trust and kept in the journal.
-        note: Why; a rejection needs one.
+        step: The step name and number, such as `notify#1`.
+        digest: The digest of the reviewed request. The decision is not accepted if the pending request differs.
+        who: The approver's name. It is recorded in the journal but not authenticated.
+        note: The reason. Required for a rejection.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -44,56 +45,46 @@ class Opinion(BaseModel):
 
 
 def approvals_for(tool: AnyTool, request: object = None) -> int:
-    """How many people have to approve a step of this tool, with this request (DESIGN 7)."""
+    """Return the number of approvers that a step with this tool and request needs."""
     if tool.read_only or (tool.is_reversible and not tool.loses(request)):
         return 0
     return 2 if tool.risk is Risk.CRITICAL else 1
 
 
 def is_denied(failed: StepFailed) -> bool:
-    """Whether people have rejected the step, or have not approved it in time; nobody is to work around their word."""
+    """Return whether the step's approval was rejected or expired. Callers should not work around such a failure."""
     cause = failed.__cause__
     return isinstance(cause, ApplicationError) and cause.type == NOT_APPROVED
 
 
-def not_taken(why: str) -> ApplicationError:
-    """A person's word is not taken; the saga is as it was."""
-    return ApplicationError(f"{why}. Nothing was changed by this", type="NotTaken", non_retryable=True)
+def not_taken(reason: str) -> ApplicationError:
+    """Build the error for a decision that is not accepted."""
+    return ApplicationError(f"{reason}. Nothing was changed", type="NotTaken", non_retryable=True)
 
 
-def heard(verdict: Verdict, said: object) -> Opinion:
-    """A person's word as they sent it, checked.
-
-    Raises:
-        ApplicationError: It is not what the Update takes; the message names every problem.
-    """
-    opinion = word_of(Opinion, verdict, said, not_taken)
-    if opinion.step is None and opinion.digest is None:
-        raise not_taken(f"{verdict} has to name the step, or the digest of what is meant")
-    if verdict is Verdict.REJECT and opinion.note is None:
-        raise not_taken("reject needs a note: why it must not be done")
-    return opinion
+def heard(verdict: Verdict, argument: object) -> Opinion:
+    """Parse the Update's argument, or raise an `ApplicationError` that lists its problems."""
+    decision = word_of(Opinion, verdict, argument, not_taken)
+    if decision.step is None and decision.digest is None:
+        raise not_taken(f"{verdict} needs a step or a digest")
+    if verdict is Verdict.REJECT and decision.note is None:
+        raise not_taken("reject needs a note that gives the reason")
+    return decision
 
 
-def waited_for(opinion: Opinion, waiting: dict[str, Waiting]) -> str:
-    """The step that waits and is spoken of.
-
-    Raises:
-        ApplicationError: None such waits, or its request is not the one that was seen; the message says which do.
-    """
+def waited_for(decision: Opinion, waiting: dict[str, Waiting]) -> str:
+    """Return the pending step that matches the decision's step and digest, or raise `ApplicationError`."""
     names = ", ".join(waiting) or "nothing"
-    found = [
+    matches = [
         step
-        for step, each in waiting.items()
-        if opinion.step in (None, step) and each.digest.startswith(opinion.digest or "")
+        for step, pending in waiting.items()
+        if decision.step in (None, step) and pending.digest.startswith(decision.digest or "")
     ]
-    if len(found) == 1:
-        return found[0]
-    if opinion.step in waiting:
-        raise not_taken(
-            f"what {opinion.step} asks for is not what was seen, its digest differs; look at it again"
-        )
-    what = f"the step {opinion.step!r}" if opinion.step else "what has this digest"
+    if len(matches) == 1:
+        return matches[0]
+    if decision.step in waiting:
+        raise not_taken(f"the digest does not match the request of {decision.step}; review the request again")
+    subject = f"the step {decision.step!r}" if decision.step else "the request with this digest"
     raise not_taken(
-        f"{what} does not wait for approval: it has not been reached, or was decided. Waiting: {names}"
+        f"{subject} is not waiting for approval: it has not been reached or is already decided. Waiting: {names}"
     )

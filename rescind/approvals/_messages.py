@@ -1,4 +1,4 @@
-"""What travels between a saga that waits for people and the activities that keep its approvals."""
+"""Inputs, results and specs of the approval activities."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from rescind.protocol._messages import EffectOrder
 from rescind.protocol._states import GateState
 
 WAITS_FOR = SearchAttributeKey.for_keyword("RescindWaitsFor")
-"""Set only where the namespace has it: with an unknown one Temporal refuses a workflow's task for ever."""
-
+"""Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
 APPROVAL = "approval"
 
 
 class AskOrder(EffectOrder):
-    """Asks people whether a step may be begun; `seconds` is how long they may take."""
+    """Requests approval of a step by `people` distinct approvers within `seconds`."""
 
     request: JsonValue
     people: int
@@ -26,7 +25,7 @@ class AskOrder(EffectOrder):
 
 
 class DecideOrder(EffectOrder):
-    """A person's word; `word` is its id."""
+    """An approver's decision. `word` is its deduplication ID."""
 
     digest: str
     verdict: Verdict
@@ -36,16 +35,16 @@ class DecideOrder(EffectOrder):
 
 
 class Standing(BaseModel):
-    """How a question stands.
+    """The status of an approval request.
 
     Attributes:
-        state: Its state.
-        given: Who has approved so far, in words.
-        why: Why it must not be begun.
-        left: Seconds until it expires.
-        refused: Why a person's word was not taken.
-        searchable: Whether the namespace has the search attribute by which sagas that wait are found.
-        shown: Whether it has the one by which the Web UI's list shows that.
+        state: The state in the ledger.
+        given: A description of each approval so far.
+        why: The reason why the step must not start.
+        left: Seconds until the request expires.
+        refused: The reason why a decision was not accepted.
+        searchable: Whether the namespace has the `RescindWaitsFor` search attribute.
+        shown: Whether the namespace has the `RescindState` search attribute.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -60,9 +59,5 @@ class Standing(BaseModel):
 
 
 ASK = Errand("rescind.ask_for_approval", AskOrder, Standing)
-
-
 LOOK = Errand("rescind.look_at_approval", AskOrder, Standing)
-
-
 DECIDE = Errand("rescind.take_approval", DecideOrder, Standing)

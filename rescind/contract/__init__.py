@@ -1,1 +1,1 @@
-"""What a tool is: its activities, what they are given and answer, and what is refused when one is declared."""
+"""The tool contract: a tool's activities, their inputs and results, and the validation of its declaration."""

@@ -1,9 +1,10 @@
-"""The catalogue: the tools that a worker registers and a workflow may name."""
+"""The registry of tools that a worker runs and that workflows can select by name."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, cast
 
+from rescind._temporal_compat import get_activity_name
 from rescind.contract._errors import ToolRefused
 from rescind.contract._tool import Tool
 
@@ -11,13 +12,12 @@ AnyTool = Tool[Any, Any]
 
 
 class Catalogue:
-    """An immutable set of tools, each validated again: `model_construct` and `model_copy` skip validation.
+    """An immutable collection of tools, indexed by name.
 
-    Args:
-        tools: The tools.
+    Each tool is validated again, because `model_construct` and `model_copy` skip validation.
 
     Raises:
-        ToolRefused: A tool breaks the contract, or two have one name, or two activities have one name.
+        ToolRefused: A tool is invalid, or two tools or two activities share a name.
     """
 
     def __init__(self, tools: Iterable[AnyTool]) -> None:
@@ -27,22 +27,18 @@ class Catalogue:
             tool = _declared_again(declared)
             if tool.name in by_name:
                 raise ToolRefused(
-                    tool.name, ["another tool has this name; the ledger could not tell them apart"]
+                    tool.name, ["another tool has this name; tool names must be unique in the ledger"]
                 )
             by_name[tool.name] = tool
             _claim_activity_names(tool, activities)
         self._tools: Mapping[str, AnyTool] = MappingProxyType(by_name)
 
     def __getitem__(self, name: str) -> AnyTool:
-        """The tool of this name.
-
-        Raises:
-            KeyError: There is none.
-        """
+        """Return the tool with this name, or raise `KeyError`."""
         return self._tools[name]
 
     def get(self, name: str) -> AnyTool | None:
-        """The tool of this name, or None."""
+        """Return the tool with this name, or None."""
         return self._tools.get(name)
 
     def __contains__(self, name: object) -> bool:
@@ -56,25 +52,21 @@ class Catalogue:
 
 
 def activity_names(tool: AnyTool) -> dict[str, str]:
-    """The names under which a tool's activities are registered, by role."""
+    """Return the registered names of a tool's activities, by role."""
     functions = {"forward": tool.forward, "compensate": tool.compensate, "lookup": tool.lookup}
-    return {
-        role: getattr(function, "__temporal_activity_definition").name
-        for role, function in functions.items()
-        if function is not None
-    }
+    return {role: str(get_activity_name(function)) for role, function in functions.items() if function}
 
 
 def _declared_again(tool: AnyTool) -> AnyTool:
     if not isinstance(cast("object", tool), Tool):
-        raise ToolRefused("?", [f"{tool!r} is no Tool; write Tool(...) and put that into the catalogue"])
+        raise ToolRefused("?", [f"{tool!r} is not a Tool; declare it with Tool(...)"])
     return Tool(**dict(tool))
 
 
-def _claim_activity_names(tool: AnyTool, taken: dict[str, str]) -> None:
+def _claim_activity_names(tool: AnyTool, owners: dict[str, str]) -> None:
     for name in activity_names(tool).values():
-        if name in taken:
-            owner = "another activity of its own" if taken[name] == tool.name else f"one of {taken[name]!r}"
-            problem = f"its activity {name!r} has the name of {owner}; write @activity.defn(name=...)"
+        if name in owners:
+            owner = "this tool" if owners[name] == tool.name else repr(owners[name])
+            problem = f"the activity name {name!r} is already used by {owner}; set @activity.defn(name=...)"
             raise ToolRefused(tool.name, [problem])
-        taken[name] = tool.name
+        owners[name] = tool.name

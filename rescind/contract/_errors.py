@@ -1,4 +1,4 @@
-"""Every error that Rescind raises to people, each with what happened, how the world is, and what to do."""
+"""Public exceptions and error-message helpers. Failure types are stored in histories and must not change."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from rescind.evidence._exception_utils import causes, said
 
 
 class RescindError(Exception):
-    """The root of the errors that are raised outside a workflow."""
+    """Base class of the errors raised outside workflows."""
 
 
 class ToolRefused(RescindError, TypeError):
-    """A tool's declaration breaks the contract. Nothing was registered and no worker was started."""
+    """A tool declaration is invalid. Nothing was registered and no worker was started."""
 
     def __init__(self, tool: str, problems: list[str]) -> None:
         listed = "\n".join(f"  - {problem}" for problem in problems)
@@ -25,24 +25,21 @@ class ToolRefused(RescindError, TypeError):
 
 
 class SagaRefused(ApplicationError):
-    """A saga, or one step of it, was refused before anything was done for it.
-
-    It is never retried: the same code would be refused again.
-    """
+    """A saga or step was rejected before anything was scheduled for it. Not retryable."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, type="SagaRefused", non_retryable=True)
 
 
 class StepFailed(ApplicationError):
-    """A step did not succeed. Its cause chain ends in the provider's own words.
+    """A step failed. The cause chain ends in the provider's error.
 
-    A workflow may catch it and go on. What the step has done all the same is undone before the next step and before the
-    commit. Where that can't be done, or nobody can tell whether it did anything, the saga can't be committed.
+    A workflow may catch this error and continue. Any effect of the failed step is undone before the next step or the
+    commit. If that undo fails, or the step's outcome is unknown, the saga cannot be committed.
 
     Attributes:
-        step: The step's name.
-        absent: True when every attempt of the step is proven to have done nothing.
+        step: The step name.
+        absent: True if no attempt of the step had an effect.
     """
 
     def __init__(self, message: str, *, step: str, absent: bool) -> None:
@@ -52,19 +49,19 @@ class StepFailed(ApplicationError):
 
 
 class RollbackIncomplete(ApplicationError):
-    """A savepoint was not reached: something of its part stands, or may stand, so the saga can't go on.
+    """A rollback to a savepoint left effects that are, or may be, still applied.
 
-    Every further step and the commit are refused; when it leaves the saga's block, the rest is undone.
+    Further steps and the commit are rejected. The remaining steps are undone when the saga block exits.
 
     Attributes:
-        steps: The steps that stand or may stand.
+        steps: The steps that could not be undone.
     """
 
     def __init__(self, left: Mapping[str, str]) -> None:
         listed = "; ".join(f"{step} {why}" for step, why in left.items())
         super().__init__(
-            f"the savepoint was not reached: {listed}. The saga can't go on; a person is needed for that, and the "
-            "rest is undone when the saga's block is left",
+            f"rollback to the savepoint is incomplete: {listed}. The saga cannot continue. An operator must resolve "
+            "these steps; the others are undone when the saga block exits",
             type="RollbackIncomplete",
             non_retryable=True,
         )
@@ -72,50 +69,48 @@ class RollbackIncomplete(ApplicationError):
 
 
 class SagaTakenOver(ApplicationError):
-    """Another run, an undo or the sweeper works on this saga now; this run must not go on."""
+    """Another run, an undo workflow or the sweeper now owns the saga, so this run must stop."""
 
     def __init__(self, why: str) -> None:
         super().__init__(
-            f"this saga is not this run's any more: {why}. Nothing more is done by this run; what the saga "
-            "did is undone by its new owner. To do the work again, start a new workflow",
+            f"this run no longer owns the saga: {why}. This run stops, and the new owner undoes the saga. To repeat "
+            "the work, start a new workflow",
             type="SagaTakenOver",
             non_retryable=True,
         )
 
 
 class SagaUndone(ApplicationError):
-    """The saga failed and every step of it was undone. `details[0]` is its `SagaReport`."""
+    """The saga failed and all its steps were undone. `details[0]` is the `SagaReport`."""
 
     def __init__(self, message: str, report: object) -> None:
         super().__init__(message, report, type="SagaUndone", non_retryable=True)
 
 
 class UndoIncomplete(ApplicationError):
-    """The saga failed and something of it stands, or may stand. `details[0]` is its `SagaReport`."""
+    """The saga failed and some effects are, or may be, still applied. `details[0]` is the `SagaReport`."""
 
     def __init__(self, message: str, report: object) -> None:
         super().__init__(message, report, type="UndoIncomplete", non_retryable=True)
 
 
 def type_of_failure(error: BaseException) -> str | None:
-    """The type that an activity gave its failure, or None when it did not give one."""
+    """Return the type of an `ApplicationError`, also inside an `ActivityError`; otherwise None."""
     cause = error.cause if isinstance(error, ActivityError) else error
     return cause.type if isinstance(cause, ApplicationError) else None
 
 
 _AROUND = frozenset({"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"})
-"""The failures, by their types, that a saga puts around that of a tool."""
 
 
 def deepest(error: BaseException) -> str:
-    """What went wrong, in a tool's own words: those below everything that Temporal and the saga have put around them.
+    """Return the message of the first cause that is not a Temporal or saga wrapper.
 
-    What the tool has made its error of is not asked: `there is no bucket 'a'. Name one that is there` says more than
-    the client library's `404`.
+    Deeper causes are ignored: a tool's `bucket 'a' does not exist` is more useful than its client library's `404`.
     """
-    for each in causes(error):
-        error = each
-        if not _is_around(each):
+    for cause in causes(error):
+        error = cause
+        if not _is_around(cause):
             break
     return fit(error.message if isinstance(error, FailureError) else said(error)) or type(error).__name__
 
@@ -127,35 +122,25 @@ def _is_around(error: BaseException) -> bool:
 
 
 _LONGEST = 4_000
-"""Characters of an error's words that are passed on."""
-
-
-_REMARK = 60
-"""Characters that may say how many were left out; words with such a remark are not cut again."""
-
-
+_REMARK = 60  # leaves room for the note, so that a message is not truncated twice
 _DETAILS = 500_000
-"""Bytes of the details of an error that is passed on as a cause."""
-
-
 _DEEPEST = 50
-"""Errors that were raised from one another and are passed on together."""
 
 
-def fit(words: str) -> str:
-    """Words as text that can be reported and kept: whole characters, and not too many of them."""
-    left_out = len(words) - _LONGEST
-    cut = f"{words[:_LONGEST]} ({left_out} more characters are left out)" if left_out > _REMARK else words
-    return cut.encode(errors="backslashreplace").decode()
+def fit(message: str) -> str:
+    """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
+    excess = len(message) - _LONGEST
+    truncated = f"{message[:_LONGEST]} ({excess} more characters omitted)" if excess > _REMARK else message
+    return truncated.encode(errors="backslashreplace").decode()
 
 
 def cause_of(error: BaseException) -> BaseException | None:
-    """The error as the cause of a failure, or None where Temporal can't write down what it says or carries."""
+    """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain."""
     chain = list(causes(error))
-    if len(chain) > _DEEPEST or chain[-1].__cause__ is not None:  # the latter is a ring
+    if len(chain) > _DEEPEST or chain[-1].__cause__ is not None:  # too deep, or cyclic
         return None
-    writable = all(fit(said(each)) == said(each) and _has_fit_details(each) for each in chain)
-    return error if writable else None
+    serializable = all(fit(said(cause)) == said(cause) and _has_fit_details(cause) for cause in chain)
+    return error if serializable else None
 
 
 def _has_fit_details(error: BaseException) -> bool:

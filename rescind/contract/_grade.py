@@ -1,4 +1,4 @@
-"""How well a tool's undo restores the world, as its certificate says."""
+"""The undo grade in a tool's conformance report."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class CertifiedGrade(StrEnum):
-    """How well the undo was seen to restore the world, the best first."""
+    """How well the undo restored external state during the conformance checks, from best to worst."""
 
     EXACT = "exact"
     EQUIVALENT = "equivalent"
@@ -15,13 +15,13 @@ class CertifiedGrade(StrEnum):
 
     @property
     def sentence(self) -> str:
-        """What the grade says."""
+        """A one-sentence description of the grade."""
         return _SENTENCES[self]
 
 
 _SENTENCES = {
-    CertifiedGrade.EXACT: "After the undo the world was equal to what it was before.",
-    CertifiedGrade.EQUIVALENT: "After the undo the world meant the same as before; nobody depends on what differed.",
-    CertifiedGrade.RESIDUE: "The undo takes back what can be taken back, and says what is left.",
-    CertifiedGrade.UNVERIFIED: "Nothing is promised of an undo.",
+    CertifiedGrade.EXACT: "The undo restored the external state exactly.",
+    CertifiedGrade.EQUIVALENT: "The undo restored an equivalent state; nothing depends on the differences.",
+    CertifiedGrade.RESIDUE: "The undo reverses what it can and reports what remains.",
+    CertifiedGrade.UNVERIFIED: "No undo was verified.",
 }

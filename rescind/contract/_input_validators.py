@@ -1,4 +1,4 @@
-"""Rules that only what is newly asked for has to keep, since what is on record stays readable for ever."""
+"""Validators that run only on new input, so that stored requests remain readable."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -8,23 +8,23 @@ from pydantic import GetCoreSchemaHandler, ValidationInfo
 from pydantic_core import CoreSchema, core_schema
 
 NEW: Mapping[str, bool] = {"rescind_new": True}
-"""The context with which new input is read: `model.model_validate_json(text, context=NEW)`."""
+"""The Pydantic validation context that marks input as new."""
 
 
 @dataclass(frozen=True)
 class WhenNew:
-    """A rule of a field that holds where new input is read, and not for a request or an input that is on record.
+    """A field validator that applies to new input but not to stored requests or workflow inputs.
 
     Attributes:
-        check: Raises ValueError with what is wrong.
-        first: Whether it looks at the value as it was given, before the field's own rules convert or refuse it.
+        check: Raises `ValueError` if the value is invalid.
+        first: Check the raw value, before the field's own validation and conversion.
     """
 
     check: Callable[[Any], object]
     first: bool = False
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        """Ask the rule beside the field's own ones."""
+        """Add the check to the field's schema."""
         if self.first:
             return core_schema.with_info_before_validator_function(self._checked, handler(source))
         return core_schema.with_info_after_validator_function(self._checked, handler(source))

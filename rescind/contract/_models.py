@@ -1,4 +1,4 @@
-"""What a tool's three activities are given and what they answer."""
+"""Inputs and results of a tool's forward, compensation and lookup activities."""
 
 from __future__ import annotations
 
@@ -10,21 +10,20 @@ from pydantic_core import to_json
 
 
 class Request(BaseModel):
-    """What a tool is asked to do; unknown fields are refused and nothing is converted silently.
+    """Base class of tool requests. Validation is strict, and unknown fields are rejected.
 
-    It is written to the Temporal history and to the ledger, so it never carries a secret: a
-    request names a connection that the worker knows, and the worker holds its address and key.
+    Requests are stored in the workflow history and the ledger, so they must not contain secrets. Name a connection
+    instead, and configure its address and credentials on the worker.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
 
 class Result(BaseModel):
-    """What a tool did.
+    """Base class of tool results.
 
     Attributes:
-        changed: False when the world was already as wanted. The step is then a no-op, and a
-            no-op is never undone.
+        changed: False if the external state already matched the request. Such a step is a no-op and is never undone.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -33,21 +32,17 @@ class Result(BaseModel):
 
 
 Req = TypeVar("Req", bound=Request)
-
-
 Res = TypeVar("Res", bound=Result)
-
-
 Before = TypeVar("Before", bound=BaseModel)
 
 
 class Call(BaseModel, Generic[Req]):
-    """A request with its idempotency keys; the same for every attempt, replay and reset.
+    """A request with its idempotency keys, which are stable across attempts, replays and resets.
 
     Attributes:
-        request: What is asked for.
-        key: The idempotency key of the forward call: at most 40 of a-z, 0-9 and '-'.
-        undo_key: The idempotency key of the compensation; another one, of the same form.
+        request: The tool's request.
+        key: The idempotency key of the forward call: at most 40 characters from a-z, 0-9 and '-'.
+        undo_key: A separate idempotency key for the compensation, in the same format.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -58,12 +53,12 @@ class Call(BaseModel, Generic[Req]):
 
 
 class Receipt(BaseModel, Generic[Req, Res]):
-    """Everything that a compensation needs; it is built from the ledger, never from memory.
+    """The input of a compensation, always loaded from the ledger.
 
     Attributes:
-        call: The call that is undone.
-        before: What the attempt remembered of the world before it acted, as JSON.
-        result: What the call answered.
+        call: The call to undo.
+        before: The before-image that the forward activity saved with `remember`, as JSON.
+        result: The result of the call.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -73,22 +68,22 @@ class Receipt(BaseModel, Generic[Req, Res]):
     result: Res
 
     def before_as(self, model: type[Before]) -> Before | None:
-        """Read the before-image as the model that was remembered, or None if there is none.
+        """Parse the before-image as `model`, or return None if none was saved.
 
         Raises:
-            pydantic.ValidationError: The stored image is not of this model any more.
+            pydantic.ValidationError: The stored before-image does not match the model.
         """
         return None if self.before is None else model.model_validate_json(to_json(self.before))
 
 
 class Applied(BaseModel, Generic[Res]):
-    """A lookup's answer: the call took effect, with this result.
+    """Lookup result: the call took effect.
 
     Attributes:
-        result: The result, as far as it is known.
-        partial: True when the call takes several requests and not all of them took effect. The saga does not go
-            on with such a step: another attempt completes it, or it has failed and is undone.
-        why: What is known of a part, for people.
+        result: The call's result, as far as the lookup can reconstruct it.
+        partial: True if only some of the call's provider requests took effect. Either a retry completes the step, or
+            the step fails and is undone.
+        why: A description of the partial effect, for operators.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -99,13 +94,13 @@ class Applied(BaseModel, Generic[Res]):
 
 
 class Absent(BaseModel):
-    """A lookup's answer: the call took no effect. Only from a read that is consistent after a write."""
+    """Lookup result: the call had no effect. Return it only from a read with read-after-write consistency."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 class Unknown(BaseModel):
-    """A lookup's answer: it cannot be told whether the call took effect."""
+    """Lookup result: the outcome of the call cannot be determined, for the reason in `why`."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -113,7 +108,7 @@ class Unknown(BaseModel):
 
 
 class Grade(StrEnum):
-    """How well a compensation restored the world."""
+    """How well a compensation restored external state."""
 
     EXACT = "exact"
     EQUIVALENT = "equivalent"
@@ -123,12 +118,11 @@ class Grade(StrEnum):
 
 
 class Restoration(BaseModel):
-    """A compensation's answer: how well the world was restored, and what is left.
+    """The result of a compensation. Create one with a class method such as `Restoration.exact()`.
 
     Attributes:
-        grade: `exact`, `equivalent`, `residue`, `nothing` when there was nothing to undo, or `unverified` when the undo
-            ended well and nobody has compared.
-        detail: What differs or is left; needed for `residue`.
+        grade: How well external state was restored.
+        detail: What differs or remains. Required for `residue`.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -138,36 +132,36 @@ class Restoration(BaseModel):
 
     @classmethod
     def exact(cls) -> Restoration:
-        """The world is exactly as it was before the call."""
+        """Report that external state is exactly as it was before the call."""
         return cls(grade=Grade.EXACT)
 
     @classmethod
     def equivalent(cls, difference: str) -> Restoration:
-        """The world means the same as before, with a difference that nobody depends on."""
+        """Report that external state differs only in a way that nothing depends on."""
         return cls(grade=Grade.EQUIVALENT, detail=difference)
 
     @classmethod
     def residue(cls, left: str) -> Restoration:
-        """Something of the call is left in the world, and this says what."""
+        """Report that part of the effect remains, as described by `left`."""
         return cls(grade=Grade.RESIDUE, detail=left)
 
     @classmethod
     def unverified(cls, why: str) -> Restoration:
-        """The undo ended without an error, and whether the world is as before was not compared."""
+        """Report that the undo succeeded but the resulting state was not checked."""
         return cls(grade=Grade.UNVERIFIED, detail=why)
 
     @classmethod
     def nothing(cls, why: str | None = None) -> Restoration:
-        """There was nothing to undo."""
+        """Report that there was nothing to undo."""
         return cls(grade=Grade.NOTHING, detail=why)
 
 
 class Repeat(StrEnum):
-    """When a call may be sent again although an earlier attempt has not reported."""
+    """When a call may be retried while the outcome of an earlier attempt is unknown."""
 
     DEDUPLICATED = "deduplicated"
-    """At once: the provider knows the key again, however late that is. One that forgets keys after a day does not."""
+    """Immediately. The provider must deduplicate by idempotency key indefinitely; keys that expire are not enough."""
     LOOKED_UP = "looked_up"
-    """Once the lookup was asked, when nothing can be under way any more."""
+    """After a lookup, once the earlier attempt can no longer take effect."""
     NEVER = "never"
-    """Not at all."""
+    """The call is not retried."""

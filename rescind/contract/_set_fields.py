@@ -1,4 +1,4 @@
-"""The commonest undo: fields that a call has set are put back if they are still as it left them."""
+"""A compare-and-restore undo for tools that set fields on a resource."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rescind.evidence import Conflict
 
 
 class SetFields(BaseModel):
-    """The fields of a thing that a call sets: remember them before the call, and put them back in its undo.
+    """A before-image of the fields that a call sets, from which the compensation restores them.
 
     ```python
     fields = await remember(SetFields.of(order, status="paid"))      # forward
@@ -26,12 +26,12 @@ class SetFields(BaseModel):
     return Restoration.exact()
     ```
 
-    Only these fields are compared, so that somebody who has changed another one since is not in the way. Do not use it
-    for counters and balances, which others change rightly: take back what was added.
+    Only these fields are compared, so later changes to other fields cause no conflict. Do not use this class for
+    counters or balances that other writers also change; subtract the added amount instead.
 
     Attributes:
-        was: What they were before the call.
-        left: What the call leaves.
+        was: The values before the call.
+        left: The values that the call sets.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -41,61 +41,55 @@ class SetFields(BaseModel):
 
     @classmethod
     def of(cls, thing: BaseModel | Mapping[str, Any], /, **wanted: Any) -> Self:
-        """What a thing is now, and what is wanted of it.
+        """Capture the current and the new values of some fields.
 
         Args:
-            thing: The thing as it was read just before the call.
-            wanted: The fields that the call sets, with their values.
+            thing: The resource, read just before the call.
+            wanted: The fields to set, with their new values.
 
         Raises:
-            KeyError: The thing has no such field.
+            KeyError: The resource has no such field.
         """
-        now = _plain(thing)
-        return cls(was={name: now[name] for name in wanted}, left=_plain(wanted))
+        current = _plain(thing)
+        return cls(was={name: current[name] for name in wanted}, left=_plain(wanted))
 
     @property
     def changes(self) -> bool:
-        """Whether the call has anything to set; where it has not, its result says `changed=False`."""
+        """Whether any value differs. If not, the tool should return `changed=False`."""
         return self.was != self.left
 
     def back(self, thing: BaseModel | Mapping[str, Any]) -> dict[str, JsonValue]:
-        """The fields to put back, with their values; none where the thing is as it was before the call.
-
-        Args:
-            thing: The thing as it is now.
+        """Return the values to restore, given the resource's current state. Empty if it is already restored.
 
         Raises:
-            Conflict: Somebody has changed one of the fields since; nothing was touched, and a person decides.
+            Conflict: Another writer has changed one of the fields, so an operator must decide.
         """
-        now = _plain(thing)
-        theirs = [name for name in self.was if now.get(name) not in (self.was[name], self.left[name])]
-        if theirs:
+        current = _plain(thing)
+        conflicts = [name for name in self.was if current.get(name) not in (self.was[name], self.left[name])]
+        if conflicts:
             raise Conflict(
                 "; ".join(
-                    f"{name} is {now.get(name)!r} by now, and not {self.left[name]!r} as this step has set it"
-                    for name in theirs
+                    f"{name} is now {current.get(name)!r}, but this step set it to {self.left[name]!r}"
+                    for name in conflicts
                 )
-                + ". Nothing was changed. Decide by hand which one holds"
+                + ". Nothing was changed. Decide manually which value to keep"
             )
-        return {name: was for name, was in self.was.items() if now[name] != was}
+        return {name: was for name, was in self.was.items() if current[name] != was}
 
     def missing_from(self, thing: BaseModel | Mapping[str, Any]) -> Absent | Unknown | None:
-        """For a lookup: why the call can't be said to have taken effect; None where the thing is as the call leaves it.
+        """For lookups: return None if the fields have the new values, `Absent` if the old ones, otherwise `Unknown`.
 
         Args:
-            thing: The thing as it is now, by a read that sees every write before it.
+            thing: The current resource, read with read-after-write consistency.
         """
-        now = _plain(thing)
-        if all(now.get(name) == left for name, left in self.left.items()):
+        current = _plain(thing)
+        if all(current.get(name) == left for name, left in self.left.items()):
             return None
-        if all(now.get(name) == was for name, was in self.was.items()):
+        if all(current.get(name) == was for name, was in self.was.items()):
             return Absent()
-        return Unknown(
-            why="somebody has changed the same fields since, which hides whether this call had set them"
-        )
+        return Unknown(why="another writer changed the same fields, so the outcome of this call is unknown")
 
 
-def _plain(thing: BaseModel | Mapping[str, Any]) -> dict[str, JsonValue]:
-    """Its fields as JSON, in which they are kept."""
-    plain: dict[str, JsonValue] = to_jsonable_python(thing)
-    return plain
+def _plain(resource: BaseModel | Mapping[str, Any]) -> dict[str, JsonValue]:
+    fields: dict[str, JsonValue] = to_jsonable_python(resource)
+    return fields

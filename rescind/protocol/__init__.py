@@ -1,1 +1,1 @@
-"""What workflow, worker and ledger tell each other: plain data, with no code of any side."""
+"""Data shared by workflows, workers and the ledger. Field names and values are stored, so they must not change."""

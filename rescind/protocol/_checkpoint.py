@@ -1,4 +1,4 @@
-"""The steps of a saga that are not on this run's stack: those of earlier runs, and those of child sagas."""
+"""The saga state that is passed across continue-as-new and between parent and child workflows."""
 
 from __future__ import annotations
 
@@ -12,26 +12,25 @@ from rescind.protocol._messages import SagaOrder
 from rescind.protocol._step_record import Record, is_clean
 
 HEADER = "rescind-saga"
-"""The header of the continued run; Temporal does not encode headers by default, so nothing of a request is in it."""
-
+"""Carries the checkpoint. Payload codecs skip headers by default, so it must contain no request data."""
 
 LIMIT = 500_000
-"""Bytes of the header at most: with the input it has to fit into one event of at most 2 MiB."""
+"""The header and the workflow input share one event of at most 2 MiB."""
 
 
 Ranges = tuple[tuple[int, int], ...]
-"""Numbers in order, as first and last of each run of them."""
+"""Ascending, inclusive `(first, last)` ranges."""
 
 
 class PlaceInRoot(BaseModel):
-    """Where a child saga has its place in its root.
+    """The position of a child saga in its root saga.
 
     Attributes:
-        saga: The root saga.
-        epoch: The root's epoch.
-        step: The child's step, with those of the sagas around it: `trip#1/hotel#2`.
-        seq: Its place in the order of the root.
-        undoable_only: Whether the root takes only what can be undone.
+        saga: The root saga's ID.
+        epoch: The root saga's epoch.
+        step: The child's step name, prefixed by those of its ancestors: `trip#1/hotel#2`.
+        seq: The child's position in the root's step order.
+        undoable_only: Whether the root rejects calls that have no undo.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -44,19 +43,18 @@ class PlaceInRoot(BaseModel):
 
 
 class EarlierRuns(BaseModel):
-    """The steps of the earlier runs: how many there were of each name, and which of them are exceptions.
+    """A compact summary of the steps of earlier runs: a count per step name, plus the exceptions.
 
-    Its size does not depend on the number of steps, only on that of names and exceptions. All else is in
-    the ledger, from which an unwinding takes it.
+    Its size depends only on the number of names and exceptions. An unwind loads everything else from the ledger.
 
     Attributes:
-        steps: Steps that were pushed on the stack, in all.
-        numbers: How many numbers of each name were used; read-only steps use one, too.
-        gone: Of those, the ones that do not stand: absent, undone, or read-only.
-        idle: The ones that stand and have changed nothing.
-        parts: The same of each child saga that has ended well, by its step.
-        beside: What has run in the saga's block and has no undo, by the names of activities and workflows.
-        under: Where the saga has its place, if it is a child of another.
+        steps: The total number of recorded steps.
+        numbers: The last number used for each step name. Read-only steps also use numbers.
+        gone: The numbers of steps that are not applied: absent, undone or read-only.
+        idle: The numbers of applied no-op steps.
+        parts: The checkpoint of each completed child saga, by step.
+        beside: Untracked calls: activity and workflow types that ran in the saga block without an undo.
+        under: The position in the root saga, if this is a child saga.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -70,18 +68,22 @@ class EarlierRuns(BaseModel):
     under: PlaceInRoot | None = None
 
     def standing(self) -> Iterator[str]:
-        """The steps that took effect and stand, those included that changed nothing."""
+        """Yield the applied steps, including no-ops."""
         for name, count in self.numbers.items():
             gone = set(_numbers(self.gone.get(name, ())))
             yield from (f"{name}#{number}" for number in range(1, count + 1) if number not in gone)
-        for step, part in self.parts.items():
-            yield from (f"{step}/{inner}" for inner in part.standing())
+        for step, child in self.parts.items():
+            yield from (f"{step}/{inner}" for inner in child.standing())
 
     def changes(self) -> set[str]:
-        """The steps that stand and have changed something."""
+        """Return the applied steps, excluding no-ops."""
         idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _numbers(ranges)}
-        inner = {f"{step}/{each}" for step, part in self.parts.items() for each in part.standing()}
-        changing = {f"{step}/{each}" for step, part in self.parts.items() for each in part.changes()}
+        inner = {
+            f"{step}/{child_step}" for step, child in self.parts.items() for child_step in child.standing()
+        }
+        changing = {
+            f"{step}/{child_step}" for step, child in self.parts.items() for child_step in child.changes()
+        }
         return set(self.standing()) - idle - (inner - changing)
 
     def and_then(
@@ -91,29 +93,25 @@ class EarlierRuns(BaseModel):
         parts: Mapping[str, EarlierRuns] | None = None,
         beside: Iterable[str] = (),
     ) -> EarlierRuns:
-        """The same with the steps of one more run, which are settled.
+        """Return a checkpoint that also covers one more run, whose steps must all be settled.
 
-        Args:
-            numbers: How many numbers of each name have been used by now.
-            records: The run's records.
-            parts: What its child sagas have left standing, by their steps.
-            beside: What has run beside them by now, and has no undo.
+        `records` and `parts` belong to that run; `numbers` and `beside` are cumulative.
         """
-        known = {record.step: record for record in records}
+        by_step = {record.step: record for record in records}
         gone, idle = dict(self.gone), dict(self.idle)
         for name, count in numbers.items():
             new = range(self.numbers.get(name, 0) + 1, count + 1)
-            found = {number: known.get(f"{name}#{number}") for number in new}
+            by_number = {number: by_step.get(f"{name}#{number}") for number in new}
             _extend(
-                gone, name, (number for number, record in found.items() if not (record and record.stands))
+                gone, name, (number for number, record in by_number.items() if not (record and record.stands))
             )
             _extend(
                 idle,
                 name,
-                (n for n, record in found.items() if record and record.stands and is_clean(record)),
+                (n for n, record in by_number.items() if record and record.stands and is_clean(record)),
             )
         return EarlierRuns(
-            steps=self.steps + len(known),
+            steps=self.steps + len(by_step),
             numbers=dict(numbers),
             gone=gone,
             idle=idle,
@@ -123,22 +121,18 @@ class EarlierRuns(BaseModel):
         )
 
     def payload(self) -> Payload:
-        """The header.
-
-        Raises:
-            SagaRefused: It would not fit; nothing was handed on.
-        """
+        """Serialize the checkpoint as a header, or raise `SagaRefused` if it is too large."""
         data = self.model_dump_json(exclude_defaults=True).encode()
         if len(data) > LIMIT:
             raise SagaRefused(
-                f"the workflow can't continue as new: what it has to hand on of its saga has {len(data)} bytes, and at "
-                f"most {LIMIT} fit. Give the steps fewer different names; their numbers tell them apart"
+                f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
+                f"{LIMIT}. Use fewer distinct step names; steps with the same name are numbered automatically"
             )
         return Payload(metadata={"encoding": b"json/plain"}, data=data)
 
 
 class SurveyOrder(SagaOrder):
-    """Asks what stands of a saga when its unwinding begins; `expected` is what its workflow knows to stand."""
+    """Starts an unwind. `expected` holds the steps that the workflow knows to be applied."""
 
     expected: EarlierRuns
 
@@ -148,13 +142,13 @@ def _numbers(ranges: Ranges) -> Iterator[int]:
         yield from range(first, last + 1)
 
 
-def _extend(known: dict[str, Ranges], name: str, numbers: Iterable[int]) -> None:
-    """Add numbers, in order, all above those that are known."""
-    ranges = list(known.get(name, ()))
+def _extend(ranges_by_name: dict[str, Ranges], name: str, numbers: Iterable[int]) -> None:
+    """Append ascending numbers, all greater than those already in the ranges."""
+    ranges = list(ranges_by_name.get(name, ()))
     for number in numbers:
         if ranges and ranges[-1][1] == number - 1:
             ranges[-1] = (ranges[-1][0], number)
         else:
             ranges.append((number, number))
     if ranges:
-        known[name] = tuple(ranges)
+        ranges_by_name[name] = tuple(ranges)

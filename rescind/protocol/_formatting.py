@@ -1,4 +1,4 @@
-"""Text of others as a person has to see it: nothing in it can move the cursor, hide or turn what stands beside it."""
+"""Formats untrusted text for display, so that it cannot inject markup, move the cursor or hide other text."""
 
 import re
 import unicodedata
@@ -8,43 +8,42 @@ from typing import Any, cast
 from pydantic import JsonValue
 
 _GAP = "\u00a0\u00a0\u00a0"
-"""Ends every cell: the Web UI's tables have no space between their columns, and Markdown drops ordinary spaces."""
+"""Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
 
 
 def in_people(number: int) -> str:
-    """So many people in words."""
-    return "a person" if number == 1 else f"{number} different people"
+    """Format the number of required approvers."""
+    return "1 approver" if number == 1 else f"{number} different approvers"
 
 
 _MARKUP = re.compile(r"[\\`*<\[|~]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])")
-"""What Markdown or HTML would take for its own within a line; an underscore inside a word is none."""
+"""Inline Markdown or HTML syntax. An underscore inside a word is not markup."""
 
 _BEGINNING = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
-"""What would begin a heading, a list or a quotation."""
+"""The start of a heading, list or block quote."""
 
 
 def in_markdown(text: str) -> str:
-    """The text in one line, so that where Markdown is shown it looks as it is: nothing in it is markup or HTML."""
+    """Collapse text to one line and escape Markdown and HTML."""
     line = _MARKUP.sub(r"\\\g<0>", visible(" ".join(text.split())))
     return _BEGINNING.sub(r"\1\\", line)
 
 
 def code_block(text: str) -> list[str]:
-    """The lines of a text as it is, by an indent: nothing in it is Markdown, and nothing in it can end the block."""
+    """Format text as an indented code block, which its content cannot close as it could a fenced one."""
     return ["", *(f"    {line}" for line in visible(text).split("\n"))]
 
 
 def fits_a_cell(text: str) -> bool:
-    """Whether a cell shows all of a text: it is short, and has no spaces that HTML would leave out."""
+    """Return whether a table cell can show the text without truncating it or collapsing whitespace."""
     return len(text) <= _CELL and text == " ".join(text.split())
 
 
 _CELL = 200
-"""Characters of a cell."""
 
 
 def table_row(cells: Iterable[str]) -> str:
-    """One row of a Markdown table, each cell cut to 200 characters and without Markdown of its own."""
+    """Format a Markdown table row, truncating and escaping each cell."""
     return "| " + " | ".join(in_markdown(_cut(cell)) + _GAP for cell in cells) + " |"
 
 
@@ -54,28 +53,27 @@ def _cut(cell: str) -> str:
 
 
 _SHORT = 40
-"""Characters of a request's field that is said in a step's words."""
 
 
 def in_words(tool: str, request: JsonValue) -> str:
-    """A step in words: its tool, and the short fields of its request."""
+    """Return the tool name followed by the short fields of a JSON request."""
     fields: dict[str, Any] = cast("dict[str, Any]", request) if isinstance(request, dict) else {}
-    words = (f"{name}={value}" for name, value in fields.items() if is_short(value))
-    return " ".join((tool, *words))
+    pairs = (f"{name}={value}" for name, value in fields.items() if is_short(value))
+    return " ".join((tool, *pairs))
 
 
 def is_short(value: object) -> bool:
-    """Whether a request's field is said in the step's words."""
+    """Return whether a request value is short enough for a step summary."""
     return isinstance(value, str | int) and len(str(value)) <= _SHORT
 
 
 _HIDING = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-"""Categories of Unicode without a picture of their own: control and format characters, separators of lines."""
+"""Unicode categories without a glyph: control, format, surrogate, and line and paragraph separators."""
 
 
 def visible(text: str) -> str:
-    """The text with such characters as escapes; new lines stay."""
+    """Replace control and other invisible characters, except newlines, with Unicode escapes."""
     return "".join(
-        f"\\u{ord(each):04x}" if each != "\n" and unicodedata.category(each) in _HIDING else each
-        for each in text
+        f"\\u{ord(char):04x}" if char != "\n" and unicodedata.category(char) in _HIDING else char
+        for char in text
     )

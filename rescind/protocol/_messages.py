@@ -1,4 +1,4 @@
-"""What travels between a workflow and the activities around its tools; every one of these always decodes."""
+"""Inputs and results of the step activities. Tool data is carried as JSON values, so decoding never fails."""
 
 from typing import Any, cast
 
@@ -18,16 +18,16 @@ class Wire(BaseModel):
 
 
 class Reversal(Wire):
-    """How a step is settled and undone, as data, so that a stack can be carried on and rebuilt.
+    """The activity names and options needed to settle or undo a step without access to its `Tool`.
 
     Attributes:
-        compensate: The compensation's activity name; None for a point of no return.
-        settle: The activity that settles it.
-        start_to_close: Seconds for one attempt of either.
-        first_wait: Seconds before the second attempt.
-        longest_wait: Seconds between two attempts at most.
-        queue: The task queue whose workers have the activities; None for that of the saga.
-        quick: Whether the undo may run in the workflow task.
+        compensate: The compensation's activity name, or None for an irreversible step.
+        settle: The name of the activity that determines the step's outcome.
+        start_to_close: The timeout of one attempt of either activity, in seconds.
+        first_wait: The initial retry interval, in seconds.
+        longest_wait: The maximum retry interval, in seconds.
+        queue: The activities' task queue, or None for the saga's.
+        quick: Whether the undo may run as a local activity.
     """
 
     compensate: str | None
@@ -40,11 +40,11 @@ class Reversal(Wire):
 
 
 NOBODYS = Reversal(compensate=None, settle=GENERIC_SETTLE, start_to_close=18, first_wait=0.5, longest_wait=30)
-"""How a step of a tool is settled that no worker knows: as one whose tool has no lookup, in a tool's default times."""
+"""Settles a step of an unregistered tool without a lookup, using the default timeouts."""
 
 
 def reversal_of(tool: AnyTool) -> Reversal:
-    """What a record keeps of its tool, so that it can be undone where only the record is at hand."""
+    """Extract the settings that a step record keeps from its tool."""
     names = activity_names(tool)
     return Reversal(
         compensate=names.get("compensate"),
@@ -57,33 +57,32 @@ def reversal_of(tool: AnyTool) -> Reversal:
 
 
 PAYLOAD_LIMIT = 1_500_000
-"""Bytes of JSON that a request or a result may have: Temporal refuses 2 MiB, and a codec adds to it."""
+"""Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
 
 
 def says_changed(result: JsonValue) -> bool:
-    """Whether a result as JSON says that the step changed anything; one that does not say, did."""
+    """Return the `changed` field of a JSON result, defaulting to True."""
     return not (isinstance(result, dict) and result.get("changed") is False)
 
 
-def _fields(given: object) -> dict[str, Any]:
-    """The fields of a model as JSON; none where it is something else."""
-    return cast("dict[str, Any]", given) if isinstance(given, dict) else {}
+def _fields(value: object) -> dict[str, Any]:
+    return cast("dict[str, Any]", value) if isinstance(value, dict) else {}
 
 
 class SagaOrder(Wire):
-    """Addresses a saga: workflow id and first execution run id joined by '/', and the epoch of the caller."""
+    """A saga ID (`workflow_id/first_execution_run_id`) with the caller's epoch."""
 
     saga: str
     epoch: int
 
 
 class EffectOrder(SagaOrder):
-    """Addresses one effect of a saga, and names its tool.
+    """Identifies one step of a saga.
 
     Attributes:
-        step: The step's name and number, `create_bucket#1`.
-        seq: Its place in the order of the saga.
-        tool: The tool's name.
+        step: The step name and number, such as `create_bucket#1`.
+        seq: The position in the saga's step order.
+        tool: The tool name.
     """
 
     step: str
@@ -92,11 +91,11 @@ class EffectOrder(SagaOrder):
 
     @model_validator(mode="before")
     @classmethod
-    def _always_decodes(cls, given: object) -> object:
-        """Read a call or a receipt as an order of no saga: a workflow has called a tool's activity as a plain one."""
-        fields = _fields(given)
+    def _always_decodes(cls, value: object) -> object:
+        """Decode a `Call` or `Receipt` with an empty saga ID: a workflow called the tool's activity directly."""
+        fields = _fields(value)
         if "saga" in fields or not {"key", "call"} & fields.keys():
-            return given
+            return value
         return {"saga": "", "epoch": 0, "step": "", "seq": (), "tool": "", "request": None}
 
     @property
@@ -106,14 +105,14 @@ class EffectOrder(SagaOrder):
 
 
 class ForwardOrder(EffectOrder):
-    """Asks for a step.
+    """The input of a forward activity.
 
     Attributes:
-        request: What the tool is asked to do.
-        approval: Who allowed a point of no return beforehand, in words.
-        asked: Whether people were asked; the ledger has their approval, and uses it up.
-        tries: Attempts at most, as the call's own retry policy says, 0 for any number; None leaves it to the tool.
-        beats_itself: Whether the call has a heartbeat time-out of its own, which the activity keeps by itself.
+        request: The tool's request.
+        approval: How an irreversible step was pre-approved, for the journal.
+        asked: Whether approval was requested. If so, starting the step consumes the approval in the ledger.
+        tries: The call's own maximum attempts: 0 for unlimited, None for the tool's setting.
+        beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
     """
 
     request: JsonValue
@@ -124,13 +123,12 @@ class ForwardOrder(EffectOrder):
 
 
 class UndoOrder(EffectOrder):
-    """Asks for a step to be undone.
+    """The input of a compensation activity.
 
     Attributes:
-        whole: False when only a part of the saga is rolled back.
-        last_try: The number of the last try that may be begun; None leaves it to the tool.
-        look_first: Ask the lookup first; an effect that it does not find any more is not undone again. An attempt
-            may take twice as long then.
+        whole: False during a partial rollback.
+        last_try: The number of the last attempt allowed, or None for the tool's setting.
+        look_first: Run the lookup first, and skip the undo if the effect is gone. The attempt may take twice as long.
     """
 
     whole: bool = True
@@ -139,22 +137,22 @@ class UndoOrder(EffectOrder):
 
 
 class PartOrder(SagaOrder):
-    """Asks what stands of a part of a saga: of the steps below `place` in its order."""
+    """Requests the outstanding effects of the child saga whose `seq` is `place`."""
 
     place: tuple[int, ...]
 
 
 class StepAnswer(Wire):
-    """What became of a step.
+    """The result of a forward or settle activity.
 
     Attributes:
-        state: The state of its record.
-        result: The result as JSON; None where there is none or it is too large to travel.
+        state: The step's state in the ledger.
+        result: The tool's result, or None if it is missing or too large for a payload.
         changed: False for a no-op.
-        recovered: True when the result comes from the lookup and not from the call.
-        why: What is known where the step did not succeed.
-        seconds: For how long the workflow task has waited for it, where it ran there.
-        order: Which step it is, where it ran there: then no other event says so.
+        recovered: True if the result came from the lookup.
+        why: The reason, if the step did not succeed.
+        seconds: The duration, for a local activity.
+        order: The step's identity, for a local activity, whose input is not in the history.
     """
 
     state: RecordState
@@ -167,14 +165,14 @@ class StepAnswer(Wire):
 
 
 class FailedAttempt(Wire):
-    """The detail of a failed activity: the state in which it left the record."""
+    """The failure details of a step activity: the state in which it left the step."""
 
     state: RecordState | None
     restoration: Restoration | None = None
 
 
 class Orphan(Wire):
-    """An effect that the ledger knows of; `reversal` is None when no tool of this worker can undo it."""
+    """An effect that may need undoing. `reversal` is None if the worker does not have its tool."""
 
     step: str
     seq: tuple[int, ...]
@@ -185,13 +183,13 @@ class Orphan(Wire):
 
 
 class Survey(Wire):
-    """What stands of a saga when its unwinding begins, in any order.
+    """The ledger's view of a saga at the start of an unwind.
 
     Attributes:
-        standing: The effects that stand or may stand.
-        lost: Steps that the workflow knows to stand, and of which the ledger knows nothing.
-        more: Whether there are older ones, too many to be undone by one run.
-        shown: Whether the namespace has the search attribute by which the Web UI's list shows what becomes of it.
+        standing: The outstanding effects, in any order.
+        lost: Steps that the workflow knows to be applied but that are missing from the ledger.
+        more: Whether there are more effects than one run can undo.
+        shown: Whether the namespace has the `RescindState` search attribute.
     """
 
     standing: list[Orphan]
@@ -201,17 +199,17 @@ class Survey(Wire):
 
 
 class FinalTable(RootModel[list[str]]):
-    """The final table of steps, line by line, as it comes back from the activity that is scheduled last.
+    """The lines of the final step table, returned by the saga's last activity.
 
-    A model, since Temporal's converter makes a schema for every other type anew in each workflow.
+    This is a model because Temporal's converter rebuilds the schema of any other type in each workflow.
     """
 
 
 class SealOrder(SagaOrder):
-    """Asks for the seal: `digest` is over the keys of the effects that stand.
+    """The input of the seal activity. `digest` covers the keys of the applied effects.
 
-    `table` comes back as the answer, so that the history shows the final steps when no worker lives. `final` commits it
-    at once, without waiting for the workflow's end.
+    `table` is echoed as the result, so that the history shows the steps without a running worker. `final` commits the
+    saga immediately instead of when the workflow completes.
     """
 
     digest: str
@@ -220,19 +218,19 @@ class SealOrder(SagaOrder):
 
 
 class ReportOrder(SagaOrder):
-    """Hands the saga's report to the ledger; `table` comes back as the seal's does."""
+    """Stores the saga's report in the ledger. `table` is echoed as the result, as for the seal."""
 
     report: JsonValue
     table: list[str]
 
 
 class DoneBefore(Wire):
-    """The sagas of the same workflow id that are done and stand, each as workflow id and first run id."""
+    """The IDs of completed sagas with the same workflow ID that have not been undone."""
 
     sagas: list[str]
 
 
 class ChildOrder(Wire):
-    """Asks whether a child workflow has closed: its workflow id and first execution run id joined by '/'."""
+    """Identifies a child workflow as `workflow_id/first_execution_run_id`."""
 
     child: str

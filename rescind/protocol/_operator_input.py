@@ -1,4 +1,4 @@
-"""Reads what a person has sent by an Update: one JSON object, of which every problem is named at once."""
+"""Parses the JSON argument of an Update sent by an operator or approver."""
 
 from __future__ import annotations
 
@@ -11,46 +11,25 @@ from temporalio.exceptions import ApplicationError
 
 Word = TypeVar("Word", bound=BaseModel)
 
-
 NAME = 200
-"""Characters of a person's name at most."""
-
-
 NOTE = 2000
-"""Characters of a person's reason at most."""
-
-
-STEP = 2500
-"""Characters of a step's name at most: no saga has a longer one."""
-
+STEP = 2500  # no saga accepts a longer step name
 
 StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=STEP)]
-
-
 Who: TypeAlias = Annotated[str, Field(min_length=1, max_length=NAME, pattern=r"\S")]
-
-
 Note: TypeAlias = Annotated[str, Field(min_length=1, max_length=NOTE, pattern=r"\S")]
 
 
-def word_of(model: type[Word], verb: str, said: object, not_taken: Callable[[str], ApplicationError]) -> Word:
-    """A person's word as its model.
-
-    Args:
-        model: What the Update takes.
-        verb: The Update's name.
-        said: What was sent, as plain data.
-        not_taken: Makes the error for whoever has sent it.
-
-    Raises:
-        ApplicationError: It is not what the Update takes; the message names every problem.
-    """
+def word_of(
+    model: type[Word], update: str, argument: object, make_error: Callable[[str], ApplicationError]
+) -> Word:
+    """Parse an Update's argument as `model`, or raise `make_error` with a message that lists every problem."""
     try:
-        return model.model_validate_json(to_json(said))
+        return model.model_validate_json(to_json(argument))
     except ValidationError as error:
         problems = "; ".join(
-            f"{'.'.join(map(str, each['loc'])) or 'the whole'}: {each['msg']}" for each in error.errors()
+            f"{'.'.join(map(str, detail['loc'])) or 'argument'}: {detail['msg']}" for detail in error.errors()
         )
-        raise not_taken(
-            f'{verb} takes one JSON object, {{"step": "...", "who": "...", "note": "..."}}; {problems}'
+        raise make_error(
+            f'{update} takes one JSON object, {{"step": "...", "who": "...", "note": "..."}}; {problems}'
         ) from None

@@ -1,4 +1,4 @@
-"""The report of a saga: its outcome, and what became of each step."""
+"""The saga report: the overall outcome and the status of each step."""
 
 from __future__ import annotations
 
@@ -13,48 +13,40 @@ from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Counts, Record, Waiting, is_clean, is_exact
 
 REPORTED = 30
-"""Steps in a report at most (DESIGN 12): it travels in a failure's details."""
-
+"""Reports are sent in failure details, so their size is bounded."""
 
 _RESULTS = 300_000
-"""Bytes of all results in a report at most; beyond them they are left to the ledger."""
 
 
 def counted(records: Iterable[Record]) -> Counts:
-    """How many of the records are of which kind."""
-    all_of_them = list(records)
+    """Count the records by status."""
+    steps = list(records)
     return Counts(
-        steps=len(all_of_them),
-        standing=sum(not is_clean(record) for record in all_of_them),
-        undone=sum(record.state is RecordState.UNDONE and record.changed for record in all_of_them),
-        residue=sum(not is_exact(record) for record in all_of_them),
+        steps=len(steps),
+        standing=sum(not is_clean(record) for record in steps),
+        undone=sum(record.state is RecordState.UNDONE and record.changed for record in steps),
+        residue=sum(not is_exact(record) for record in steps),
     )
 
 
 def worth_listing(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
-    """At most so many records, in order: these steps first, then what stands or may stand, and then the newest.
-
-    Args:
-        records: The records.
-        limit: So many at most.
-        first: Steps that are listed before any other.
-    """
+    """Select up to `limit` records in their original order, preferring `first`, then outstanding, then newest."""
     if len(records) <= limit:
         return list(records)
-    by_worth = sorted(
+    by_priority = sorted(
         range(len(records)),
         key=lambda n: (records[n].step not in first, is_clean(records[n]), -n),
     )
-    return [records[n] for n in sorted(by_worth[:limit])]
+    return [records[n] for n in sorted(by_priority[:limit])]
 
 
 def newest_first(records: Iterable[Record]) -> list[Record]:
-    """The records in the order of undoing: last started, first undone."""
+    """Return the records in undo order: last started, first undone."""
     return sorted(records, key=lambda record: record.seq, reverse=True)
 
 
 class Compensation(StrEnum):
-    """What became of a step's undo, in the report."""
+    """The status of a step's undo in a report."""
 
     COMPENSATED = "COMPENSATED"
     NOT_NEEDED = "NOT_NEEDED"
@@ -78,21 +70,17 @@ class StepReport(BaseModel):
 
 
 def without_large_results(steps: list[StepReport]) -> list[StepReport]:
-    """The steps with their results, or without any where these are too large to travel together."""
+    """Drop all results if together they are too large for a report. They remain in the ledger."""
     if len(to_json([step.result for step in steps])) <= _RESULTS:
         return steps
     return [step.model_copy(update={"result": None}) for step in steps]
 
 
 _ERROR = 2_000
-"""Characters of one step's error in a report."""
 
 
 class Outcome(StrEnum):
-    """What became of a saga.
-
-    `left` is one that failed and is closed, and of which a person has let something stand: never clean.
-    """
+    """The outcome of a saga. `LEFT` means that it failed and closed, but an operator left an effect in place."""
 
     RUNNING = "running"
     COMPLETED = "completed"
@@ -103,17 +91,16 @@ class Outcome(StrEnum):
 
 
 class SagaReport(BaseModel):
-    """What a saga did and what is left of it; in the failure's details, in the ledger and behind `--json`.
+    """A saga's outcome and steps, as found in failure details, in the ledger and in `--json` output.
 
     Attributes:
-        saga: Workflow id and first execution run id, joined by '/'.
-        outcome: What became of it.
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        outcome: The overall outcome.
         failed_at: The step that failed, or None.
-        error: The original error, in the provider's own words, or None.
-        steps: The steps in the order in which they were started; of a long saga at most 30, those first
-            that stand or may stand, and then the newest. All of them are in the ledger.
-        counts: All steps, also those that are not listed; None in a report that lists them all.
-        beside: Activities that the workflow has called in the saga's block, and that have no undo here.
+        error: The original error message, or None.
+        steps: Up to 30 steps in start order, preferring outstanding steps, then the newest. The ledger has them all.
+        counts: Totals that include unlisted steps, or None if all steps are listed.
+        beside: Untracked calls: activities and child workflows that ran in the saga block without an undo.
     """
 
     saga: str
@@ -126,12 +113,12 @@ class SagaReport(BaseModel):
 
     @property
     def left(self) -> list[StepReport]:
-        """The steps that stand, or may stand, although the saga has failed."""
+        """The listed steps that could not be undone."""
         return [step for step in self.steps if step.compensation is Compensation.FAILED]
 
     @property
     def tally(self) -> Counts:
-        """How many steps there are of which kind, listed or not."""
+        """The step counts by status, including unlisted steps."""
         if self.counts is not None:
             return self.counts
         return Counts(
@@ -146,7 +133,7 @@ class SagaReport(BaseModel):
 
 
 def reported(record: Record, *, unwound: bool) -> StepReport:
-    """A record as the report shows it."""
+    """Convert a step record to its report entry."""
     return StepReport(
         step=record.step,
         tool=record.tool,

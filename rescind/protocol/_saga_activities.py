@@ -1,4 +1,4 @@
-"""The saga's own activities."""
+"""Specs of the internal activities that a saga schedules."""
 
 from __future__ import annotations
 
@@ -16,23 +16,13 @@ from rescind.protocol._messages import (
 )
 
 OPEN_UNWIND = Errand("rescind.open_unwind", SurveyOrder, Survey)
-
-
 OPEN_PART = Errand("rescind.open_part", PartOrder, Survey)
-
-
 GIVE_UP: Errand[UndoOrder, None] = Errand("rescind.give_up", UndoOrder, None)
-
-
 REPORT = Errand("rescind.report", ReportOrder, FinalTable)
-
-
 DONE_BEFORE = Errand("rescind.done_before", SagaOrder, DoneBefore)
-
-
 HAS_CLOSED = Errand("rescind.has_closed", ChildOrder, bool, is_waited_for=False)
 
 TAKEN_OVER = "SagaTakenOver"
-"""The type of a failure that says: this run may not go on with its saga."""
+"""The failure type that means this run no longer owns its saga."""
 
 SEAL = "rescind.seal"

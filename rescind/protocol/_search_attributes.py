@@ -1,4 +1,4 @@
-"""What a saga is, for the list of the Web UI: a column, and a filter."""
+"""The `RescindState` search attribute, for columns and filters in the Web UI."""
 
 from __future__ import annotations
 
@@ -7,15 +7,14 @@ from enum import StrEnum
 from temporalio.common import SearchAttributeKey
 
 STATE = SearchAttributeKey.for_keyword("RescindState")
-"""Set only where the namespace has it: with an unknown one Temporal refuses a workflow's task for ever."""
-
+"""Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
 LISTS = "rescind-lists-state"
-"""The patch of workflows that set it: during an upgrade, a run may have gone on without by a worker of before."""
+"""During an upgrade, an older worker may have advanced a run without setting the attribute."""
 
 
 class Shown(StrEnum):
-    """The values; a workflow without one is at work, or done, as Temporal says."""
+    """The stored values of `RescindState`. It is unset while a saga runs normally and after it succeeds."""
 
     WAITS = "waits for approval"
     UNDONE = "undone"

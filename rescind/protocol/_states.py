@@ -1,11 +1,11 @@
-"""The states of records and sagas, and every transition between them that is legal."""
+"""The states of effects and sagas, and their legal transitions."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 
 
 class RecordState(StrEnum):
-    """What is known about one effect: whether it stands, is gone, or nobody can tell."""
+    """The recorded state of one step's effect."""
 
     INTENDED = "intended"
     APPLIED = "applied"
@@ -18,7 +18,7 @@ class RecordState(StrEnum):
 
 
 class SagaState(StrEnum):
-    """How far a saga is: effects are added only while it is open, and it is closed when nothing stands."""
+    """The lifecycle of a saga. Effects are added only while it is open; it closes when none is outstanding."""
 
     OPEN = "open"
     SEALED = "sealed"
@@ -28,7 +28,7 @@ class SagaState(StrEnum):
 
 
 class UndoOutcome(StrEnum):
-    """What one try to undo an effect came to; after `conflict` and `final` no other one is made by itself."""
+    """The outcome of one undo attempt. `CONFLICT` and `FINAL` stop automatic retries; `UNMADE` means not sent."""
 
     UNDONE = "undone"
     CONFLICT = "conflict"
@@ -38,7 +38,7 @@ class UndoOutcome(StrEnum):
 
 
 class PersonsVerdict(StrEnum):
-    """A person's word on an effect that is stuck or in doubt."""
+    """An operator's decision on an effect that is stuck or in doubt."""
 
     RETRY = "retry"
     DONE = "done"
@@ -56,16 +56,15 @@ STANDING = frozenset(
         RecordState.IN_DOUBT,
     }
 )
-"""A saga with an effect in one of these states is not finished with it."""
-
+"""States in which an effect is, or may be, applied."""
 
 GONE = frozenset(RecordState) - STANDING
-"""In these states nothing of an effect stands any more, or a person has dealt with it."""
+"""States in which an effect never happened, was undone, or was resolved by an operator."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordTransition:
-    """One legal change of an effect's state; `from_` is None where the record is made."""
+    """A legal change of an effect's state, made `by` these ledger functions. `from_` is None on creation."""
 
     from_: RecordState | None
     to: RecordState
@@ -75,7 +74,7 @@ class RecordTransition:
 
 @dataclass(frozen=True, slots=True)
 class SagaTransition:
-    """One legal change of a saga's state; `from_` is None where the saga is made."""
+    """A legal change of a saga's state, made `by` these ledger functions. `from_` is None on creation."""
 
     from_: SagaState | None
     to: SagaState
@@ -92,51 +91,47 @@ def _saga(before: str | None, to: str, by: str, when: str) -> SagaTransition:
 
 
 RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
-    _record(None, "intended", "begin", "the first attempt is about to be made"),
-    _record(
-        None, "absent", "fence undo_begin", "nothing was begun; the row is a tombstone that refuses a begin"
-    ),
+    _record(None, "intended", "begin", "the first attempt is about to start"),
+    _record(None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"),
     _record(
         None,
         "in_doubt",
         "finish mistrust",
-        "a report or a call without a begin on record: the ledger lost rows",
+        "an attempt has no recorded start: the ledger lost rows",
     ),
     _record("intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"),
-    _record("intended", "in_doubt", "settle mistrust", "nobody can tell whether the effect happened"),
-    _record(
-        "intended", "absent", "finish fence settle", "every attempt is proven empty, or was looked up in time"
-    ),
-    _record("absent", "intended", "begin mistrust", "tried again, while not fenced and the saga is open"),
-    _record("absent", "applied", "finish", "stray: an attempt that was believed empty reports its effect"),
+    _record("intended", "in_doubt", "settle mistrust", "the outcome is unknown"),
+    _record("intended", "absent", "finish fence settle", "errors or a conclusive lookup show no effect"),
+    _record("absent", "intended", "begin mistrust", "a retry starts in an open saga, before any fence"),
+    _record("absent", "applied", "finish", "stray: an attempt recorded as having no effect reports one"),
     _record(
         "absent",
         "in_doubt",
         "finish mistrust",
-        "an attempt that was believed empty cannot tell, or may be lost",
+        "an attempt recorded as having no effect reports an unknown outcome, or its record may be lost",
     ),
-    _record("applied", "undoing", "undo_begin", "a try to undo it is about to be made"),
+    _record("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
     _record(
         "applied", "undone", "undo_begin unwind", "no-op: the effect changed nothing, so nothing is undone"
     ),
-    _record("applied", "stuck", "give_up", "it cannot be undone"),
-    _record("undoing", "undone", "undo_finish", "a try reports that the effect is gone"),
-    _record("undoing", "applied", "undo_finish", "it is gone, but it had happened twice: undo once more"),
-    _record("undoing", "stuck", "undo_finish give_up", "conflict, or the tries are used up"),
-    _record("stuck", "undoing", "undo_begin", "another try is made"),
-    _record("stuck", "undone", "undo_finish", "a late try reports that the effect is gone"),
-    _record("stuck", "applied", "undo_finish resolve", "a late try of a double, or a person says: retry"),
-    _record("stuck", "resolved", "resolve", "a person has undone it by hand, or lets it stand"),
+    _record("applied", "stuck", "give_up", "the effect cannot be undone"),
+    _record("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
+    _record("undoing", "applied", "undo_finish", "the effect was applied twice and needs another undo"),
+    _record("undoing", "stuck", "undo_finish give_up", "a conflict, or the undo attempts are exhausted"),
+    _record("stuck", "undoing", "undo_begin", "another undo attempt starts"),
+    _record("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
     _record(
-        "in_doubt", "applied", "finish settle resolve", "a report, the lookup or a person says it happened"
+        "stuck", "applied", "undo_finish resolve", "a late undo leaves a duplicate, or an operator retries"
     ),
-    _record("in_doubt", "absent", "finish settle resolve", "reports, the lookup or a person say it did not"),
-    _record("in_doubt", "resolved", "resolve", "a person has seen to it by hand, or lets it stand"),
-    _record("undone", "applied", "finish", "stray: an attempt acted after the undo"),
-    _record("undone", "in_doubt", "finish", "an attempt may have acted after the undo, and cannot tell"),
-    _record("resolved", "applied", "finish", "stray: an attempt acted after a person had decided"),
+    _record("stuck", "resolved", "resolve", "an operator undid the effect manually or waived it"),
+    _record("in_doubt", "applied", "finish settle resolve", "an attempt, lookup or operator confirms it"),
+    _record("in_doubt", "absent", "finish settle resolve", "the attempts, lookup or operator rule it out"),
+    _record("in_doubt", "resolved", "resolve", "an operator handled the effect manually or waived it"),
+    _record("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
+    _record("undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"),
+    _record("resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"),
 )
-"""Every legal transition of a record; the database refuses all others."""
+"""Every legal transition of a record. The database rejects all others."""
 
 
 SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
@@ -146,12 +141,12 @@ SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
         "begin fence undo_begin unwind seal report finish mistrust",
         "the saga's first statement",
     ),
-    _saga("open", "sealed", "seal", "the workflow is done and exactly its effects stand"),
+    _saga("open", "sealed", "seal", "the block committed and its applied effects match the ledger's"),
     _saga(
         "sealed",
         "committed",
         "promote",
-        "Temporal says that the workflow has completed, or its commit was final",
+        "Temporal reports that the workflow completed, or the commit was final",
     ),
     _saga(
         "open", "unwinding", "undo_begin unwind report claim", "the workflow has failed, or its owner is gone"
@@ -160,22 +155,22 @@ SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
         "sealed",
         "unwinding",
         "undo_begin unwind claim finish",
-        "it failed after the seal, or a stray or double",
+        "the workflow failed after the seal, or a stray or duplicate effect appeared",
     ),
-    _saga("committed", "unwinding", "claim finish", "undo after the fact, or a stray or double"),
-    _saga("closed", "unwinding", "finish mistrust", "an effect stands, or may stand, that was believed gone"),
+    _saga("committed", "unwinding", "claim finish", "undo after completion, or a stray or duplicate effect"),
+    _saga("closed", "unwinding", "finish mistrust", "an effect recorded as gone is, or may be, applied"),
     _saga(
         "unwinding",
         "closed",
         "fence settle finish undo_begin undo_finish unwind report resolve claim",
-        "nothing stands any more",
+        "no effect is outstanding",
     ),
 )
-"""Every legal transition of a saga; the database refuses all others."""
+"""Every legal transition of a saga. The database rejects all others."""
 
 
 class GateState(StrEnum):
-    """What became of a question; `used` is an approval with which a step was begun."""
+    """The state of an approval request. `USED` means that the approved step has started."""
 
     WAITING = "waiting"
     GRANTED = "granted"

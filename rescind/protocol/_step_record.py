@@ -1,4 +1,4 @@
-"""The record of one step on a saga's stack, and the report that is made of the stack in the end."""
+"""The workflow-side record of a step."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from rescind.protocol._states import GONE, RecordState
 
 
 class Counts(BaseModel):
-    """How many steps there are of which kind, where not all are listed.
+    """Step counts by status.
 
     Attributes:
-        steps: All of them.
-        standing: Those that stand or may stand; a step that changed nothing is none of them.
-        undone: Those that had changed something and are undone.
-        residue: Those of the undone that have left something.
+        steps: All steps.
+        standing: Outstanding steps: those that are, or may be, applied. Excludes no-ops.
+        undone: Undone steps, excluding no-ops.
+        residue: Undone steps whose compensation left part of the effect behind.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -29,7 +29,7 @@ class Counts(BaseModel):
     residue: int = 0
 
     def __add__(self, other: Counts) -> Counts:
-        """Both together."""
+        """Add the counts field by field."""
         return Counts(
             steps=self.steps + other.steps,
             standing=self.standing + other.standing,
@@ -38,7 +38,7 @@ class Counts(BaseModel):
         )
 
     def __sub__(self, other: Counts) -> Counts:
-        """What is left of these without those, and never less than none."""
+        """Subtract the counts field by field, stopping at zero."""
         return Counts(
             steps=max(0, self.steps - other.steps),
             standing=max(0, self.standing - other.standing),
@@ -48,14 +48,14 @@ class Counts(BaseModel):
 
 
 class Waiting(BaseModel):
-    """A step that can't be undone and waits for people.
+    """A step's pending approval request.
 
     Attributes:
-        digest: Of tool, request and key: what is to be approved.
+        digest: The hash of the tool, request and key to approve.
         risk: The tool's risk.
-        people: How many different people have to approve it.
-        given: Who has, and why.
-        until: When it expires, by the workflow's clock; the ledger's decides.
+        people: The number of distinct approvers required.
+        given: The approvers so far, with their notes.
+        until: The expiry in workflow time. The ledger's clock is authoritative.
     """
 
     digest: str
@@ -66,28 +66,28 @@ class Waiting(BaseModel):
 
 
 class Record(BaseModel):
-    """One entry of the saga's stack: plain data, so that it can be carried on and rebuilt.
+    """The serializable state of one step.
 
     Attributes:
-        step: The step's name and number, unique in the saga: `create_bucket#1`.
-        seq: Its place in the order of the saga.
-        tool: The tool's name.
-        summary: The step in words.
-        state: What is known about its effect.
+        step: The step name and number, unique in the saga: `create_bucket#1`.
+        seq: The position in the saga's step order.
+        tool: The tool name.
+        summary: A one-line description.
+        state: The last known state of the effect.
         request: The request as JSON.
-        reversal: How it is settled and undone; None when no tool of the worker can.
+        reversal: How to settle and undo the step, or None if the worker does not have its tool.
         result: The result as JSON.
         changed: False for a no-op, which is never undone.
-        recovered: True when the lookup, not the call, said that it took effect.
-        restoration: How well it was undone.
-        error: The last error of the step or of its undo, in the provider's own words.
-        started: When the step was pushed.
-        ended: When its state last changed.
-        running: True while its forward activity or its settling may still change it.
-        settlings: How often its settling was scheduled.
-        undoings: How often its undo was scheduled.
-        is_saga: True for a child saga, which has no effect of its own: its steps have.
-        waits: What it waits for people for.
+        recovered: True if the result came from the lookup.
+        restoration: The result of the compensation.
+        error: The last error message of the step or its undo.
+        started: When the record was created.
+        ended: When the state last changed.
+        running: True while a forward or settle activity may still change the record.
+        settlings: The number of settle activities scheduled.
+        undoings: The number of compensation activities scheduled.
+        is_saga: True for a child saga, whose effects belong to its own steps.
+        waits: The pending approval request, if any.
     """
 
     step: str
@@ -112,20 +112,20 @@ class Record(BaseModel):
 
     @property
     def stands(self) -> bool:
-        """Whether an effect of its own is known to stand, a no-op included."""
+        """Whether the step is applied. True for a no-op, False for a child saga."""
         return self.state is RecordState.APPLIED and not self.is_saga
 
     @property
     def settled(self) -> bool:
-        """Whether it is known that it stands, or that nothing of it does."""
+        """Whether the step is known to be applied, absent, undone or resolved."""
         return self.state is RecordState.APPLIED or self.state in GONE
 
 
 def is_clean(record: Record) -> bool:
-    """Whether nothing of the step stands or may stand."""
+    """Return whether the step leaves nothing to undo."""
     return record.state in GONE or (record.state is RecordState.APPLIED and not record.changed)
 
 
 def is_exact(record: Record) -> bool:
-    """Whether the step left no residue."""
+    """Return True unless the compensation reported residue."""
     return record.restoration is None or record.restoration.grade is not Grade.RESIDUE

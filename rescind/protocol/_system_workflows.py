@@ -1,4 +1,4 @@
-"""The task queue on which Rescind's own workflows run, whichever application they work for, and their ids."""
+"""The task queue, IDs and inputs of the system workflows `rescind.Reconcile` and `rescind.UndoSaga`."""
 
 from __future__ import annotations
 
@@ -14,44 +14,40 @@ from rescind.protocol._messages import Wire
 from rescind.protocol._operator_input import Who
 
 OPERATIONS_QUEUE = "rescind-operations"
-"""Polled by a companion of every application's worker, for workflow tasks and for Rescind's own activities.
+"""The task queue of the system worker that runs alongside each application worker.
 
-Its workers may belong to several applications of one namespace, and not all of them know a saga's tools. So a workflow
-that runs here schedules a tool's activities, and the ledger's, on the saga's own task queue, which its order names:
-`workflow.info().task_queue` of the workflow that had the saga. Only where that is not known any more they run here.
+Applications in one namespace share this queue, and not all of them have a given saga's tools. System workflows
+therefore schedule tool and ledger activities on the saga's original task queue, and on this one only if that is
+unknown.
 """
 
 
 def operation_id(kind: str, saga: str, longest: int = LONGEST_ID) -> str:
-    """The id of the one workflow of a kind that works on a saga.
+    """Return `kind/saga`, hashing the saga ID if the result exceeds `longest` bytes.
 
-    Args:
-        kind: `rescind-undo` or `rescind-reconcile`.
-        saga: Workflow id and first run id, joined by '/'; hashed where it is too long.
-        longest: Bytes that it may have. A workflow that starts another under a longer one would hang.
+    A workflow that starts a child with an overlong ID would hang.
     """
-    whole = f"{kind}/{saga}"
-    if len(whole.encode()) <= longest:
-        return whole
+    full_id = f"{kind}/{saga}"
+    if len(full_id.encode()) <= longest:
+        return full_id
     return f"{kind}/{hashlib.sha256(saga.encode()).hexdigest()}"
 
 
 _CLOSED, _WORDS = 500, 600
-"""Closed steps that a reconciliation carries on, and the characters that it has to say of each."""
 
 
 class Progress(BaseModel):
-    """What a reconciliation carries on when it continues as new.
+    """The state that a reconciliation carries across continue-as-new.
 
     Attributes:
-        alerts: Alerts so far since the last new effect.
-        all_alerts: Alerts so far.
-        next_alert: When the next is due; None before the first look.
-        retries: Tries by itself so far since the last new effect.
-        next_retry: When the next is due.
-        seen: The steps that people were alerted of.
-        closed: What became of the steps that were closed last, in words, by their names.
-        told: The channels that have told anybody; they are told of the end, too.
+        alerts: The number of alerts since the last new effect.
+        all_alerts: The total number of alerts.
+        next_alert: When the next alert is due. None before the first poll.
+        retries: The number of automatic retries since the last new effect.
+        next_retry: When the next retry is due.
+        seen: The steps that operators have been alerted to.
+        closed: How the most recently closed steps were resolved, by step.
+        told: The channels that delivered an alert. They are also notified when the reconciliation ends.
     """
 
     alerts: int = 0
@@ -63,23 +59,23 @@ class Progress(BaseModel):
     closed: dict[str, str] = {}
     told: list[str] = []
 
-    def close(self, step: str, words: str) -> None:
-        """Note what became of a step; all of them travel in each alert, so that older ones are left to the ledger."""
+    def close(self, step: str, resolution: str) -> None:
+        """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""
         self.closed.pop(step, None)
-        self.closed[step] = words if len(words) <= _WORDS else f"{words[: _WORDS - 1]}…"
+        self.closed[step] = resolution if len(resolution) <= _WORDS else f"{resolution[: _WORDS - 1]}…"
         if len(self.closed) > _CLOSED:
             del self.closed[next(iter(self.closed))]
 
 
 class ReconcileOrder(BaseModel):
-    """Starts `rescind.Reconcile` for one saga.
+    """The input of `rescind.Reconcile`.
 
     Attributes:
-        saga: Workflow id and first run id, joined by '/'.
-        task_queue: The queue of the saga's workers, who know its tools; None is this workflow's own.
-        reference: What the business calls the case.
-        progress: From the run before.
-        longest_history: Events after which it continues as new.
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        task_queue: The task queue that has the saga's tools, or None for this workflow's queue.
+        reference: The saga's business reference, such as an order number.
+        progress: The state from the previous run.
+        longest_history: The number of history events after which the workflow continues as new.
     """
 
     saga: str
@@ -90,40 +86,33 @@ class ReconcileOrder(BaseModel):
 
 
 class Reconciled(Wire):
-    """How a reconciliation ended: what became of the steps that it had, of the last 500 where there were more."""
+    """The result of a reconciliation: how each step was resolved, for up to the last 500 steps."""
 
     saga: str
     closed: dict[str, str]
 
 
 RECONCILE = "rescind.Reconcile"
-
-
 LOOK_AGAIN = "look_again"
 
 
 def reconciliation_id(saga: str, longest: int = LONGEST_ID) -> str:
-    """The id of a saga's reconciliation.
-
-    Args:
-        saga: Workflow id and first run id, joined by '/'.
-        longest: Bytes that it may have.
-    """
+    """Return the workflow ID of a saga's reconciliation, hashed if it exceeds `longest` bytes."""
     return operation_id("rescind-reconcile", saga, longest)
 
 
-def summary(order: ReconcileOrder) -> str:
-    """One line for the Web UI."""
-    return short(in_markdown(f"{order.reference or order.saga.rpartition('/')[0]} needs a person"))
+def summary(params: ReconcileOrder) -> str:
+    """Return the static summary for the Web UI."""
+    return short(in_markdown(f"{params.reference or params.saga.rpartition('/')[0]} needs an operator"))
 
 
 def details_of_reconciliation(saga: str) -> str:
-    """What the Web UI says of it as long as no worker lives."""
+    """Return the static details, which the Web UI shows even without a running worker."""
     workflow_id, _, run = saga.rpartition("/")
     return (
-        f"The saga of the workflow {in_markdown(workflow_id)}, run `{run}`, could not be undone completely. What is "
-        "open and what to do is in the current details; the Updates retry, resolve, waive, confirm and absent take a "
-        'person\'s word: `{"step": "...", "who": "...", "note": "..."}`.'
+        f"The saga of workflow {in_markdown(workflow_id)}, run `{run}`, could not be undone completely. The current "
+        "details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "
+        '`{"step": "...", "who": "...", "note": "..."}`.'
     )
 
 
@@ -131,38 +120,33 @@ UNDO_SAGA = "rescind.UndoSaga"
 
 
 def undo_id(saga: str, longest: int = LONGEST_ID) -> str:
-    """The workflow's id of a saga's undo; one at a time.
-
-    Args:
-        saga: Workflow id and first run id, joined by '/'.
-        longest: Bytes that it may have.
-    """
+    """Return the ID of a saga's undo workflow, hashed if it exceeds `longest` bytes. Only one runs at a time."""
     return operation_id("rescind-undo", saga, longest)
 
 
 AFTER_THE_FACT = "undone after the fact, "
-"""Begins a report's error where nothing has failed: somebody has regretted the saga."""
+"""Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
 
 
 def why_undone(failed_at: str | None, error: str) -> str:
-    """What a saga was undone for: the step that failed and its error, or who has regretted it."""
-    return error if error.startswith(AFTER_THE_FACT) else f"{failed_at or 'it'} failed: {error}"
+    """Describe why a saga was undone: the failed step and its error, or who requested the undo."""
+    return error if error.startswith(AFTER_THE_FACT) else f"{failed_at or 'the saga'} failed: {error}"
 
 
 class UndoSagaOrder(Wire):
-    """Asks for a saga to be undone after the fact.
+    """The input of `rescind.UndoSaga`.
 
     Attributes:
-        saga: Workflow id and first run id, joined by '/'.
-        who: Who asks for it, in 200 characters at most; taken on trust.
-        why: For the report and the journal.
-        committed: Whether a saga that is committed is undone, too; the sweeper never does that.
-        steps: Only these steps; None undoes the whole saga.
-        task_queue: Where the workers poll that know the saga's tools; None where that is not known.
-        epoch: That of the claim, in a run that continues another.
-        below: The place in the saga's order at which such a run goes on.
-        page: Steps that one run takes back; None leaves it to the worker's setting.
-        let_stand: Points of no return of which the one who asks knows: they stay by that word, and nobody is alerted.
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        who: The requester's name, up to 200 characters. It is not authenticated.
+        why: The reason, for the report and the journal.
+        committed: Allow undoing a committed saga. The sweeper never sets this.
+        steps: The steps to undo, or None for the whole saga.
+        task_queue: The task queue that has the saga's tools, or None if unknown.
+        epoch: The epoch already claimed, in a continued run.
+        below: The position in the step order from which a continued run resumes.
+        page: The number of steps to undo per run, or None for the worker's setting.
+        let_stand: Irreversible steps that the requester agrees to leave in place. They raise no alert.
     """
 
     saga: str

@@ -1,4 +1,4 @@
-"""Runs inside the workflow: deterministic; it schedules everything and touches nothing outside."""
+"""The workflow side of a saga: deterministic code that schedules activities and performs no I/O."""
 
 from rescind.saga._saga import QUERY, Saga, saga_of_this_workflow
 

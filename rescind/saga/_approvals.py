@@ -1,6 +1,6 @@
-"""Points of no return of one saga: each waits until people have approved or rejected it, or its time is over."""
+"""Holds irreversible steps until they are approved, rejected or expired."""
 
-# Annotations are not put off here: Temporal reads those of the handlers in every run, and would compile them each time.
+# No `from __future__ import annotations`: Temporal would recompile the handlers' annotations in every run.
 
 import asyncio
 from datetime import timedelta
@@ -45,60 +45,51 @@ from rescind.saga._state import Stack
 from rescind.saga._step import raise_if_cancelled
 
 _OVERDUE = timedelta(milliseconds=50)
-"""Added to the time that is left, so that the ledger's clock agrees that it is over."""
+"""Added to the timer so that the request has also expired by the ledger's clock."""
 
-
-_CANCELLED = "cancelled while it waited for approval; nothing of it was begun"
+_CANCELLED = "cancelled while waiting for approval; the step was not started"
 
 
 def people_for(tool: AnyTool, request: object) -> int:
-    """How many people have to approve a step; a run that went on without asking before a loss goes on so."""
+    """Return the number of approvers. Runs that predate approvals for `loses_if` replay without them."""
     if tool.loses(request) and not workflow.patched("rescind-asks-before-a-loss"):
         return 0
     return approvals_for(tool, request)
 
 
 class Gates:
-    """The steps of one saga that wait for people, and the Updates that answer them.
+    """A saga's pending approvals and the Update handlers that decide them.
 
-    Args:
-        stack: The saga's stack.
-        within: How long people may take, and then how long their approval may wait until it is used.
+    `within` limits both the wait for a decision and how long a granted approval stays valid.
     """
 
-    def __init__(self, stack: Stack, within: timedelta) -> None:
-        self._stack, self._within = stack, within
+    def __init__(self, context: Stack, within: timedelta) -> None:
+        self._context, self._within = context, within
         self._open: dict[str, Standing] = {}
         self._asking: set[str] = set()
         self._listens = self._searchable = False
         self._words = 0
 
     def listen(self) -> None:
-        """Take the Updates `approve` and `reject`, unless the workflow has its own; no event is written."""
-        if any(workflow.get_update_handler(each) is not None for each in Verdict):
+        """Handle the `approve` and `reject` Updates unless the workflow defines either. Adds no history event."""
+        if any(workflow.get_update_handler(verdict) is not None for verdict in Verdict):
             return
         self._listens = True
         workflow.set_update_handler(Verdict.APPROVE, self._approve, validator=self._refuse_approve)
         workflow.set_update_handler(Verdict.REJECT, self._reject, validator=self._refuse_reject)
 
     async def wait(self, record: Record, *, risk: Risk, people: int, asked_by: Opinion | None = None) -> None:
-        """Return when people have approved the step; until then nothing of it is begun.
-
-        Args:
-            record: The step.
-            risk: Its tool's.
-            people: How many different people have to approve it.
-            asked_by: Whoever wants it done, as the first of them.
+        """Wait until enough distinct approvers have approved the step. `requester` counts as the first.
 
         Raises:
-            StepFailed: It was rejected, or nobody has approved it in time; the record is absent.
-            SagaTakenOver: The ledger says that this run may not go on.
-            asyncio.CancelledError: The step was cancelled; the record is absent.
+            StepFailed: The request was rejected or expired. The step is marked absent.
+            SagaTakenOver: This run no longer owns the saga.
+            asyncio.CancelledError: The step was cancelled and is marked absent.
         """
         self._asking.add(record.step)
         task = asyncio.ensure_future(self._answered(record, risk, people, asked_by))
         try:
-            answer = await self._stack.in_flight.answer(record.step, task)
+            status = await self._context.in_flight.answer(record.step, task)
         except ActivityError as error:
             if is_cancelled_exception(error):
                 self._leave(record, _CANCELLED)
@@ -111,66 +102,66 @@ class Gates:
             raise_if_evicted()
             self._leave(record, _CANCELLED)
             raise
-        if answer.state in (GateState.GRANTED, GateState.USED):
+        if status.state in (GateState.GRANTED, GateState.USED):
             self._leave(record)
             return
-        self._leave(record, str(answer.why))
-        _fail(record, ApplicationError(str(answer.why), type=NOT_APPROVED, non_retryable=True))
+        self._leave(record, str(status.why))
+        _fail(record, ApplicationError(str(status.why), type=NOT_APPROVED, non_retryable=True))
 
-    async def _answered(self, record: Record, risk: Risk, people: int, asked_by: Opinion | None) -> Standing:
-        order = AskOrder(
-            **self._stack.order(record).model_dump(),
+    async def _answered(
+        self, record: Record, risk: Risk, approvers: int, requester: Opinion | None
+    ) -> Standing:
+        params = AskOrder(
+            **self._context.order(record).model_dump(),
             request=record.request,
-            people=people,
+            people=approvers,
             seconds=self._within.total_seconds(),
         )
-        answer = await start_errand(
-            ASK, order, f"{order.step}/ask", f"ask people to approve: {record.summary}"
-        )
-        self._searchable, self._stack.shown = answer.searchable, answer.shown
-        if asked_by and not answer.given and answer.state is GateState.WAITING:
-            digest = approval_digest(record.tool, record.request, order.key)
-            answer = await self._decided(record, digest, Verdict.APPROVE, asked_by, workflow.info().run_id)
-        looks = 0
-        while answer.state is GateState.WAITING:
+        status = await start_errand(ASK, params, f"{params.step}/ask", f"request approval: {record.summary}")
+        self._searchable, self._context.shown = status.searchable, status.shown
+        if requester and not status.given and status.state is GateState.WAITING:
+            digest = approval_digest(record.tool, record.request, params.key)
+            status = await self._decided(record, digest, Verdict.APPROVE, requester, workflow.info().run_id)
+        polls = 0
+        while status.state is GateState.WAITING:
             raise_if_cancelled()
-            self._show(record, risk, order, answer)
-            if await self._word_on(record, timedelta(seconds=answer.left) + _OVERDUE):
-                answer = self._open[record.step]
+            self._show(record, risk, params, status)
+            if await self._word_on(record, timedelta(seconds=status.left) + _OVERDUE):
+                status = self._open[record.step]
                 continue
-            looks += 1
-            words = f"approved in time? {record.summary}"
-            answer = await start_errand(LOOK, order, f"{order.step}/look-{looks}", words)
-        return answer
+            polls += 1
+            summary = f"check approval expiry: {record.summary}"
+            status = await start_errand(LOOK, params, f"{params.step}/look-{polls}", summary)
+        return status
 
-    def _show(self, record: Record, risk: Risk, order: AskOrder, answer: Standing) -> None:
+    def _show(self, record: Record, risk: Risk, params: AskOrder, status: Standing) -> None:
         if not self._open:
             self._list(WAITS_FOR.value_set(APPROVAL), STATE.value_set(Shown.WAITS))
-        self._open[record.step] = answer
+        self._open[record.step] = status
         self._asking.discard(record.step)
         record.waits = Waiting(
-            digest=approval_digest(record.tool, record.request, order.key),
+            digest=approval_digest(record.tool, record.request, params.key),
             risk=risk.value,
-            people=order.people,
-            given=answer.given,
-            until=workflow.now() + timedelta(seconds=answer.left),
+            people=params.people,
+            given=status.given,
+            until=workflow.now() + timedelta(seconds=status.left),
         )
-        self._stack.show("running")
+        self._context.show("running")
 
     def _list(self, *updates: SearchAttributeUpdate[str]) -> None:
-        """Let the lists of workflows say it, in those attributes that the namespace has."""
-        known = {WAITS_FOR.name: self._searchable, STATE.name: self._stack.is_listed}
-        if there := [each for each in updates if known[each.key.name]]:
-            workflow.upsert_search_attributes(there)
+        """Update only the search attributes that are registered in the namespace."""
+        registered = {WAITS_FOR.name: self._searchable, STATE.name: self._context.is_listed}
+        if supported := [update for update in updates if registered[update.key.name]]:
+            workflow.upsert_search_attributes(supported)
 
-    async def _word_on(self, record: Record, within: timedelta) -> bool:
-        """Wait for a person's word that the ledger has taken; False when the time is over."""
+    async def _word_on(self, record: Record, time_left: timedelta) -> bool:
+        """Wait for a decision that the ledger has accepted. Return False on timeout."""
         step = record.step
-        known = self._open[step]
+        previous = self._open[step]
         try:
             await workflow.wait_condition(
-                lambda: self._open[step] is not known,
-                timeout=within,
+                lambda: self._open[step] is not previous,
+                timeout=time_left,
                 timeout_summary=short(f"{step} waits for approval: {record.summary}"),
             )
         except TimeoutError:
@@ -183,87 +174,84 @@ class Gates:
         if self._open.pop(record.step, None) and not self._open:
             self._list(WAITS_FOR.value_unset(), STATE.value_unset())
         if error is None:
-            self._stack.show("running")
+            self._context.show("running")
         else:
-            self._stack.turn(record, RecordState.ABSENT, error=error)
+            self._context.turn(record, RecordState.ABSENT, error=error)
 
     def refuse_deaf(self, tool: str) -> None:
-        """Refuse a step that would wait for ever.
-
-        Raises:
-            SagaRefused: The workflow has Updates of its own by the names of ours.
-        """
+        """Raise `SagaRefused` if the workflow's own Update handlers make approval impossible."""
         if not self._listens:
             raise SagaRefused(
-                f"{tool} has to wait for people, and nobody can approve it: the workflow has an Update handler "
-                "of its own named approve or reject. Nothing was done. Give that another name, or name the tool among "
-                "the approved ones"
+                f"{tool} needs approval, but the workflow defines its own Update handler named approve or reject. "
+                "Nothing was done. Rename that handler, or list the tool in Saga(approved=...)"
             )
 
     def _waiting(self) -> dict[str, Waiting]:
-        return {each.step: each.waits for each in self._stack.records if each.waits}
+        return {record.step: record.waits for record in self._context.records if record.waits}
 
-    def _refuse_approve(self, word: JsonValue) -> None:
-        self._refuse(heard(Verdict.APPROVE, word))
+    def _refuse_approve(self, argument: JsonValue) -> None:
+        self._refuse(heard(Verdict.APPROVE, argument))
 
-    def _refuse_reject(self, word: JsonValue) -> None:
-        self._refuse(heard(Verdict.REJECT, word))
+    def _refuse_reject(self, argument: JsonValue) -> None:
+        self._refuse(heard(Verdict.REJECT, argument))
 
-    def _refuse(self, opinion: Opinion) -> None:
-        if not self._comes_early(opinion):
-            waited_for(opinion, self._waiting())
+    def _refuse(self, decision: Opinion) -> None:
+        if not self._comes_early(decision):
+            waited_for(decision, self._waiting())
 
-    def _comes_early(self, opinion: Opinion) -> bool:
-        """Whether people know of a question that this run hears of next: they read the ledger, too."""
-        return bool(self._asking) if opinion.step is None else opinion.step in self._asking
+    def _comes_early(self, decision: Opinion) -> bool:
+        """Return whether the request activity is still running; approvers can see the request in the ledger first."""
+        return bool(self._asking) if decision.step is None else decision.step in self._asking
 
-    async def _approve(self, word: JsonValue) -> str:
-        """Let a step that can't be undone be begun: {"step": "...", "who": "...", "note": "..."}."""
-        return await self._take(Verdict.APPROVE, word)
+    async def _approve(self, argument: JsonValue) -> str:
+        """Approve a pending step: {"step": "...", "who": "...", "note": "..."}."""
+        return await self._take(Verdict.APPROVE, argument)
 
-    async def _reject(self, word: JsonValue) -> str:
-        """Refuse a step that can't be undone; the saga is undone: {"step": "...", "who": "...", "note": "..."}."""
-        return await self._take(Verdict.REJECT, word)
+    async def _reject(self, argument: JsonValue) -> str:
+        """Reject a pending step, which makes it fail: {"step": "...", "who": "...", "note": "..."}."""
+        return await self._take(Verdict.REJECT, argument)
 
-    async def _take(self, verdict: Verdict, word: JsonValue) -> str:
-        opinion = heard(verdict, word)
-        if self._comes_early(opinion):
-            await workflow.wait_condition(lambda: not self._comes_early(opinion))
+    async def _take(self, verdict: Verdict, argument: JsonValue) -> str:
+        decision = heard(verdict, argument)
+        if self._comes_early(decision):
+            await workflow.wait_condition(lambda: not self._comes_early(decision))
         waiting = self._waiting()
-        step = waited_for(opinion, waiting)
-        record = next(each for each in self._stack.records if each.step == step)
+        step = waited_for(decision, waiting)
+        record = next(candidate for candidate in self._context.records if candidate.step == step)
         info = workflow.current_update_info()
-        answer = await self._decided(record, waiting[step].digest, verdict, opinion, info.id if info else "")
-        if answer.refused:
-            raise not_taken(answer.refused)
+        status = await self._decided(record, waiting[step].digest, verdict, decision, info.id if info else "")
+        if status.refused:
+            raise not_taken(status.refused)
         if step in self._open:
-            self._open[step] = answer
-        return _said(step, waiting[step].people, answer)
+            self._open[step] = status
+        return _said(step, waiting[step].people, status)
 
     def _decided(
-        self, record: Record, digest: str, verdict: Verdict, opinion: Opinion, word: str
+        self, record: Record, digest: str, verdict: Verdict, decision: Opinion, decision_id: str
     ) -> asyncio.Task[Standing]:
         self._words += 1
-        order = DecideOrder(
-            **self._stack.order(record).model_dump(),
+        params = DecideOrder(
+            **self._context.order(record).model_dump(),
             digest=digest,
             verdict=verdict,
-            who=opinion.who,
-            note=opinion.note,
-            word=word,
+            who=decision.who,
+            note=decision.note,
+            word=decision_id,
         )
-        words = f"{verdict} by {opinion.who}: {record.summary}"
-        return start_errand(DECIDE, order, f"{record.step}/word-{self._words}", words)
+        summary = f"{verdict} by {decision.who}: {record.summary}"
+        return start_errand(DECIDE, params, f"{record.step}/word-{self._words}", summary)
 
 
-def _said(step: str, people: int, answer: Standing) -> str:
-    if answer.state is GateState.WAITING:
-        more = people - len(answer.given)
-        return f"{step} is approved by {'; '.join(answer.given)}; it takes {more} more of {people}"
-    return f"{step} is {answer.why or 'approved by ' + '; '.join(answer.given)}"
+def _said(step: str, approvers: int, status: Standing) -> str:
+    if status.state is GateState.WAITING:
+        more = approvers - len(status.given)
+        return (
+            f"{step} is approved by {'; '.join(status.given)}; it needs {more} more of {approvers} approvals"
+        )
+    return f"{step} is {status.why or 'approved by ' + '; '.join(status.given)}"
 
 
 def _fail(record: Record, error: Exception) -> NoReturn:
     raise StepFailed(
-        f"{record.step} failed: {record.error} (nothing of it was begun)", step=record.step, absent=True
+        f"{record.step} failed: {record.error} (the step was not started)", step=record.step, absent=True
     ) from error

@@ -1,4 +1,4 @@
-"""A saga as a step of another: a child workflow writes into the root's saga and is undone with it."""
+"""Child sagas: child workflows whose steps are recorded in the root saga and undone with it."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowHandle
 
+from rescind._temporal_compat import get_workflow_name
 from rescind.contract._errors import SagaTakenOver, StepFailed, deepest, type_of_failure
 from rescind.protocol._activity_spec import short
 from rescind.protocol._checkpoint import EarlierRuns, PlaceInRoot
@@ -37,8 +38,6 @@ from rescind.saga._state import Stack
 from rescind.saga._step import raise_if_cancelled
 
 Arg = TypeVar("Arg")
-
-
 Out = TypeVar("Out")
 
 
@@ -47,12 +46,7 @@ handed_down: contextvars.ContextVar[Payload | None] = contextvars.ContextVar("re
 
 
 class ChildAnswer(BaseModel):
-    """What a child saga's workflow answers to the saga around it.
-
-    Attributes:
-        result: The workflow's own result as JSON.
-        part: Which of its steps stand.
-    """
+    """A child workflow's own `result`, with the checkpoint of its applied steps in `part`."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -61,142 +55,131 @@ class ChildAnswer(BaseModel):
 
 
 async def run_child(
-    stack: Stack,
-    run: Callable[[Any, Arg], Awaitable[Out]],
+    context: Stack,
+    run: Callable[[Any, Arg], Awaitable[Out]] | str,
     arg: Arg,
     *,
     name: str | None,
     id: str | None,  # noqa: A002  (Temporal's own parameter name)
 ) -> Out:
-    """Run a workflow whose saga is a part of this one, and push its record on the stack.
-
-    Raises:
-        StepFailed: It has failed; `absent` says whether nothing of it is left.
-        SagaTakenOver: Somebody else works on this saga now.
-        asyncio.CancelledError: It was cancelled, and has closed.
-    """
-    kind = str(getattr(run, "__temporal_workflow_definition").name)
-    record = stack.push(name or kind, "", f"the saga of the workflow {kind}")
+    """Run a child saga, given its run method or workflow type, as a step. See `Saga.child` for the errors."""
+    workflow_type = run if isinstance(run, str) else get_workflow_name(run)
+    record = context.push(name or workflow_type, "", f"child saga {workflow_type}")
     record.is_saga = True
-    child = id or _id_of_child(f"{workflow.info().workflow_id}/{record.step}")
-    with stack.running(record):
-        with stack.outbox.sent():
-            answer = await _answered(stack, record, kind, arg, child)
-        stack.parts[record.step] = answer.part
-        stack.ran_beside(answer.part.beside)
+    child_id = id or _id_of_child(f"{workflow.info().workflow_id}/{record.step}")
+    with context.running(record):
+        with context.outbox.sent():
+            child_result = await _answered(context, record, workflow_type, arg, child_id)
+        context.parts[record.step] = child_result.part
+        context.ran_beside(child_result.part.beside)
         record.changed = False
-        stack.turn(record, RecordState.APPLIED)
+        context.turn(record, RecordState.APPLIED)
         raise_if_cancelled()
-        result: Out = TypeAdapter(get_type_hints(run).get("return", Any)).validate_json(
-            to_json(answer.result)
-        )
+        result_type: Any = Any if isinstance(run, str) else get_type_hints(run).get("return", Any)
+        result: Out = TypeAdapter(result_type).validate_json(to_json(child_result.result))
         return result
 
 
-def _id_of_child(whole: str) -> str:
-    fitting = shortened(whole)
-    return fitting if fitting == whole or workflow.patched(SHORT_IDS) else whole
+def _id_of_child(full_id: str) -> str:
+    short_id = shortened(full_id)
+    return short_id if short_id == full_id or workflow.patched(SHORT_IDS) else full_id
 
 
-async def _answered(stack: Stack, record: Record, kind: str, arg: object, child: str) -> ChildAnswer:
-    under = PlaceInRoot(
-        saga=stack.saga,
-        epoch=stack.epoch,
+async def _answered(
+    context: Stack, record: Record, workflow_type: str, arg: object, child_id: str
+) -> ChildAnswer:
+    parent = PlaceInRoot(
+        saga=context.saga,
+        epoch=context.epoch,
         step=record.step,
         seq=record.seq,
-        undoable_only=stack.undoable_only,
+        undoable_only=context.undoable_only,
     )
-    task = asyncio.ensure_future(_run(EarlierRuns(under=under).payload(), kind, arg, child, record.summary))
+    task = asyncio.ensure_future(
+        _run(EarlierRuns(under=parent).payload(), workflow_type, arg, child_id, record.summary)
+    )
     try:
-        return await stack.in_flight.answer(record.step, task)
+        return await context.in_flight.answer(record.step, task)
     except WorkflowAlreadyStartedError as error:
-        stack.turn(record, RecordState.ABSENT, error=f"a workflow with the id {child} is running already")
+        context.turn(
+            record, RecordState.ABSENT, error=f"a workflow with the ID {child_id} is already running"
+        )
         _raise(record, error)
     except ChildWorkflowError as error:
-        _turn(stack, record, error)
+        _turn(context, record, error)
         _raise(record, error)
 
 
-async def _run(header: Payload, kind: str, arg: object, child: str, summary: str) -> ChildAnswer:
+async def _run(header: Payload, workflow_type: str, arg: object, child_id: str, summary: str) -> ChildAnswer:
     handed_down.set(header)
-    started = await workflow.start_child_workflow(
-        kind, arg, id=child, result_type=ChildAnswer, static_summary=short(in_markdown(summary))
+    handle = await workflow.start_child_workflow(
+        workflow_type, arg, id=child_id, result_type=ChildAnswer, static_summary=short(in_markdown(summary))
     )
-    answer: ChildAnswer = await end_of(started)
-    return answer
+    child_result: ChildAnswer = await end_of(handle)
+    return child_result
 
 
-def _turn(stack: Stack, record: Record, error: ChildWorkflowError) -> None:
-    """Say what the child has left: it undoes its part itself, unless it was ended from outside."""
+def _turn(context: Stack, record: Record, error: ChildWorkflowError) -> None:
+    """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
     cause: BaseException | None = error.cause
-    kind = type_of_failure(cause) if cause else None
-    if kind == TAKEN_OVER:
+    failure_type = type_of_failure(cause) if cause else None
+    if failure_type == TAKEN_OVER:
         raise SagaTakenOver(deepest(error)) from error
-    if isinstance(cause, ApplicationError) and kind in ("SagaUndone", "UndoIncomplete"):
-        stack.ran_beside(SagaReport.model_validate(cause.details[0]).beside)
-    nothing_left = kind == "SagaUndone" or is_cancelled_exception(error)
-    stack.turn(record, RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT, error=deepest(error))
+    if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
+        context.ran_beside(SagaReport.model_validate(cause.details[0]).beside)
+    nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
+    context.turn(record, RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT, error=deepest(error))
 
 
 def _raise(record: Record, error: BaseException) -> NoReturn:
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
     absent = record.state is RecordState.ABSENT
-    known = (
-        "nothing of it is left"
-        if absent
-        else "something of it stands, or may stand, so this saga can't go on"
-    )
+    outcome = "no effects remain" if absent else "effects may remain, so this saga cannot continue"
     raise StepFailed(
-        f"{record.step} failed: {record.error} ({known})", step=record.step, absent=absent
+        f"{record.step} failed: {record.error} ({outcome})", step=record.step, absent=absent
     ) from error
 
 
 _FIRST_LOOK = timedelta(seconds=30)
-
-
 _LONGEST_PAUSE = timedelta(hours=1)
-"""A child is looked for after the first, then after twice as long each time: two events for a short child, and some
-two hundred a day for a long one."""
-
+"""The interval doubles up to this limit: two events for a short child, about 200 a day for a long one."""
 
 _ON_ITS_WAY = timedelta(seconds=10)
-"""How long the word of a child that has closed may take."""
 
 
 async def end_of(child: ChildWorkflowHandle[Any, Out]) -> Out:
-    """Wait for a child's end as `await child` does, and notice one that nobody tells.
+    """Await a child workflow, and poll in case its close event never arrives.
 
-    Terminating a workflow terminates its children. A run that is reset to before their end takes them for running,
-    and Temporal (seen with server 1.32) never tells it that they have closed. So Temporal is asked now and then.
+    Terminating a workflow terminates its children. If the parent is then reset to an earlier point, it considers them
+    running, and Temporal (observed with server 1.32) never delivers their close events.
 
     Raises:
-        temporalio.exceptions.ChildWorkflowError: It has failed, or has closed and this run was not told how.
-        asyncio.CancelledError: It was cancelled, and has closed.
+        temporalio.exceptions.ChildWorkflowError: The child failed, or closed without an event in this run.
+        asyncio.CancelledError: The child was cancelled and has closed.
     """
-    untold = asyncio.ensure_future(_closed_untold(child))
-    first = workflow.wait([child, untold], return_when=asyncio.FIRST_COMPLETED)
+    poller = asyncio.ensure_future(_closed_untold(child))
+    first = workflow.wait([child, poller], return_when=asyncio.FIRST_COMPLETED)
     await shielded(asyncio.ensure_future(first), child.cancel)
     if not child.done():
         raise _untold(child)
-    untold.cancel()
+    poller.cancel()
     return await child
 
 
 async def _closed_untold(child: ChildWorkflowHandle[Any, Any]) -> None:
-    """Return when Temporal says that the child has closed, and has had the time to tell this run."""
-    pause = _FIRST_LOOK
+    """Return once the child has closed and its close event has had time to arrive."""
+    interval = _FIRST_LOOK
     while True:
-        await workflow.sleep(pause, summary=short(f"then see whether {child.id} still runs"))
-        order = ChildOrder(child=f"{child.id}/{child.first_execution_run_id}")
-        if await start_errand(HAS_CLOSED, order, None, f"does {order.child} still run?"):
+        await workflow.sleep(interval, summary=short(f"wait before polling {child.id}"))
+        params = ChildOrder(child=f"{child.id}/{child.first_execution_run_id}")
+        if await start_errand(HAS_CLOSED, params, None, f"check whether {params.child} has closed"):
             await workflow.sleep(_ON_ITS_WAY)
             return
-        pause = min(2 * pause, _LONGEST_PAUSE)
+        interval = min(2 * interval, _LONGEST_PAUSE)
 
 
 def _untold(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
-    """The error that Temporal would have given, had it told this run."""
     info = workflow.info()
     error = ChildWorkflowError(
         "Child Workflow execution closed",
@@ -209,6 +192,6 @@ def _untold(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
         retry_state=None,
     )
     error.__cause__ = TerminatedError(
-        f"{child.id} has closed, and Temporal has not told this run how: it was reset to before that, it seems"
+        f"{child.id} closed, but this run received no close event, probably because the run was reset"
     )
     return error

@@ -1,10 +1,10 @@
-"""Small facts about Temporal's workflow side: eviction, shielding, and what failures say."""
+"""Deterministic cancellation, step throttling, shielding and eviction handling in workflows."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -16,10 +16,10 @@ T = TypeVar("T")
 
 
 class InFlight:
-    """The activities and the workflows of child sagas that are waited for, by step, in the order of their start.
+    """The running activities and child workflows of a saga, by step, in start order.
 
-    A task group cancels its tasks in the order of a set, which is another one at each replay, and Temporal compares
-    the order of what a workflow asks for. So a cancellation waits here until all of its moment have come.
+    `asyncio.TaskGroup` cancels tasks in set order, which differs between replays, but Temporal requires a deterministic
+    command order. Cancellations are therefore collected for one event loop iteration and issued in start order.
     """
 
     def __init__(self) -> None:
@@ -27,13 +27,13 @@ class InFlight:
         self._cancelled: set[str] = set()
 
     async def answer(self, step: str, task: asyncio.Task[T]) -> T:
-        """Wait for what a step waits for, as `await task` does."""
+        """Await a step's task, forwarding cancellation in deterministic order."""
         self._tasks[step] = task
         task.add_done_callback(lambda _: self._tasks.pop(step, None))
         return await shielded(task, lambda: self._cancel_soon(step))
 
     def cancel(self, step: str) -> None:
-        """Ask what this step waits for to stop; it is waited for all the same."""
+        """Request cancellation of a step's task. The step still waits for the task to finish."""
         if task := self._tasks.get(step):
             task.cancel()
 
@@ -50,19 +50,14 @@ class InFlight:
 
 
 _TASK_LIMIT = 2 * PAYLOAD_LIMIT
-"""Bytes of JSON that one workflow task may ask for: above 4 MiB the server terminates the workflow."""
-
+"""The server terminates a workflow if the commands of one workflow task exceed 4 MiB."""
 
 _AT_A_TIME = 500
-"""Steps that run side by side: above 2,000 open activities the server refuses each task of the workflow, for ever."""
+"""With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
 
 
 class Outbox:
-    """What the steps of one workflow task ask for together; what does not fit waits for the next task.
-
-    Attributes:
-        waiting: The steps that wait for it.
-    """
+    """Limits concurrent steps and the request bytes per workflow task. `waiting` lists the delayed steps."""
 
     def __init__(self) -> None:
         self.waiting: list[str] = []
@@ -71,33 +66,32 @@ class Outbox:
 
     @contextmanager
     def sent(self) -> Generator[None]:
-        """Count a step as one that runs, whatever ends it."""
-        with ExitStack() as leaving:
-            leaving.callback(self._count, -1)
-            self._count(1)
+        """Count a step as running for the duration of the block."""
+        self._sent += 1
+        try:
             yield
-
-    def _count(self, more: int) -> None:
-        self._sent += more
+        finally:
+            self._sent -= 1
 
     async def admit(self, step: str, size: int) -> None:
-        """Return when a request of so many bytes can be sent."""
-        is_crowded = self._sent >= _AT_A_TIME and workflow.patched("rescind-runs-so-many-at-a-time")
-        if not is_crowded and (self._fits(size) or not workflow.patched("rescind-asks-in-turns")):
+        """Wait until a request of `size` bytes can be scheduled."""
+        at_capacity = self._sent >= _AT_A_TIME and workflow.patched("rescind-runs-so-many-at-a-time")
+        if not at_capacity and (self._fits(size) or not workflow.patched("rescind-asks-in-turns")):
             return
         self.waiting.append(step)
-        with ExitStack() as leaving:
-            leaving.callback(self.waiting.remove, step)
+        try:
             async with self._turn:
-                if is_crowded:
+                if at_capacity:
                     await workflow.wait_condition(lambda: self._sent < _AT_A_TIME)
                 while not self._fits(size):
-                    await workflow.sleep(timedelta(milliseconds=1), summary="the next steps ask for much")
+                    await workflow.sleep(timedelta(milliseconds=1), summary="throttle large requests")
+        finally:
+            self.waiting.remove(step)
 
     def _fits(self, size: int) -> bool:
-        task = workflow.info().get_current_history_length()
-        if task != self._task:
-            self._task, self._bytes = task, 0
+        history_length = workflow.info().get_current_history_length()
+        if history_length != self._task:
+            self._task, self._bytes = history_length, 0
         if self._bytes and self._bytes + size > _TASK_LIMIT:
             return False
         self._bytes += size
@@ -105,21 +99,21 @@ class Outbox:
 
 
 def raise_if_evicted() -> None:
-    """End here when the workflow is only leaving the worker's cache.
+    """Raise if the workflow is being evicted from the worker's cache.
 
-    Eviction runs every `finally` and cancels every task. The SDK refuses each change of the
-    workflow then by an exception of its own, and setting the details to what they are asks for it.
+    Eviction cancels every task and runs every `finally`, but must not trigger an unwind. The SDK raises on any workflow
+    mutation during eviction, so a no-op update of the current details detects it.
     """
     workflow.set_current_details(workflow.get_current_details())
 
 
-async def undisturbed(work: Coroutine[Any, Any, T]) -> T:
-    """Run work to its end as one task, whatever is cancelled."""
-    return await shielded(asyncio.ensure_future(work), lambda: None)
+async def undisturbed(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine to completion in its own task, ignoring cancellation of the caller."""
+    return await shielded(asyncio.ensure_future(coroutine), lambda: None)
 
 
-async def shielded(task: asyncio.Task[T], cancelled: Callable[[], object]) -> T:
-    """Wait for a task, whose shield is awaited again after every cancellation; `cancelled` is called at each."""
+async def shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
+    """Await a task until it finishes, calling `on_cancel` each time the caller is cancelled."""
     while True:
         try:
             return await asyncio.shield(task)
@@ -127,4 +121,4 @@ async def shielded(task: asyncio.Task[T], cancelled: Callable[[], object]) -> T:
             raise_if_evicted()
             if task.done():
                 raise
-            cancelled()
+            on_cancel()

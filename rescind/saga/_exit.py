@@ -1,4 +1,4 @@
-"""How a saga ends: what leaving its block means, the seal of what is done, and who is told of a failure."""
+"""Handles the exit from a saga block: chooses between seal and unwind, seals, and sends failure notices."""
 
 from __future__ import annotations
 
@@ -26,44 +26,43 @@ from rescind.saga._state import Stack
 
 
 class Ending(Enum):
-    """What is to be done where no unwinding is called for."""
+    """The action on leaving a saga block that needs no unwind."""
 
     SEAL = "seal"
     LEAVE = "leave"
 
 
 def ending(error: BaseException | None, *, committed: bool) -> Ending | BaseException:
-    """Decide what leaving the block means.
+    """Decide what to do when the saga block exits.
 
     Returns:
-        SEAL after a commit; LEAVE for what is neither a failure nor a cancellation of the workflow (a bug that
-        fails the workflow task, continue-as-new, a generator that is closed) and for a saga that was taken
-        over; otherwise the error for which everything is undone.
+        `SEAL` after a commit. `LEAVE` (do nothing) after a takeover, a workflow task failure, continue-as-new or
+            `GeneratorExit`. Otherwise, the error that causes the unwind.
     """
     if error is None:
         return Ending.SEAL if committed else _not_committed()
-    each = list(leaves(error))
-    if not all(_ends_workflow(leaf) for leaf in each):
+    errors = list(leaves(error))
+    if not all(_ends_workflow(leaf) for leaf in errors):
         return Ending.LEAVE
-    if any(isinstance(leaf, SagaTakenOver) for leaf in each):
+    if any(isinstance(leaf, SagaTakenOver) for leaf in errors):
         return Ending.LEAVE
-    failures = [leaf for leaf in each if not isinstance(leaf, asyncio.CancelledError)]
-    return (failures or each)[0]
+    failures = [leaf for leaf in errors if not isinstance(leaf, asyncio.CancelledError)]
+    return (failures or errors)[0]
 
 
 def raise_alone(error: BaseException | None) -> None:
-    """Raise a takeover that came out of a task group by itself: a group would fail the workflow task for ever."""
-    each = [] if error is None else list(leaves(error))
-    if each == [error]:
+    """Raise a `SagaTakenOver` out of an exception group, which would fail the workflow task indefinitely."""
+    errors = [] if error is None else list(leaves(error))
+    if errors == [error]:
         return
-    taken_over = next((leaf for leaf in each if isinstance(leaf, SagaTakenOver)), None)
-    if taken_over is not None and all(_ends_workflow(leaf) for leaf in each):
+    taken_over = next((leaf for leaf in errors if isinstance(leaf, SagaTakenOver)), None)
+    if taken_over is not None and all(_ends_workflow(leaf) for leaf in errors):
         raise taken_over
 
 
 def _not_committed() -> ApplicationError:
     return ApplicationError(
-        "the saga's block was left without a commit; call `await saga.commit()` as its last step",
+        "the saga block exited without a commit; call `await saga.commit()` at the end of the block",
         type="NotCommitted",
         non_retryable=True,
     )
@@ -74,12 +73,12 @@ _ENDS_OF_AGENTS = {
     "langgraph.errors.GraphRecursionError",
     "rescind.agents._tool_calls.GivenUp",
 }
-"""A model that gives up, too many turns, a guardrail; Temporal takes those of the frameworks for a bug."""
+"""Raised when an agent gives up or hits a turn limit or guardrail. Temporal treats the frameworks' errors as bugs."""
 
 
 def is_end_of_agent(error: BaseException) -> bool:
-    """Whether a framework has ended its agent."""
-    return any(f"{each.__module__}.{each.__qualname__}" in _ENDS_OF_AGENTS for each in type(error).__mro__)
+    """Return whether an agent framework raised the error to stop its agent."""
+    return any(f"{base.__module__}.{base.__qualname__}" in _ENDS_OF_AGENTS for base in type(error).__mro__)
 
 
 def _ends_workflow(error: BaseException) -> bool:
@@ -93,22 +92,18 @@ def _ends_workflow(error: BaseException) -> bool:
 _RETRIES = RetryPolicy(
     initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=8), maximum_attempts=5
 )
-
-
 _TIMEOUT = timedelta(seconds=15)
-
-
 _NO_LONGER_THAN = timedelta(seconds=60)
-"""Until then the workflow stays open for a notice; the report is in the ledger before."""
+"""Limits how long a notice keeps the workflow open. The report is already in the ledger by then."""
 
 
 class FailureNotice(BaseModel):
-    """What is told of a saga that has failed.
+    """The input of a saga's `on_failure` activities.
 
     Attributes:
-        reference: What the business calls the case; the workflow's id where the saga was not given anything.
-        key: The same at every attempt to tell: of the form of a call's key.
-        report: The saga's report, without the results of its steps.
+        reference: The saga's business reference, or the workflow ID if it has none.
+        key: An idempotency key that is stable across attempts, in the format of `Call.key`.
+        report: The saga's report, without step results.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -119,14 +114,11 @@ class FailureNotice(BaseModel):
 
 
 Tell: TypeAlias = Callable[[FailureNotice], Awaitable[None]]
-"""An `@activity.defn` function that tells somebody; the application registers it with its worker."""
+"""An activity that sends a failure notice. The application registers it with its worker."""
 
 
-async def tell_failure(tell: Iterable[Tell], reference: str | None, report: SagaReport) -> None:
-    """Tell everybody of a saga that has failed, undone or not, each with retries of their own.
-
-    It returns when all are told or given up; a notice that fails is logged and nothing else.
-    """
+async def tell_failure(notifiers: Iterable[Tell], reference: str | None, report: SagaReport) -> None:
+    """Run the notifiers concurrently if the saga failed. A notifier that exhausts its retries is only logged."""
     if report.outcome not in (Outcome.UNDONE, Outcome.INCOMPLETE):
         return
     steps = [step.model_copy(update={"result": None}) for step in report.steps]
@@ -135,41 +127,41 @@ async def tell_failure(tell: Iterable[Tell], reference: str | None, report: Saga
         key=provider_key(f"{report.saga}/notice"),
         report=report.model_copy(update={"steps": steps}),
     )
-    await asyncio.gather(*(_tell(each, number, notice) for number, each in enumerate(tell, 1)))
+    await asyncio.gather(*(_tell(notifier, number, notice) for number, notifier in enumerate(notifiers, 1)))
 
 
-async def _tell(tell: Tell, number: int, notice: FailureNotice) -> None:
+async def _tell(notifier: Tell, number: int, notice: FailureNotice) -> None:
     try:
         await workflow.execute_activity(
-            tell,
+            notifier,
             notice,
             activity_id=f"notice-{number}",
-            summary=short(f"tell of the failure of {notice.reference}"),
+            summary=short(f"send failure notice for {notice.reference}"),
             start_to_close_timeout=_TIMEOUT,
             schedule_to_close_timeout=_NO_LONGER_THAN,
             retry_policy=_RETRIES,
             cancellation_type=ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
         )
     except ActivityError as error:
-        workflow.logger.error("nobody was told by %s that the saga failed: %s", notice.key, deepest(error))
+        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, deepest(error))
 
 
-async def seal(stack: Stack) -> Ending | BaseException:
-    """Seal the saga; a refusal is an error that unwinds it."""
-    await stack.quick.settle()
-    keys = stack.standing_keys()
-    stack.show("done")
-    order = SealOrder(
-        saga=stack.saga,
-        epoch=stack.epoch,
+async def seal(context: Stack) -> Ending | BaseException:
+    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error."""
+    await context.quick.settle()
+    keys = context.standing_keys()
+    context.show("done")
+    params = SealOrder(
+        saga=context.saga,
+        epoch=context.epoch,
         digest=seal_digest(keys),
-        table=stack.table("done"),
-        final=stack.final,
+        table=context.table("done"),
+        final=context.final,
     )
-    stack.closed = True
+    context.closed = True
     try:
-        await _step_activities.seal(order, f"done: {len(keys)} steps stand")
-    # A local activity's failure comes without an ActivityError around it.
+        await _step_activities.seal(params, f"done: {len(keys)} steps applied")
+    # A local activity's failure is not wrapped in an ActivityError.
     except (ActivityError, ApplicationError) as error:
         if type_of_failure(error) == TAKEN_OVER:
             raise SagaTakenOver(deepest(error)) from error

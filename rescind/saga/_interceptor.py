@@ -1,4 +1,4 @@
-"""Keeps a saga alive through a bad signal and continue-as-new, bad input from starting one, and shows its steps."""
+"""The worker interceptors that validate workflow input, protect open sagas and show their steps in the Web UI."""
 
 from __future__ import annotations
 
@@ -21,37 +21,33 @@ from temporalio.worker import (
     WorkflowOutboundInterceptor,
 )
 
+from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
 from rescind.contract._catalogue import Catalogue
+from rescind.protocol._checkpoint import HEADER
 from rescind.saga._local_activities import QUICK_HERE
 from rescind.saga._propagation import HandOn, entered_or_undone, has_saga
-from rescind.saga._sdk_patches import raise_where_awaited
+from rescind.saga._saga import QUERY
 from rescind.saga._ui_details import LiveDetails, details_of_this_run
 from rescind.saga._undoable_interceptor import UnchangedCalls
 
 
-def misfit(name: str, run: Callable[..., Any], given: Sequence[Any]) -> str:
-    """What is wrong with the arguments; empty if they fit.
+def misfit(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
+    """Describe how `args` fail to match the run method of the workflow `name`, or return an empty string.
 
-    A payload that has a model to be read with was read with it by now. What was not read so is the
-    wrong number of arguments, null, and bytes.
-
-    Args:
-        name: The workflow's name.
-        run: Its run method.
-        given: The arguments, without `self`.
+    The data converter has already validated JSON payloads. This catches a wrong argument count, null and bytes.
     """
-    wanted = list(inspect.signature(run, eval_str=True).parameters.values())[1:]
-    if any(each.kind is each.VAR_POSITIONAL for each in wanted):
+    parameters = list(inspect.signature(run, eval_str=True).parameters.values())[1:]
+    if any(param.kind is param.VAR_POSITIONAL for param in parameters):
         return ""
-    needed = [each for each in wanted if each.default is each.empty]
-    if not len(needed) <= len(given) <= len(wanted):
-        takes = ", ".join(f"`{each.name}` ({_type(each)})" for each in wanted) or "none"
-        return f"{name} was given {len(given)} arguments, and takes {len(wanted)}: {takes}"
-    for each, value in zip(wanted, given, strict=False):
-        if _is_model(each.annotation) and not isinstance(value, each.annotation):
-            what = "null" if value is None else f"a {type(value).__name__}"
+    required = [param for param in parameters if param.default is param.empty]
+    if not len(required) <= len(args) <= len(parameters):
+        expected = ", ".join(f"`{param.name}` ({_type(param)})" for param in parameters) or "none"
+        return f"{name} was given {len(args)} arguments, but takes {len(parameters)}: {expected}"
+    for param, value in zip(parameters, args, strict=False):
+        if _is_model(param.annotation) and not isinstance(value, param.annotation):
+            actual = "null" if value is None else f"a {type(value).__name__}"
             return (
-                f"{name} was given {what} for `{each.name}`, which has to be a JSON object of {_type(each)}"
+                f"{name} was given {actual} for `{param.name}`, which must be a JSON object of {_type(param)}"
             )
     return ""
 
@@ -65,42 +61,33 @@ def _type(parameter: inspect.Parameter) -> str:
 
 
 CATALOGUE = "rescind_catalogue"
-"""The function by which a workflow gets the worker's tools from outside the sandbox."""
 
 
 def catalogue_here() -> Catalogue:
-    """The tools of this workflow's worker, which its plugin hands in from outside the sandbox.
-
-    Raises:
-        ApplicationError: The worker has none.
-    """
+    """Return the worker's tools from outside the sandbox, or raise `ApplicationError` if it has no catalogue."""
     functions = cast("Mapping[str, Callable[[], Catalogue]]", workflow.extern_functions())
-    given = functions.get(CATALOGUE)
-    if given is None:
+    get_catalogue = functions.get(CATALOGUE)
+    if get_catalogue is None:
         raise ApplicationError(
-            "this worker has no catalogue, so nothing was begun; pass RescindPlugin(tools, ...) to its client",
+            "this worker has no catalogue, so nothing was started; pass RescindPlugin(tools, ...) to its client",
             type="NoCatalogue",
             non_retryable=True,
         )
-    return given()
-
-
-_METADATA = "__temporal_workflow_metadata"
-"""The query by which the Web UI asks for a workflow's details."""
+    return get_catalogue()
 
 
 class SagaInterceptor(worker.Interceptor):
-    """Worker interceptor: bad input and a bad signal neither wedge nor abandon a saga.
+    """Keeps bad input and bad signals from blocking or abandoning a saga, and carries it across continue-as-new.
 
-    A workflow that declares `failure_exception_types=[ValidationError]` fails at once when it is started with
-    no argument, too many, or null, as it does with one of the wrong form; Temporal alone would try its first
-    task for ever. A signal handler's failure does not close a workflow that has a saga: Temporal closes it
-    without running its main coroutine's `finally`, so that the saga would be neither sealed nor undone. So it does
-    after an error in a condition, and an answer that does not decode: these are raised where the workflow waits.
-    A run that continues another as new goes on with its saga.
+    A workflow with `failure_exception_types=[ValidationError]` also fails on missing, extra or null arguments, for
+    which Temporal would retry the first workflow task indefinitely.
+
+    Temporal closes a workflow without running its `finally` blocks after a failure in a signal handler, in a
+    `wait_condition` predicate or while decoding a result. That would leave the saga neither sealed nor undone, so the
+    first is logged and dropped, and the other two are raised at the pending `await`.
 
     Args:
-        catalogue: Answers with the worker's tools, for workflows that choose them by name.
+        catalogue: Returns the worker's tools, for workflows that select tools by name.
     """
 
     def __init__(self, catalogue: Callable[[], Catalogue]) -> None:
@@ -116,7 +103,7 @@ class SagaInterceptor(worker.Interceptor):
 
 
 class QuickHere(worker.Interceptor):
-    """Worker interceptor: the steps of quick tools run as local activities on this worker."""
+    """Enables running quick steps as local activities on this worker."""
 
     def workflow_interceptor_class(
         self,
@@ -129,7 +116,7 @@ class QuickHere(worker.Interceptor):
 class _KeepSagas(WorkflowInboundInterceptor):
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
         self._details = LiveDetails()
-        raise_where_awaited()
+        redirect_failures_to_awaiters(query=QUERY, header=HEADER)
         super().init(UnchangedCalls(HandOn(outbound)))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
@@ -137,25 +124,27 @@ class _KeepSagas(WorkflowInboundInterceptor):
         return await entered_or_undone(lambda: self._run(input))
 
     async def _run(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if _bad_input_fails() and (said := misfit(workflow.info().workflow_type, input.run_fn, input.args)):
+        if _bad_input_fails() and (
+            mismatch := misfit(workflow.info().workflow_type, input.run_fn, input.args)
+        ):
             raise ApplicationError(
-                f"{said}. Nothing was started and nothing has changed. Start it anew with the right input.",
+                f"{mismatch}. Nothing was started and nothing has changed. Start the workflow again with valid input.",
                 type=ValidationError.__name__,
                 non_retryable=True,
             )
         return await super().execute_workflow(input)
 
     async def handle_query(self, input: HandleQueryInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        answer = await super().handle_query(input)
-        if isinstance(answer, WorkflowMetadata):
-            self._details.add_to(answer)
-        elif input.query == _METADATA and isinstance(
-            answer, RawValue
-        ):  # temporalio 1.38 has written it already
-            told: WorkflowMetadata = PayloadConverter.default.from_payload(answer.payload, WorkflowMetadata)
-            self._details.add_to(told)
-            return RawValue(PayloadConverter.default.to_payload(told))
-        return answer
+        result = await super().handle_query(input)
+        if isinstance(result, WorkflowMetadata):
+            self._details.add_to(result)
+        elif input.query == METADATA_QUERY and isinstance(result, RawValue):  # pre-encoded in temporalio 1.38
+            metadata: WorkflowMetadata = PayloadConverter.default.from_payload(
+                result.payload, WorkflowMetadata
+            )
+            self._details.add_to(metadata)
+            return RawValue(PayloadConverter.default.to_payload(metadata))
+        return result
 
     async def handle_signal(self, input: HandleSignalInput) -> None:  # noqa: A002  (Temporal's own parameter name)
         try:
@@ -163,9 +152,11 @@ class _KeepSagas(WorkflowInboundInterceptor):
         except Exception as error:
             if not has_saga() or not workflow.is_failure_exception(error):
                 raise
-            workflow.logger.error("the signal %s was dropped, the saga goes on: %s", input.signal, error)
+            workflow.logger.error(
+                "signal %s failed and was dropped; the saga continues: %s", input.signal, error
+            )
 
 
 def _bad_input_fails() -> bool:
-    """Whether this workflow has declared that input of the wrong form is its end."""
+    """Return whether the workflow's failure exception types include `ValidationError`."""
     return workflow.is_failure_exception(ValidationError.from_exception_data("", []))

@@ -1,9 +1,9 @@
-"""Quick steps: those that run as local activities, in the workflow task itself.
+"""Decides when quick steps run as local activities.
 
-Temporal writes down what a local activity came to when the workflow task ends. If the worker dies before, the task is
-tried again from its beginning, and the ledger gives every step that was done its result again. What has failed could
-come out otherwise the second time. So before anything is built on a failure the task has to end, which an ordinary
-activity makes it do.
+Temporal records local activity results only when the workflow task completes. If the worker dies first, the task is
+retried from its start, and the ledger returns the stored result of each successful step. A failed step could end
+differently on that retry, so the task must complete before anything depends on a failure. Scheduling a regular activity
+completes it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from datetime import timedelta
-from typing import TypeVar
 
 from pydantic_core import to_json
 from temporalio import workflow
@@ -19,35 +18,28 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import QUICK
+from rescind.protocol._activity_spec import Told
 from rescind.protocol._messages import Reversal, StepAnswer
 from rescind.saga._concurrency import raise_if_evicted
 from rescind.saga._start_activity import activity_error
 
 QUICK_HERE = "rescind_quick_here"
-"""The function outside the sandbox by which a worker says that it runs quick steps as local activities."""
-
+"""Registered by workers that run quick steps as local activities."""
 
 _CHOICE = "rescind-quick-steps"
-"""Patches the runs whose quick steps are local activities."""
-
 
 _MOST = 200
-"""Local activities in one workflow task at most: so many are asked for again when the worker dies."""
-
+"""Bounds how many local activities run again after a worker crash."""
 
 _BYTES = 1_000_000
-"""Bytes of their results; above 4 MiB in one task the server terminates the workflow."""
-
+"""The server terminates a workflow if one workflow task exceeds 4 MiB."""
 
 _LASTING = 1.0
-"""Seconds for which a workflow task may hear of nothing: cancellations, signals and timers wait for its end."""
-
-
-Told = TypeVar("Told")
+"""Cancellations, signals and timers are delayed until the workflow task ends."""
 
 
 class QuickSteps:
-    """Which of a run's activities are local ones, and when its workflow task has to end."""
+    """Tracks which activities may run locally and when the current workflow task must end."""
 
     def __init__(self) -> None:
         self._is_chosen: bool | None = None
@@ -57,58 +49,58 @@ class QuickSteps:
         self._ending = asyncio.Lock()
 
     def take(self, tool: AnyTool) -> bool:
-        """Whether a step of this tool runs in the workflow task."""
+        """Return whether the tool's next step should run as a local activity."""
         return tool.quick and tool.timeout <= QUICK and self._may()
 
     def take_back(self, reversal: Reversal, queue: str | None) -> bool:
-        """Whether a step is undone in the workflow task, which only a worker of its queue can do."""
+        """Return whether an undo should run locally, which requires it to be on the workflow's task queue."""
         return reversal.quick and _is_own(reversal.queue or queue) and self._may()
 
     def report(self, queue: str | None) -> bool:
-        """Whether the saga's report is written in the workflow task, as its undos were."""
+        """Return whether the report should be stored by a local activity, like the undos before it."""
         return self._is_chosen is True and _is_own(queue) and self._may()
 
     def end_first(self) -> None:
-        """Make the next activity an ordinary one: what it does would be in the way of a second try of this task."""
+        """Make the next activity a regular one, because its effect would break a retry of this workflow task."""
         self._has_to_end = self._done > 0
 
-    async def hear(self, *, surely: bool) -> None:
-        """End the workflow task where it has lasted, or in any case, so that a cancellation is heard before a step."""
-        async with self._ending:  # steps side by side have one end between them
-            if self._done and (surely or self._seconds > _LASTING):
+    async def hear(self, *, force: bool) -> None:
+        """End the workflow task if it has run long, or if forced, to receive any cancellation before the next step."""
+        async with self._ending:  # concurrent steps share one timer
+            if self._done and (force or self._seconds > _LASTING):
                 await self._end()
 
     async def settle(self) -> None:
-        """End the workflow task if it has to end before anything is built on it."""
+        """End the workflow task if its results must be in the history before the saga proceeds."""
         if self._has_to_end:
             await self._end()
 
     async def _end(self) -> None:
-        await workflow.sleep(timedelta(milliseconds=1), summary="what was done so far goes on record")
+        await workflow.sleep(timedelta(milliseconds=1), summary="record local activity results")
         self.has_ended()
 
     def has_ended(self) -> None:
-        """Count anew: an ordinary activity or a timer has come back, so that what was before it is in the history."""
+        """Reset the counters after a regular activity or timer, which proves that earlier results are recorded."""
         self._done = self._bytes = 0
         self._seconds = 0.0
         self._has_to_end = False
 
-    async def answer(self, waited: Awaitable[Told], *, name: str, here: bool) -> Told:
-        """Wait for an activity, which ran in the workflow task or not; its failure is an `ActivityError` either way."""
-        if here:
-            return await self._done_here(waited, name)
+    async def answer(self, handle: Awaitable[Told], *, name: str, local: bool) -> Told:
+        """Await a local or regular activity. Either kind fails with an `ActivityError`."""
+        if local:
+            return await self._done_here(handle, name)
         try:
-            told = await waited
+            result = await handle
         except ActivityError:
             self.has_ended()
             raise
         self.has_ended()
-        return told
+        return result
 
-    async def _done_here(self, waited: Awaitable[Told], name: str) -> Told:
+    async def _done_here(self, handle: Awaitable[Told], name: str) -> Told:
         self._done += 1
         try:
-            told = await waited
+            result = await handle
         except (ActivityError, ApplicationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._has_to_end = True
@@ -118,18 +110,18 @@ class QuickSteps:
                 raise activity_error(
                     name, "Activity task failed", RetryState.NON_RETRYABLE_FAILURE
                 ) from error
-            # Between two tries it comes as Python's own.
+            # Between attempts, cancellation arrives as asyncio.CancelledError.
             cause = CancelledError("Activity cancelled")
             raise activity_error(name, cause.message, RetryState.CANCEL_REQUESTED) from cause
-        self._bytes += len(to_json(told))
-        self._seconds += told.seconds if isinstance(told, StepAnswer) else 0
+        self._bytes += len(to_json(result))
+        self._seconds += result.seconds if isinstance(result, StepAnswer) else 0
         self._has_to_end |= self._done >= _MOST or self._bytes >= _BYTES
-        return told
+        return result
 
     def _may(self) -> bool:
         if self._is_chosen is None:
-            asks = QUICK_HERE in workflow.extern_functions() or workflow.unsafe.is_replaying()
-            self._is_chosen = asks and workflow.patched(_CHOICE)
+            requested = QUICK_HERE in workflow.extern_functions() or workflow.unsafe.is_replaying()
+            self._is_chosen = requested and workflow.patched(_CHOICE)
         return self._is_chosen and not self._has_to_end
 
 

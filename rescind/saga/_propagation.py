@@ -1,4 +1,4 @@
-"""How a saga gets from one run to the one that continues it, and what becomes of it if nobody enters it there."""
+"""Propagates a saga to continued runs and child workflows, and unwinds it if they never enter it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from rescind.saga._validation import size_of
 
 
 class HandOn(WorkflowOutboundInterceptor):
-    """Gives the next run the header, from wherever in the workflow it is asked for."""
+    """Adds the saga header to continue-as-new commands and child saga starts."""
 
     def continue_as_new(self, input: ContinueAsNewInput) -> NoReturn:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
@@ -41,58 +41,54 @@ class HandOn(WorkflowOutboundInterceptor):
 
 
 async def entered_or_undone(run: Callable[[], Awaitable[Any]]) -> Any:
-    """Run a workflow; a saga that was handed to it and that it ends without entering is undone.
+    """Run a workflow, and unwind an inherited saga if the workflow ends without entering it.
 
-    A child saga's workflow answers with its result and the steps that stand, and undoes them when it fails.
+    A child saga returns its result together with its applied steps, and undoes those steps if it fails.
     """
-    carried = handed_to_this_run()
-    if carried is None:
+    checkpoint = handed_to_this_run()
+    if checkpoint is None:
         return await run()
-    if carried.under is not None:
-        return await _as_a_part(run, carried)
+    if checkpoint.under is not None:
+        return await _as_a_part(run, checkpoint)
     return await _as_an_heir(run)
 
 
-async def _as_a_part(run: Callable[[], Awaitable[Any]], carried: EarlierRuns) -> ChildAnswer:
+async def _as_a_part(run: Callable[[], Awaitable[Any]], checkpoint: EarlierRuns) -> ChildAnswer:
     try:
         result = await (_in_a_saga(run) if workflow.info().workflow_type in PARTS else run())
-        answer = _answer(result)
-    except GeneratorExit:  # thrown away with its worker, outside of any workflow's loop
+        child_result = _answer(result)
+    except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise
-    except BaseException as error:  # whatever ends the workflow: `Saga` tells it from bugs and evictions
+    except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
         if saga := saga_of_this_workflow():
             await saga.undo_after(error)
         await _undo_if_not_entered(error)
         raise
-    if carried.steps:
+    if checkpoint.steps:
         await _undo_if_not_entered(_not_entered())
     saga = saga_of_this_workflow()
-    return answer.model_copy(update={"part": saga.part()}) if saga else answer
+    return child_result.model_copy(update={"part": saga.part()}) if saga else child_result
 
 
 def _answer(result: Any) -> ChildAnswer:
-    """What the saga around this one gets, but for the steps.
-
-    Raises:
-        ApplicationError: The result can't travel, so that neither workflow would ever end.
-    """
+    """Wrap the result for the parent. Fail if it is not serializable, which would block both workflows."""
     _refuse_formless(result)
-    answer = ChildAnswer(result=to_jsonable_python(result), part=EarlierRuns())
-    _refuse_formless(answer)
-    return answer
+    child_result = ChildAnswer(result=to_jsonable_python(result), part=EarlierRuns())
+    _refuse_formless(child_result)
+    return child_result
 
 
 def _refuse_formless(value: object) -> None:
     try:
         size_of(value)
-    except ValueError as why:
+    except ValueError as error:
         raise ApplicationError(
-            f"the workflow's result {why}; what it did is undone", type="ContractBroken", non_retryable=True
+            f"the workflow's result {error}; its steps are undone", type="ContractBroken", non_retryable=True
         ) from None
 
 
 async def _in_a_saga(run: Callable[[], Awaitable[Any]]) -> JsonValue:
-    """Run a workflow that knows of no saga as a part of one."""
+    """Run a `saga_part` workflow, which has no saga block of its own."""
     async with Saga() as saga:
         result = written(await run(), workflow.payload_converter())
         await saga.commit()
@@ -102,9 +98,9 @@ async def _in_a_saga(run: Callable[[], Awaitable[Any]]) -> JsonValue:
 async def _as_an_heir(run: Callable[[], Awaitable[Any]]) -> Any:
     try:
         result = await run()
-    except GeneratorExit:  # thrown away with its worker, outside of any workflow's loop
+    except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise
-    except BaseException as error:  # whatever ends the workflow: `Saga` tells it from bugs and evictions
+    except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
         await _undo_if_not_entered(error)
         raise
     await _undo_if_not_entered(_not_entered())
@@ -113,13 +109,13 @@ async def _as_an_heir(run: Callable[[], Awaitable[Any]]) -> Any:
 
 def _not_entered() -> SagaRefused:
     return SagaRefused(
-        "the run before has handed its saga to this one, which has not entered it: `async with Saga()` is "
-        "missing. So the saga can't be committed, and what it did is undone"
+        "this run inherited a saga from the previous run but never entered it, so the saga is undone. Enter `async "
+        "with Saga()` in every run"
     )
 
 
 def has_saga() -> bool:
-    """Whether this run has a saga: entered, or handed to it and not entered yet."""
+    """Return whether this run has entered or inherited a saga."""
     return saga_of_this_workflow() is not None or header_of_this_run() is not None
 
 

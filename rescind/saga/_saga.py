@@ -1,6 +1,6 @@
-"""The saga: steps are pushed on one stack, and one `finally` takes them back unless they are committed."""
+"""`Saga`: records steps on a stack and undoes them in a `finally` unless they are committed."""
 
-# Annotations are not put off here: Temporal reads those of the query in every run, and would compile them each time.
+# No `from __future__ import annotations`: Temporal would recompile the query's annotations in every run.
 
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
@@ -26,17 +26,11 @@ from rescind.saga._approvals import Gates, people_for
 from rescind.saga._child import Arg, Out, run_child
 from rescind.saga._concurrency import raise_if_evicted, undisturbed
 from rescind.saga._exit import Ending, Tell, ending, is_end_of_agent, raise_alone, seal, tell_failure
+from rescind.saga._failure_messages import raise_outcome
+from rescind.saga._savepoint import Mark, Savepoint, take_back_to, take_back_unclaimed
 from rescind.saga._state import Stack, handed_to_this_run
 from rescind.saga._step import in_words, last_part, raise_if_cancelled, take_effect
-from rescind.saga._unwind import (
-    Mark,
-    Savepoint,
-    raise_outcome,
-    take_back_to,
-    take_back_unclaimed,
-    unwind,
-    unwind_child,
-)
+from rescind.saga._unwind import unwind, unwind_child
 from rescind.saga._validation import (
     accepted,
     refuse_early_commit,
@@ -50,11 +44,10 @@ from rescind.saga._validation import (
 )
 
 QUERY = "rescind_report"
-"""The query that answers with the saga's report so far, while a worker lives."""
-
+"""The name of the query that returns the current `SagaReport`. It needs a running worker."""
 
 _INPUT = 2_000_000
-"""Bytes of a child workflow's input at most; Temporal refuses 2 MiB."""
+"""Temporal rejects payloads of 2 MiB."""
 
 
 class Saga:
@@ -66,34 +59,32 @@ class Saga:
         await saga.commit()
     ```
 
-    Leaving the block with a failure or a cancellation, or without a commit, undoes every step, last
-    first, and then raises: the cancellation itself when all is undone without residue, otherwise
-    `SagaUndone`, or `UndoIncomplete` when anything stands or may stand. A bug (an exception that
-    only fails the workflow task) undoes nothing: the workflow waits for the fixed code. Do all
-    that may fail inside the block; what fails after it finds a sealed saga.
+    If the block fails, is cancelled or exits without a commit, its steps are undone in reverse order. It then raises
+    `SagaUndone`, or `UndoIncomplete` if any effect may remain. A cancellation propagates if everything was undone
+    without residue. An exception that only fails the workflow task undoes nothing: the workflow waits for fixed code.
+    Keep all work that can fail inside the block, because the saga is sealed when the block exits.
 
-    A long saga calls `workflow.continue_as_new(...)` inside the block, between two steps: the saga is neither
-    sealed nor undone, and the next run's `async with Saga()` goes on with it.
+    A long saga can call `workflow.continue_as_new(...)` between two steps. The saga stays open, and the next run
+    resumes it with `async with Saga()`.
 
     Args:
-        approved: Names of irreversible tools that may run without asking anybody; the ledger's journal
-            records that they were approved by the workflow's input. Any other one waits until people have said
-            `approve` or `reject` by an Update; one of critical risk takes two different people. The same holds for
-            requests that say themselves that they destroy something for good (`Tool.loses_if`).
-        approval_within: How long people may take, and then how long their approval may wait until it is used; after
-            that the step has failed, and nothing of it was begun.
-        reference: What the business calls the case; those who are told of a failure get it.
-        tell: Activities that tell somebody when the saga has failed, also when all was undone. They run once
-            each, with a few retries, after the report is in the ledger; they never change the outcome.
-        once: Refuse to begin while another saga of this workflow id is done and stands, so that nothing is done twice
-            when the workflow is started again. It costs one activity. A child saga is a part of another, and begins.
-        undoable_only: Refuse the workflow's own calls of activities and child workflows that have no undo. Otherwise
-            they run as without a saga, and its report names them.
+        approved: Names of pre-approved tools; the journal records the pre-approval. Other irreversible steps, and
+            requests that match `Tool.loses_if`, wait for an `approve` or `reject` Update. A tool with critical risk
+            needs two different approvers.
+        approval_within: How long to wait for a decision, and how long an approval then stays valid. On expiry the step
+            fails without starting.
+        reference: A business reference, such as an order number, included in alerts and failure notices.
+        on_failure: Activities that receive a `FailureNotice` if the saga fails, even if it is fully undone. Each runs
+            once, with a few retries, after the report is stored. They never change the outcome.
+        tell: The earlier name of `on_failure`. Passing both raises `TypeError`.
+        once: Reject the saga if another with the same workflow ID has completed and was not undone. Costs one activity.
+            Ignored in a child saga.
+        undoable_only: Reject calls to activities and child workflows that have no undo. By default they run normally
+            and are listed in `SagaReport.beside`.
 
     Raises:
-        SagaRefused: On entry, when the workflow has a retry policy or a cron schedule (its runs would share
-            their keys), or has had a saga before; also when a run before has ended its saga, and where it may be
-            done `once` and stands already.
+        SagaRefused: On entry, if the workflow has a retry policy or cron schedule (its runs would share idempotency
+            keys), if this or a previous run already had a saga, or if `once` finds a completed saga.
     """
 
     def __init__(
@@ -102,26 +93,29 @@ class Saga:
         approved: Iterable[str] = (),
         approval_within: timedelta = timedelta(days=1),
         reference: str | None = None,
+        on_failure: Iterable[Tell] = (),
         tell: Iterable[Tell] = (),
         once: bool = False,
         undoable_only: bool = False,
     ) -> None:
+        if on_failure and tell:
+            raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
-        self._reference = None if reference is None else fit(str(reference))  # some give a number
-        self._tell, self._once = tuple(tell), once
-        self._stack = Stack(earlier=handed_to_this_run())
-        self._stack.reference = self._reference
-        self._gates = Gates(self._stack, approval_within)
-        self._stack.undoable_only |= undoable_only
+        self._reference = None if reference is None else fit(str(reference))  # callers may pass a number
+        self._tell, self._once = tuple(on_failure or tell), once
+        self._context = Stack(earlier=handed_to_this_run())
+        self._context.reference = self._reference
+        self._gates = Gates(self._context, approval_within)
+        self._context.undoable_only |= undoable_only
         self._left = self._has_read = False
         self._undone: SagaReport | None = None
         self._block: AbstractAsyncContextManager[Self] | None = None
 
     async def __aenter__(self) -> Self:
-        """Begin the saga; nothing is written, and only a saga that may be done `once` asks the ledger."""
+        """Open the saga. This writes nothing, and reads the ledger only if `once` is set."""
         refuse_unfit_workflow(had_saga=workflow.get_query_handler(QUERY) is not None)
-        if self._once and not workflow.info().continued_run_id and self._stack.under is None:
-            await refuse_repetition(self._stack)
+        if self._once and not workflow.info().continued_run_id and self._context.under is None:
+            await refuse_repetition(self._context)
         workflow.set_query_handler(QUERY, self.report)
         self._gates.listen()
         self._block = self._scope()
@@ -131,9 +125,9 @@ class Saga:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         """Seal or unwind."""
-        if kind is GeneratorExit:  # thrown away with its worker, perhaps after the block's own generator
+        if kind is GeneratorExit:  # garbage-collected with its worker; the generator may already be closed
             return None
-        assert self._block is not None  # noqa: S101  (entered before it is left)
+        assert self._block is not None  # noqa: S101  (set by __aenter__)
         return await self._block.__aexit__(kind, error, trace)
 
     @asynccontextmanager
@@ -146,56 +140,56 @@ class Saga:
     async def step(
         self, tool: Tool[Req, Res], request: Req, *, name: str | None = None, ask: bool = False
     ) -> Res:
-        """Do one step and push its record on the stack.
+        """Run a tool as a step of the saga.
 
         Args:
-            tool: The tool.
-            request: What it is asked to do.
-            name: The step's name; by default the tool's last part. Steps of one name are numbered.
-            ask: Wait for people's approval also where the tool can be undone, or is approved beforehand. One that
-                only reads asks nobody.
+            tool: The tool to run.
+            request: The tool's request.
+            name: The step name. Defaults to the last part of the tool name. Steps with the same name are numbered.
+            ask: Require approval even if the tool is reversible or pre-approved. Ignored for read-only tools.
 
         Returns:
-            The tool's result; from its lookup when the call's own answer was lost.
+            The tool's result, recovered by its lookup if the response was lost.
 
         Raises:
-            SagaRefused: The step was refused before anything was scheduled for it.
-            StepFailed: It did not succeed; its cause ends in the provider's own words. Also when people have rejected
-                it, or have not approved it in time: then nothing of it was begun.
-            SagaTakenOver: The saga belongs to somebody else now.
-            asyncio.CancelledError: The workflow was asked to cancel; the step has settled before that.
+            SagaRefused: The step was rejected before anything was scheduled.
+            StepFailed: The step failed, or never started because its approval was rejected or expired.
+            SagaTakenOver: This run no longer owns the saga.
+            asyncio.CancelledError: The workflow was cancelled. The step is settled first.
         """
-        people = people_for(tool, request)
+        approvers = people_for(tool, request)
         if not tool.read_only:
-            await take_back_unclaimed(self._stack, before="a-step")
-            await self._stack.quick.hear(surely=people > 0)
+            await take_back_unclaimed(self._context, before="a-step")
+            await self._context.quick.hear(force=approvers > 0)
         name = name or last_part(tool.name)
-        plain = await accepted(self._stack, tool, request, name)
+        request_json = await accepted(self._context, tool, request, name)
         summary = in_words(tool.name, request)
         if tool.read_only:
             self._has_read = True
-            order = self._stack.order_of(name, tool.name)
-            with self._stack.outbox.sent():
-                answer = await _step_activities.read(
-                    tool, ForwardOrder(**order.model_dump(), request=plain), summary
+            ref = self._context.order_of(name, tool.name)
+            with self._context.outbox.sent():
+                step_result = await _step_activities.read(
+                    tool, ForwardOrder(**ref.model_dump(), request=request_json), summary
                 )
-            return tool.result_type.model_validate_json(to_json(answer.result))
-        asked = ask or (people > 0 and tool.name not in self._approved)
-        if asked:
+            return tool.result_type.model_validate_json(to_json(step_result.result))
+        needs_approval = ask or (approvers > 0 and tool.name not in self._approved)
+        if needs_approval:
             self._gates.refuse_deaf(tool.name)
-        if people:
+        if approvers:
             raise_if_cancelled()
-        record = self._stack.push(name, tool.name, summary, request=plain, reversal=reversal_of(tool))
-        approval = "pre-approved in the workflow's input" if people and not asked else None
-        if tool.stands(plain) and not asked:
-            approval = "its own request says that it is to stand"
-        with self._stack.running(record):
-            if asked:
-                await self._gates.wait(record, risk=tool.risk, people=people or 1)
+        record = self._context.push(
+            name, tool.name, summary, request=request_json, reversal=reversal_of(tool)
+        )
+        approval = "pre-approved in the workflow's input" if approvers and not needs_approval else None
+        if tool.stands(request_json) and not needs_approval:
+            approval = "the request marks its effect as permanent"
+        with self._context.running(record):
+            if needs_approval:
+                await self._gates.wait(record, risk=tool.risk, people=approvers or 1)
                 raise_if_cancelled()
-                await sendable(self._stack, tool.name, plain)
-            with self._stack.outbox.sent():
-                await take_effect(self._stack, tool, record, approval=approval, asked=asked)
+                await sendable(self._context, tool.name, request_json)
+            with self._context.outbox.sent():
+                await take_effect(self._context, tool, record, approval=approval, asked=needs_approval)
             raise_if_cancelled()
             return tool.result_type.model_validate_json(to_json(record.result))
 
@@ -207,51 +201,59 @@ class Saga:
         name: str | None = None,
         id: str | None = None,  # noqa: A002  (Temporal's own parameter name)
     ) -> Out:
-        """Run another workflow whose saga is a part of this one: one commit, and one undo in reverse order.
+        """Run a child workflow whose steps are committed or undone together with this saga.
 
-        Its steps are undone with this saga's, also after it has completed. Its own `commit` seals nothing by
-        itself. When it fails it undoes its part first, and then fails.
+        The child's steps can be undone even after it has completed, and its own `commit` seals nothing. A failing child
+        undoes its steps before it fails.
 
         Args:
-            run: The workflow's run method; its worker has the plugin, too.
+            run: The workflow's run method. Its worker must also use the plugin.
             arg: The workflow's input.
-            name: The step's name; by default the workflow's. Steps of one name are numbered.
-            id: The workflow's id; by default this workflow's and the step's, joined by '/'.
+            name: The step name. Defaults to the workflow type. Steps with the same name are numbered.
+            id: The child's workflow ID. Defaults to this workflow's ID and the step name, joined by '/'.
 
         Raises:
-            SagaRefused: It was refused before anything was scheduled for it.
-            StepFailed: It has failed. Only where nothing of it is left (`absent`) this saga may go on.
-            SagaTakenOver: The saga belongs to somebody else now.
-            asyncio.CancelledError: The workflow was asked to cancel; the child has closed before that.
+            SagaRefused: The child was rejected before anything was scheduled.
+            StepFailed: The child failed. This saga can continue only if `absent` is True.
+            SagaTakenOver: This run no longer owns the saga.
+            asyncio.CancelledError: The workflow was cancelled. The child closes first.
         """
-        await take_back_unclaimed(self._stack, before="a-step")
-        refuse_step(self._stack, str(name or "a child saga"))
-        refuse_name(self._stack, name or "")
-        refuse_id(id or "")
-        await sendable(self._stack, str(name or "a child saga"), arg, limit=_INPUT)
-        return await run_child(self._stack, run, arg, name=name, id=id)
+        return await self._run_child(run, arg, name, id)
+
+    async def _run_child(
+        self,
+        run: Callable[[Any, Arg], Awaitable[Out]] | str,
+        arg: Arg,
+        name: str | None,
+        child_id: str | None,
+    ) -> Out:
+        await take_back_unclaimed(self._context, before="a-step")
+        refuse_step(self._context, str(name or "a child saga"))
+        refuse_name(self._context, name or "")
+        refuse_id(child_id or "")
+        await sendable(self._context, str(name or "a child saga"), arg, limit=_INPUT)
+        return await run_child(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
-        """Say that the saga is done: at the end of its block it is sealed instead of undone.
+        """Mark the saga as successful, so that it is sealed instead of undone when the block exits.
 
-        A step that had taken effect and has failed all the same, or was not waited for, is undone before.
+        Steps that took effect but failed or were cancelled are undone first.
 
         Args:
-            final: It stands from the end of its block on, whatever becomes of the rest of the workflow. Otherwise it
-                is undone where the workflow fails after its block, or is terminated. In a child saga the one around it
-                decides.
+            final: Keep the effects even if the workflow fails or is terminated after the block, which by default undoes
+                them. In a child saga, the parent's commit decides.
 
         Raises:
-            SagaRefused: A step is still running, or is not proven to stand or to be absent.
-            asyncio.CancelledError: The workflow was asked to cancel; everything is undone.
+            SagaRefused: A step is still running or has an unknown outcome.
+            asyncio.CancelledError: The workflow was cancelled, so the saga will be undone.
         """
         raise_if_cancelled()
-        await take_back_unclaimed(self._stack, before="a-commit")
-        refuse_early_commit(self._stack)
-        self._stack.committed, self._stack.final = True, final
+        await take_back_unclaimed(self._context, before="a-commit")
+        refuse_early_commit(self._context)
+        self._context.committed, self._context.final = True, final
 
     def savepoint(self) -> Savepoint:
-        """A part of the saga that is undone by itself when a failure leaves it, so that another way can be tried.
+        """Return a block that undoes only its own steps on failure, so that the saga can try an alternative.
 
         ```python
         try:
@@ -262,124 +264,120 @@ class Saga:
             seat = await saga.step(BOOK_TRAIN, ...)
         ```
         """
-        return Savepoint(self._stack)
+        return Savepoint(self._context)
 
     def mark(self) -> Mark:
-        """The point where the saga is now, for `undo_to`.
+        """Return the saga's current position, for `undo_to`.
 
-        Unlike a savepoint it is no block: who decides later what is to be kept, such as a model, can go back to it.
+        Unlike a savepoint, a mark needs no block, so a caller such as an LLM agent can decide later what to keep.
         """
-        return Mark(len(self._stack.records))
+        return Mark(len(self._context.records))
 
     async def undo_to(self, mark: Mark) -> list[str]:
-        """Undo every step that was begun after the mark, last first; the saga goes on from there.
+        """Undo the steps started after `mark` in reverse order, and keep the saga open.
 
         Returns:
-            The steps that were undone, newest first.
+            The undone steps, newest first.
 
         Raises:
-            RollbackIncomplete: One of them could not be undone. Every further step and the commit are refused.
-            asyncio.CancelledError: The workflow was asked to cancel meanwhile.
+            RollbackIncomplete: A step could not be undone. Further steps and the commit are rejected.
+            asyncio.CancelledError: The workflow was cancelled during the rollback.
         """
-        refuse_step(self._stack, "undo_to")
-        return [record.step for record in await take_back_to(self._stack, mark)]
+        refuse_step(self._context, "undo_to")
+        return [record.step for record in await take_back_to(self._context, mark)]
 
     def report(self) -> SagaReport:
-        """What the saga has done so far, or what became of it; the answer to the query `rescind_report`."""
-        return self._undone or self._stack.report(Outcome.RUNNING)
+        """Return the saga's current report. This method also handles the `rescind_report` query."""
+        return self._undone or self._context.report(Outcome.RUNNING)
 
     def hand_on(self) -> Payload | None:
-        """What the next run has to know, for `workflow.continue_as_new`; None when the saga has ended.
+        """Return the checkpoint header for continue-as-new, or None if the saga has ended. Called by the plugin.
 
         Raises:
-            SagaRefused: The workflow can't continue as new now. The saga stays as it is.
-            asyncio.CancelledError: The workflow was asked to cancel, which the next run would not hear of.
+            SagaRefused: The workflow cannot continue as new at this point. The saga is unchanged.
+            asyncio.CancelledError: The workflow has a cancellation request, which the next run would not receive.
         """
-        if self._left and self._stack.under is None:
+        if self._left and self._context.under is None:
             return None
         raise_if_cancelled()
-        refuse_lossy_continuation(self._stack)
-        header = self._stack.handed_on().payload()
-        self._stack.stopped = "the workflow has continued as new"
+        refuse_lossy_continuation(self._context)
+        header = self._context.handed_on().payload()
+        self._context.stopped = "the workflow has continued as new"
         return header
 
     async def _leave(self, error: BaseException | None) -> None:
-        """Seal what is committed, take back what has failed; leave bugs, evictions and continued runs alone."""
-        if isinstance(error, GeneratorExit):  # thrown away with its worker, outside of any workflow's loop
+        """Seal a committed saga or unwind a failed one. Do nothing on a bug, an eviction or continue-as-new."""
+        if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
             return
         raise_if_evicted()
-        end = ending(error, committed=self._stack.committed)
-        if end is Ending.SEAL:
-            end = await undisturbed(self._end())
-        if isinstance(end, Ending):
+        action = ending(error, committed=self._context.committed)
+        if action is Ending.SEAL:
+            action = await undisturbed(self._end())
+        if isinstance(action, Ending):
             self._left = True
             raise_alone(error)
             return
-        self._stack.closed = True
-        report = self._undone = await undisturbed(self._unwind(end))
+        self._context.closed = True
+        report = self._undone = await undisturbed(self._unwind(action))
         self._left = True
         await undisturbed(tell_failure(self._tell, self._reference, report))
-        if report.outcome is Outcome.UNDONE and error is end and self._is_unchanged(end):
-            return  # the workflow's callers see the error that they saw without a saga
-        raise_outcome(report, end, error)
+        if report.outcome is Outcome.UNDONE and error is action and self._is_unchanged(action):
+            return  # callers see the same error as without a saga
+        raise_outcome(report, action, error)
 
     @property
     def takes_steps(self) -> bool:
-        """Whether the workflow is in its block."""
+        """Whether the saga block has not yet exited."""
         return not self._left
 
     def is_done_at(self, queue: str, step: str) -> None:
-        """Let a step be settled and undone by the workers that do it."""
-        for record in self._stack.records:
+        """Record the task queue that runs a step, so that it is settled and undone there. Called by the plugin."""
+        for record in self._context.records:
             if record.step == step and record.reversal:
                 record.reversal = record.reversal.model_copy(update={"queue": queue})
 
     def run_beside(self, name: str) -> None:
-        """Name an activity or workflow without an undo in the saga's report, or refuse it.
-
-        Raises:
-            SagaRefused: The saga takes only what can be undone.
-        """
-        if self._stack.undoable_only:
+        """Record an activity or child workflow that has no undo. Raise `SagaRefused` if `undoable_only` is set."""
+        if self._context.undoable_only:
             raise SagaRefused(
-                f"{name} was refused: it has no undo here, and this saga takes only what can be undone; nothing of it "
-                "was done. Declare its undo by `undoable`, or call it after the saga's block"
+                f"{name} was not started: it has no undo, and this saga sets undoable_only. Declare its undo with "
+                "`undoable`, or call it after the saga block"
             )
-        self._stack.ran_beside([name])
+        self._context.ran_beside([name])
 
     def _is_unchanged(self, error: BaseException) -> bool:
-        """Whether the saga is made of calls that stayed as they were without one, so that its error stays, too."""
-        if self._stack.under is not None or isinstance(error, StepFailed) or is_end_of_agent(error):
+        """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
+        if self._context.under is not None or isinstance(error, StepFailed) or is_end_of_agent(error):
             return False
-        tools = [record.tool for record in self._stack.records if not record.is_saga]
-        by_a_call = isinstance(error, ActivityError | ChildWorkflowError)
+        tools = [record.tool for record in self._context.records if not record.is_saga]
+        is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
         made_no_step = not (tools or self._has_read)
-        return are_unchanged_calls(tools) or (made_no_step and by_a_call and bool(UNDOABLE))
+        return are_unchanged_calls(tools) or (made_no_step and is_call_error and bool(UNDOABLE))
 
     def part(self) -> EarlierRuns:
-        """Which steps of a child saga stand, for the saga around it."""
-        return self._stack.handed_on()
+        """Return a child saga's checkpoint for its parent. Called by the plugin."""
+        return self._context.handed_on()
 
     async def undo_after(self, error: BaseException) -> None:
-        """Undo a child saga that was left well, whose workflow has failed after it; then raise as its block would."""
-        end = ending(error, committed=False)
-        if isinstance(end, Ending) or not self._left or self._stack.closed:
+        """Unwind a child saga whose workflow failed after the block, and raise the outcome. Called by the plugin."""
+        action = ending(error, committed=False)
+        if isinstance(action, Ending) or not self._left or self._context.closed:
             return
-        self._stack.closed = True
-        raise_outcome(await undisturbed(self._unwind(end)), end, error)
+        self._context.closed = True
+        raise_outcome(await undisturbed(self._unwind(action)), action, error)
 
     async def _unwind(self, error: BaseException) -> SagaReport:
-        return await (unwind if self._stack.under is None else unwind_child)(self._stack, error)
+        return await (unwind if self._context.under is None else unwind_child)(self._context, error)
 
     async def _end(self) -> Ending | BaseException:
-        """Seal a saga of its own; a child saga is sealed with its root."""
-        if self._stack.under is None:
-            return await seal(self._stack)
-        self._stack.show("done, as a part of another saga")
+        """Seal a root saga. A child saga is sealed with its root."""
+        if self._context.under is None:
+            return await seal(self._context)
+        self._context.show("done, as a child saga")
         return Ending.LEAVE
 
 
 def saga_of_this_workflow() -> Saga | None:
-    """The saga that this run has entered, whichever task asks; its query is what a workflow has one of."""
+    """Return the saga that this workflow run has entered, or None. Works in any task or handler."""
     owner = getattr(cast("object", workflow.get_query_handler(QUERY)), "__self__", None)
     return owner if isinstance(owner, Saga) else None

@@ -1,4 +1,4 @@
-"""How a saga's activities are scheduled from a workflow, and Rescind's own ones."""
+"""Starts regular and local activities with Rescind's IDs, summaries and cancellation behaviour."""
 
 from __future__ import annotations
 
@@ -14,51 +14,50 @@ from rescind.protocol._activity_spec import Asked, Errand, Told, heartbeat_timeo
 from rescind.protocol._keys import fitting_activity_id
 
 _LONG_WAIT = timedelta(seconds=1)
-"""A wait between two attempts that is longer ends the workflow task in which they are made."""
-
+"""A longer retry backoff uses a timer, which ends the workflow task."""
 
 SHORT_IDS = "rescind-short-ids"
-"""Patches the runs that have used ids of more than 255 bytes: their server takes them, and their history has them."""
+"""Older runs may have IDs over 255 bytes in their history, and must keep them on replay."""
 
 
-def id_of_activity(whole: str) -> str:
-    """The id under which an activity for a step is scheduled."""
-    fitting = fitting_activity_id(whole)
-    return fitting if fitting == whole or workflow.patched(SHORT_IDS) else whole
+def id_of_activity(full_id: str) -> str:
+    """Return the activity ID, shortened unless the run predates short IDs."""
+    short_id = fitting_activity_id(full_id)
+    return short_id if short_id == full_id or workflow.patched(SHORT_IDS) else full_id
 
 
 def start(
     name: str,
-    order: object,
-    answer: type[Told] | None,
+    params: object,
+    result_type: type[Told] | None,
     activity_id: str | None,
-    words: str,
+    summary: str,
     *,
     within: timedelta,
     retries: RetryPolicy,
-    here: bool = False,
+    local: bool = False,
     is_waited_for: bool = True,
-    **elsewhere: Any,
+    **regular_options: Any,
 ) -> ActivityHandle[Told]:
-    """Schedule an activity: `here`, in the workflow task, or on a queue, with the options that only such a one has."""
-    waits = ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
+    """Start a regular or local activity. `regular_options` are ignored for a local one."""
+    wait = ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
     options: dict[str, Any] = {
-        "result_type": answer,
+        "result_type": result_type,
         "activity_id": activity_id and id_of_activity(activity_id),
-        "summary": short(words),
+        "summary": short(summary),
         "start_to_close_timeout": within,
         "retry_policy": retries,
-        "cancellation_type": waits if is_waited_for else ActivityCancellationType.TRY_CANCEL,
+        "cancellation_type": wait if is_waited_for else ActivityCancellationType.TRY_CANCEL,
     }
-    if here:
-        return workflow.start_local_activity(name, order, local_retry_threshold=_LONG_WAIT, **options)
-    return workflow.start_activity(name, order, **options, **elsewhere)
+    if local:
+        return workflow.start_local_activity(name, params, local_retry_threshold=_LONG_WAIT, **options)
+    return workflow.start_activity(name, params, **options, **regular_options)
 
 
-def activity_error(name: str, words: str, state: RetryState) -> ActivityError:
-    """The error that a workflow gets of an activity, where Temporal itself raises another one or none."""
+def activity_error(name: str, message: str, state: RetryState) -> ActivityError:
+    """Build an `ActivityError` for cases in which the SDK raises another error or none."""
     return ActivityError(
-        words,
+        message,
         scheduled_event_id=0,
         started_event_id=0,
         identity="",
@@ -69,29 +68,29 @@ def activity_error(name: str, words: str, state: RetryState) -> ActivityError:
 
 
 def start_errand(
-    errand: Errand[Asked, Told],
-    order: Asked,
+    spec: Errand[Asked, Told],
+    params: Asked,
     activity_id: str | None,
-    words: str,
+    summary: str,
     *,
     queue: str | None = None,
     within: timedelta | None = None,
-    here: bool = False,
+    local: bool = False,
     **options: Any,
 ) -> ActivityHandle[Told]:
-    """Schedule one of them, on a queue, on the workflow's own, or `here`, in the workflow task."""
-    within = within or errand.within
+    """Start an internal activity from its spec. `queue` defaults to the workflow's task queue."""
+    within = within or spec.within
     return start(
-        errand.name,
-        order,
-        errand.answer,
+        spec.name,
+        params,
+        spec.answer,
         activity_id,
-        words,
+        summary,
         within=within,
-        retries=errand.tries,
-        here=here,
-        is_waited_for=errand.is_waited_for,
+        retries=spec.tries,
+        local=local,
+        is_waited_for=spec.is_waited_for,
         task_queue=queue,
-        heartbeat_timeout=heartbeat_timeout(within) if errand.beats else None,
+        heartbeat_timeout=heartbeat_timeout(within) if spec.beats else None,
         **options,
     )

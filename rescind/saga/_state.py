@@ -1,13 +1,12 @@
-"""A saga's stack: the records of its steps, newest last, and the parts of it that are undone by themselves."""
+"""The mutable workflow-side state of a saga and its savepoints."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
 from collections import Counter
-from collections.abc import Iterable
-from contextlib import AbstractContextManager
-from types import TracebackType
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager
 from typing import Self
 
 from pydantic import JsonValue
@@ -36,27 +35,26 @@ from rescind.saga._ui_details import details_of_this_run
 
 
 def handed_to_this_run() -> EarlierRuns | None:
-    """What the run before, or the saga around this one, handed to this run; None where nobody did."""
+    """Return the checkpoint from the previous run or the parent saga, if any."""
     header = header_of_this_run()
     return None if header is None else EarlierRuns.model_validate_json(header.data)
 
 
 def header_of_this_run() -> Payload | None:
-    """The header as it came; one of a workflow that no other workflow has started is none of ours."""
+    """Return the saga header. It is ignored unless a previous run or a parent workflow started this run."""
     info = workflow.info()
     return info.headers.get(HEADER) if info.continued_run_id or info.parent else None
 
 
 class Part:
-    """Steps of one saga that are undone together, without the rest.
+    """The steps started within one savepoint.
 
-    A step belongs to the block in whose task it runs, or in a task that was made there; so a branch that
-    runs beside it belongs to another part.
+    A step belongs to the scope if it runs in the block's task or in a task created inside the block.
 
     Attributes:
-        records: The records of its steps, those of inner parts included.
-        undone: True once it is being undone; no step is started in it any more.
-        left: True once its block was left well; steps that come later belong to the part around it.
+        records: The scope's steps, including those of nested scopes.
+        rolled_back: True once the rollback has begun. No further step may start in the scope.
+        exited: True once the block has exited without a rollback. Later steps belong to the outer scope.
     """
 
     def __init__(self) -> None:
@@ -66,19 +64,19 @@ class Part:
         self.outer = current_part()
 
     def push(self, record: Record) -> None:
-        """Count a step among this part's, and those of the parts around it."""
+        """Add a step to this scope and all outer scopes."""
         self.records.append(record)
         if self.outer:
             self.outer.push(record)
 
     @property
     def is_undone(self) -> bool:
-        """Whether this part, or one around it, is being undone."""
+        """Whether a rollback of this scope or an outer scope has begun."""
         return self.undone or self.is_in_undone
 
     @property
     def is_in_undone(self) -> bool:
-        """Whether a part around this one is being undone, and this one with it."""
+        """Whether a rollback of an outer scope has begun."""
         return self.outer is not None and self.outer.is_undone
 
 
@@ -86,52 +84,49 @@ _current: contextvars.ContextVar[Part | None] = contextvars.ContextVar("rescind_
 
 
 def current_part() -> Part | None:
-    """The part that a step belongs to which is started here."""
-    part = _current.get()
-    while part is not None and part.left:
-        part = part.outer
-    return part
+    """Return the current task's innermost scope that has not exited."""
+    scope = _current.get()
+    while scope is not None and scope.left:
+        scope = scope.outer
+    return scope
 
 
-def enter(part: Part | None) -> None:
-    """Make this the part of what the current task does from here on."""
-    _current.set(part)
+def enter(scope: Part | None) -> None:
+    """Set the savepoint scope of the current task."""
+    _current.set(scope)
 
 
 def is_undone_here() -> bool:
-    """Whether the part in which the caller runs is being undone."""
-    part = current_part()
-    return part is not None and part.is_undone
+    """Return whether a rollback of the caller's scope has begun."""
+    scope = current_part()
+    return scope is not None and scope.is_undone
 
 
 _STANDS = frozenset({RecordState.APPLIED, RecordState.UNDOING})
 
 
 class Stack:
-    """A saga's records, newest last; a list, since the order is the point.
+    """A saga's stack of step records and the state shared by the code that runs and undoes them.
 
     Attributes:
-        records: The records of this run.
-        earlier: What the runs before this one have handed on.
-        beyond: How many steps there are that have no record here.
-        parts: What the child sagas that have ended well have left standing, by their steps.
-        saga: Workflow id and first execution run id, joined by '/'; the same after a reset.
-        epoch: 0 for the workflow that started the saga.
-        whole: False while only a part of a committed saga is undone.
-        committed: True once the workflow has said that the saga is done.
-        final: Whether it is done whatever becomes of the workflow after its block.
-        closed: True once nothing may be pushed any more.
-        in_flight: What the steps wait for.
-        outbox: What they ask for in one workflow task.
-        quick: Which of them run in the workflow task itself.
-        task_queue: Where the workers poll that know the saga's tools; None where that is not known any more.
-        reference: What the business calls the case, for the people whom a reconciliation alerts.
-        undoing: Held while the saga, or a part of it, is being undone: one at a time.
-        points: Savepoints whose blocks have not been left, in any branch.
-        beside: The activities without an undo that the workflow has called in the saga's block.
-        undoable_only: Whether such calls are refused.
-        stopped: Why the saga can only be undone from here on; None while it may go on.
-        shown: Whether the Web UI's list can say what the saga is; known once it is being undone.
+        records: This run's steps, newest last.
+        inherited: The checkpoint from earlier runs or the parent.
+        unlisted_counts: Counts of the steps that are not in `records`.
+        child_checkpoints: The checkpoints of completed child sagas, by step.
+        saga: The saga ID, `workflow_id/first_execution_run_id`. It survives a reset.
+        epoch: The ownership epoch; 0 for the workflow that started the saga.
+        is_full_undo: False if an unwind covers only a child saga or some steps of a committed saga.
+        committed: True once the workflow has called `commit`.
+        final: Whether the commit holds even if the workflow fails after the block.
+        closed: True once no more steps may be added.
+        task_queue: The task queue that has the saga's tools, or None if unknown.
+        reference: The business reference for alerts.
+        undo_lock: Serializes unwinds and partial rollbacks.
+        open_savepoints: The number of open savepoint blocks in all tasks.
+        untracked_calls: Activities and child workflows that ran in the block without an undo.
+        undoable_only: Whether untracked calls are rejected.
+        stop_reason: Why the saga cannot continue, or None.
+        has_state_attribute: Whether the namespace has `RescindState`. Known after an approval request or unwind begins.
     """
 
     def __init__(self, *, earlier: EarlierRuns | None = None) -> None:
@@ -164,15 +159,15 @@ class Stack:
     def taken_over(
         cls, saga: str, epoch: int, records: list[Record], *, whole: bool, queue: str | None
     ) -> Self:
-        """The stack of another workflow's saga, as the ledger knows it; nothing is pushed on it."""
-        stack = cls()
-        stack.saga, stack.epoch, stack.whole, stack.task_queue = saga, epoch, whole, queue
-        stack.records, stack.closed = records, True
-        return stack
+        """Build a closed context for another workflow's saga from its ledger records."""
+        context = cls()
+        context.saga, context.epoch, context.whole, context.task_queue = saga, epoch, whole, queue
+        context.records, context.closed = records, True
+        return context
 
     @property
     def under(self) -> PlaceInRoot | None:
-        """Where the saga has its place in another; None for one of its own."""
+        """The position in the root saga, or None if this is the root."""
         return self.earlier.under
 
     def push(
@@ -195,89 +190,97 @@ class Stack:
             started=workflow.now(),
         )
         self.records.append(record)
-        if part := current_part():
-            part.push(record)
+        if scope := current_part():
+            scope.push(record)
         self.show("running")
         return record
 
     def turn(self, record: Record, state: RecordState, *, error: str | None = None) -> None:
-        """Change a record's state and show it."""
+        """Change a step's state and update the Web UI details."""
         record.state, record.ended = state, workflow.now()
         record.error = error or record.error
         self.show("being undone" if self.closed else "running")
 
     def order(self, record: Record) -> EffectOrder:
-        """The address of a record's effect."""
+        """Return the reference that identifies a step to activities."""
         return EffectOrder(
             saga=self.saga, epoch=self.epoch, step=record.step, seq=record.seq, tool=record.tool
         )
 
     def order_of(self, name: str, tool: str) -> EffectOrder:
-        """An address for a read-only step, which has no record."""
+        """Allocate a reference for a read-only step, which has no record."""
         step = self._step + self._numbered(name)
         return EffectOrder(saga=self.saga, epoch=self.epoch, step=step, seq=(), tool=tool)
 
     def survey_order(self) -> SurveyOrder:
-        """The question what stands of the saga."""
+        """Build the input of the activity that begins the unwind."""
         return SurveyOrder(saga=self.saga, epoch=self.epoch, expected=self.handed_on())
 
     def key_of(self, name: str) -> str:
-        """The key of a step of this name, but for its number."""
+        """Return the effect key for a step name, without the step number."""
         return f"{self.saga}/{self._step}{name}"
 
     def standing_keys(self) -> list[str]:
-        """The keys of all steps that took effect and stand, those of earlier runs and of child sagas included."""
+        """Return the keys of all applied steps, including those of earlier runs and child sagas."""
         return [f"{self.saga}/{step}" for step in self.handed_on().standing()]
 
     def unclaimed(self) -> list[Record]:
-        """The steps that stand although the workflow was told that it does not have them, those being undone too."""
+        """Return the steps that are applied or being undone although their caller received an error."""
         return [record for record in self._given_up if record.state in _STANDS]
 
     def unsettled(self) -> list[str]:
-        """The steps that are running, or of which it is not known that they stand or are absent."""
+        """Return the steps that are throttled, running, or not known to be applied or absent."""
         running = [record.step for record in self.records if not record.settled or record.running]
         return [*running, *self.outbox.waiting]
 
     def handed_on(self) -> EarlierRuns:
-        """What the run that continues this one has to know."""
+        """Build the checkpoint for the next run or the parent saga."""
         start = len(self._step)
         records = (record.model_copy(update={"step": record.step[start:]}) for record in self.records)
-        parts = {step[start:]: part for step, part in self.parts.items()}
-        return self.earlier.and_then(self._numbers, records, parts, self.beside)
+        children = {step[start:]: checkpoint for step, checkpoint in self.parts.items()}
+        return self.earlier.and_then(self._numbers, records, children, self.beside)
 
     def ran_beside(self, names: Iterable[str]) -> None:
-        """Note activities and workflows that have run in the saga's block and have no undo."""
+        """Record activities and child workflows that ran in the saga block without an undo."""
         self.beside += [name for name in dict.fromkeys(names) if name not in self.beside]
 
-    def running(self, record: Record) -> AbstractContextManager[None]:
-        """Mark a record as one whose activity may still change it; after an error it is unclaimed."""
-        return _Running(record, self._given_up)
+    @contextmanager
+    def running(self, record: Record) -> Generator[None]:
+        """Mark a step as running during the block, and as abandoned if the block raises."""
+        record.running = True
+        try:
+            yield
+        except BaseException:
+            self._given_up.append(record)
+            raise
+        finally:
+            record.running = False
 
     def newest_first(self) -> list[Record]:
-        """The records in the order of undoing: last started, first undone."""
+        """Return the records in undo order: last started, first undone."""
         return newest_first(self.records)
 
     def show(self, headline: str) -> None:
-        """Let this stack be the workflow's current details, which the Web UI shows while a worker lives."""
+        """Show the step table under this headline in the workflow's current details."""
         self._headline = headline
         if details := details_of_this_run.get():
             details.make = self._shown
 
     @property
     def is_listed(self) -> bool:
-        """Whether the Web UI's list says what the saga is: the namespace has the search attribute for it."""
+        """Whether this run may set the `RescindState` search attribute."""
         return self.shown and workflow.patched(LISTS)
 
-    def list_as(self, what: Shown) -> None:
-        """Let the Web UI's list say what the saga is."""
+    def list_as(self, value: Shown) -> None:
+        """Set the `RescindState` search attribute if it is available."""
         if self.is_listed:
-            workflow.upsert_search_attributes([STATE.value_set(what)])
+            workflow.upsert_search_attributes([STATE.value_set(value)])
 
     def _shown(self) -> str:
         return "\n".join(self.table(self._headline))
 
     def table(self, headline: str) -> list[str]:
-        """The records as the lines of a Markdown table."""
+        """Render the steps as the lines of a Markdown table."""
         return _ui_details.details(headline, self.records, self.beyond)
 
     def report(
@@ -288,7 +291,7 @@ class Stack:
         error: str | None = None,
         unwound: bool = False,
     ) -> SagaReport:
-        """The saga's report as of now."""
+        """Build a report of the saga's current state."""
         listed = worth_listing(self.records, REPORTED, first=(failed_at or "",))
         counts = self.counts()
         return SagaReport(
@@ -302,24 +305,9 @@ class Stack:
         )
 
     def counts(self) -> Counts:
-        """How many steps there are of which kind, with those that have no record here."""
+        """Count the steps by status, including those not in `records`."""
         return counted(self.records) + self.beyond
 
     def _numbered(self, name: str) -> str:
         self._numbers[name] += 1
         return f"{name}#{self._numbers[name]}"
-
-
-class _Running(AbstractContextManager[None]):
-    def __init__(self, record: Record, given_up: list[Record]) -> None:
-        self._record, self._given_up = record, given_up
-
-    def __enter__(self) -> None:
-        self._record.running = True
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._record.running = False
-        if error is not None:
-            self._given_up.append(self._record)

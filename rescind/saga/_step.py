@@ -1,4 +1,4 @@
-"""One step of a saga: schedule it, and settle it when its answer does not say what happened."""
+"""Runs one step, and settles it (determines whether it took effect) if its activity fails ambiguously."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from rescind.saga._state import Stack
 
 
 def raise_if_cancelled() -> None:
-    """Raise a cancellation that the SDK dropped because the activity succeeded all the same.
+    """Raise a cancellation that the SDK dropped because the activity succeeded anyway.
 
-    It is the workflow's, or that of the calling task: by a time limit, or by a task group in which another has failed.
+    This covers cancellation of the workflow and of the calling task, for example by a timeout or a task group.
     """
     if workflow.cancellation_reason() is not None:
         raise asyncio.CancelledError(workflow.cancellation_reason())
@@ -33,112 +33,112 @@ def raise_if_cancelled() -> None:
 
 
 async def take_effect(
-    stack: Stack, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
+    context: Stack, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
 ) -> None:
-    """Run a step's forward activity and turn its record by what is known afterwards.
+    """Run a step's forward activity and record the outcome.
 
     Raises:
-        StepFailed: It did not succeed; the record is absent or in doubt, or its result can't be used.
-        SagaTakenOver: The ledger says that this run may not go on.
-        asyncio.CancelledError: It was cancelled, and has settled.
+        StepFailed: The step is absent or in doubt, or its result is unusable.
+        SagaTakenOver: This run no longer owns the saga.
+        asyncio.CancelledError: The step was cancelled and has been settled.
     """
-    order = ForwardOrder(
-        **stack.order(record).model_dump(), request=record.request, approval=approval, asked=asked
+    params = ForwardOrder(
+        **context.order(record).model_dump(), request=record.request, approval=approval, asked=asked
     )
-    here = stack.quick.take(tool)
-    handle = _step_activities.forward(tool, record, order, here=here)
+    local = context.quick.take(tool)
+    handle = _step_activities.forward(tool, record, params, local=local)
     try:
-        answer = await stack.quick.answer(
-            stack.in_flight.answer(record.step, handle), name=tool.name, here=here
+        result = await context.quick.answer(
+            context.in_flight.answer(record.step, handle), name=tool.name, local=local
         )
     except ActivityError as error:
-        await _failed(stack, record, error)
+        await _failed(context, record, error)
     else:
-        _applied(stack, record, answer)
+        _applied(context, record, result)
 
 
-async def settle(stack: Stack, record: Record) -> StepAnswer:
-    """Settle a record that is `intended`, and turn it by the answer."""
+async def settle(context: Stack, record: Record) -> StepAnswer:
+    """Determine whether an `intended` step took effect, and update its record."""
     record.settlings += 1
-    reversal, order = record.reversal or NOBODYS, stack.order(record)
-    handle = _step_activities.settle(record, reversal, order, record.settlings, stack.task_queue)
-    answer = await stack.in_flight.answer(f"{record.step}/settle", handle)
-    stack.quick.has_ended()
-    if answer.state is RecordState.APPLIED:
-        _applied(stack, record, answer)
+    reversal, ref = record.reversal or NOBODYS, context.order(record)
+    handle = _step_activities.settle(record, reversal, ref, record.settlings, context.task_queue)
+    result = await context.in_flight.answer(f"{record.step}/settle", handle)
+    context.quick.has_ended()
+    if result.state is RecordState.APPLIED:
+        _applied(context, record, result)
     else:
-        stack.turn(record, answer.state, error=answer.why)
-    return answer
+        context.turn(record, result.state, error=result.why)
+    return result
 
 
-async def _failed(stack: Stack, record: Record, error: ActivityError) -> None:
-    """Find out what a failed activity leaves behind; return only when the step has succeeded after all."""
-    words = deepest(error)
-    record.error = words
+async def _failed(context: Stack, record: Record, error: ActivityError) -> None:
+    """Record the outcome of a failed activity. Return only if the step turns out to have succeeded."""
+    message = deepest(error)
+    record.error = message
     if type_of_failure(error) == TAKEN_OVER:
-        raise SagaTakenOver(words) from error
+        raise SagaTakenOver(message) from error
     if _state_left(error) in GONE:
-        stack.turn(record, RecordState.ABSENT, error=words)
+        context.turn(record, RecordState.ABSENT, error=message)
         _raise(record, error)
-    answer = await _settled(stack, record, error)
-    record.error = words if answer.why is None else f"{words}; {answer.why}"
-    if answer.state is not RecordState.APPLIED or answer.result is None or _broke_contract(error):
-        stack.show("running")
-        _raise(record, error, unusable=answer.state is RecordState.APPLIED and answer.why is not None)
+    result = await _settled(context, record, error)
+    record.error = message if result.why is None else f"{message}; {result.why}"
+    if result.state is not RecordState.APPLIED or result.result is None or _broke_contract(error):
+        context.show("running")
+        _raise(record, error, unusable=result.state is RecordState.APPLIED and result.why is not None)
     record.error = None
 
 
-async def _settled(stack: Stack, record: Record, error: ActivityError) -> StepAnswer:
+async def _settled(context: Stack, record: Record, error: ActivityError) -> StepAnswer:
     try:
-        return await settle(stack, record)
-    except ActivityError as unsettled:
-        if type_of_failure(unsettled) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(unsettled)) from unsettled
+        return await settle(context, record)
+    except ActivityError as settle_error:
+        if type_of_failure(settle_error) == TAKEN_OVER:
+            raise SagaTakenOver(deepest(settle_error)) from settle_error
         _raise(record, error)
 
 
 def _raise(record: Record, error: ActivityError, *, unusable: bool = False) -> NoReturn:
-    """Fail the step; where it stands and its result is `unusable`, that is why, whatever its last attempt has said."""
+    """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
-    known = {
-        RecordState.ABSENT: "it is proven to have done nothing",
-        RecordState.APPLIED: "it has taken effect, and is undone",
-        RecordState.IN_DOUBT: "nobody can tell whether it took effect",
-    }.get(record.state, "it is not known yet whether it took effect")
+    outcome = {
+        RecordState.ABSENT: "the step had no effect",
+        RecordState.APPLIED: "the step took effect and will be undone",
+        RecordState.IN_DOUBT: "the outcome is unknown",
+    }.get(record.state, "the outcome has not been determined yet")
     cause: BaseException = error
     if unusable:
         cause = ApplicationError(str(record.error), type=type_of_failure(error))
         cause.__cause__ = error
     raise StepFailed(
-        f"{record.step} failed: {record.error} ({known})",
+        f"{record.step} failed: {record.error} ({outcome})",
         step=record.step,
         absent=record.state is RecordState.ABSENT,
     ) from cause
 
 
-def _applied(stack: Stack, record: Record, answer: StepAnswer) -> None:
-    record.result, record.changed, record.recovered = answer.result, answer.changed, answer.recovered
-    stack.turn(record, RecordState.APPLIED)
+def _applied(context: Stack, record: Record, result: StepAnswer) -> None:
+    record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
+    context.turn(record, RecordState.APPLIED)
 
 
 def _state_left(error: ActivityError) -> RecordState | None:
     details: Any = error.cause.details if isinstance(error.cause, ApplicationError) else ()
-    left = details[0].get("state") if details and isinstance(details[0], dict) else None
-    return RecordState(left) if left else None
+    state = details[0].get("state") if details and isinstance(details[0], dict) else None
+    return RecordState(state) if state else None
 
 
 def _broke_contract(error: ActivityError) -> bool:
-    """Whether the effect that stands is none that the workflow can go on with."""
+    """Return whether the workflow must not continue with this step, even if it is applied."""
     return type_of_failure(error) in ("ContractBroken", "ResultTooLarge", "KeyReused")
 
 
 def last_part(tool: str) -> str:
-    """A tool's name without its system: a step's name where none is given."""
+    """Return the last component of a dotted tool name."""
     return tool.rpartition(".")[2]
 
 
 def in_words(tool: str, request: Request) -> str:
-    """The tool and the request's short fields; long ones are for the event's input to show."""
+    """Return the tool name and the request's short fields. Long fields are visible in the activity input."""
     fields = (f"{name}={value}" for name, value in request if is_short(value))
     return " ".join((tool, *fields))

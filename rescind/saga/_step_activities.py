@@ -1,16 +1,15 @@
-"""How a saga's activities are scheduled: ids from the key, summaries in words, cancellation that waits."""
+"""Starts the forward, settle, undo and seal activities. Their IDs are stored in histories and must not change."""
 
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TypeVar
 
 from temporalio.common import RetryPolicy
 from temporalio.workflow import ActivityHandle
 
 from rescind.contract._catalogue import AnyTool, activity_names
 from rescind.contract._models import Restoration
-from rescind.protocol._activity_spec import PATIENT, heartbeat_timeout
+from rescind.protocol._activity_spec import PATIENT, Told, heartbeat_timeout
 from rescind.protocol._messages import (
     EffectOrder,
     FinalTable,
@@ -24,33 +23,31 @@ from rescind.protocol._saga_activities import SEAL
 from rescind.protocol._step_record import Record
 from rescind.saga._start_activity import start
 
-Told = TypeVar("Told")
-
 
 def forward(
-    tool: AnyTool, record: Record, order: ForwardOrder, *, here: bool = False
+    tool: AnyTool, record: Record, params: ForwardOrder, *, local: bool = False
 ) -> ActivityHandle[StepAnswer]:
-    """Schedule a step. Its attempts are counted in the ledger, so that an outage of ours uses up none."""
+    """Start a step. The ledger counts the attempts, so that a ledger outage consumes none."""
     return start(
         activity_names(tool)["forward"],
-        order,
+        params,
         StepAnswer,
         record.step,
         record.summary,
         within=tool.start_to_close,
         retries=tool.retries.policy(bounded=False),
-        here=here,
+        local=local,
         heartbeat_timeout=heartbeat_timeout(tool.start_to_close),
     )
 
 
-def read(tool: AnyTool, order: ForwardOrder, summary: str) -> ActivityHandle[StepAnswer]:
-    """Schedule a read-only tool, which enters neither the stack nor the ledger; its worker counts the attempts."""
+def read(tool: AnyTool, params: ForwardOrder, summary: str) -> ActivityHandle[StepAnswer]:
+    """Start a read-only step. It is not in the ledger, so the worker counts the attempts."""
     return start(
         activity_names(tool)["forward"],
-        order,
+        params,
         StepAnswer,
-        order.step,
+        params.step,
         summary,
         within=tool.start_to_close,
         retries=tool.retries.policy(bounded=False),
@@ -60,55 +57,59 @@ def read(tool: AnyTool, order: ForwardOrder, summary: str) -> ActivityHandle[Ste
 
 
 def settle(
-    record: Record, reversal: Reversal, order: EffectOrder, number: int, queue: str | None
+    record: Record, reversal: Reversal, params: EffectOrder, number: int, queue: str | None
 ) -> ActivityHandle[StepAnswer]:
-    """Schedule the settling of a step of which it is not known whether it took effect."""
-    activity_id, words = f"{record.step}/settle-{number}", f"did it happen? {record.summary}"
-    return by_record(reversal.settle, order, StepAnswer, activity_id, words, reversal=reversal, queue=queue)
+    """Start the activity that determines whether a step took effect."""
+    activity_id, summary = f"{record.step}/settle-{number}", f"determine outcome: {record.summary}"
+    return by_record(
+        reversal.settle, params, StepAnswer, activity_id, summary, reversal=reversal, queue=queue
+    )
 
 
 def undo(
-    record: Record, reversal: Reversal, order: UndoOrder, queue: str | None, *, here: bool = False
+    record: Record, reversal: Reversal, params: UndoOrder, queue: str | None, *, local: bool = False
 ) -> ActivityHandle[Restoration]:
-    """Schedule the undo of a step; its tries are counted in the ledger."""
-    again = f"-{record.undoings}" if record.undoings > 1 else ""
-    activity_id, words = f"{record.step}/undo{again}", f"undo: {record.summary}"
+    """Start a step's compensation. The ledger counts the attempts."""
+    suffix = f"-{record.undoings}" if record.undoings > 1 else ""
+    activity_id, summary = f"{record.step}/undo{suffix}", f"undo: {record.summary}"
     name = str(reversal.compensate)
-    return by_record(name, order, Restoration, activity_id, words, reversal=reversal, queue=queue, here=here)
+    return by_record(
+        name, params, Restoration, activity_id, summary, reversal=reversal, queue=queue, local=local
+    )
 
 
 def by_record(
     name: str,
-    order: EffectOrder,
-    answer: type[Told],
+    params: EffectOrder,
+    result_type: type[Told],
     activity_id: str,
-    words: str,
+    summary: str,
     *,
     reversal: Reversal,
     queue: str | None,
     times: int = 1,
-    here: bool = False,
+    local: bool = False,
 ) -> ActivityHandle[Told]:
-    """Schedule a tool's activity where only its record is at hand; an attempt may take so many times its time."""
-    within = timedelta(seconds=times * reversal.start_to_close)
+    """Start a tool's activity with the timeout, backoff and task queue stored in a step record."""
+    timeout = timedelta(seconds=times * reversal.start_to_close)
     return start(
         name,
-        order,
-        answer,
+        params,
+        result_type,
         activity_id,
-        words,
-        within=within,
+        summary,
+        within=timeout,
         retries=RetryPolicy(
             initial_interval=timedelta(seconds=reversal.first_wait),
             maximum_interval=timedelta(seconds=reversal.longest_wait),
         ),
-        here=here,
+        local=local,
         task_queue=reversal.queue or queue,
-        heartbeat_timeout=heartbeat_timeout(within),
+        heartbeat_timeout=heartbeat_timeout(timeout),
     )
 
 
-def seal(order: SealOrder, summary: str) -> ActivityHandle[FinalTable]:
+def seal(params: SealOrder, summary: str) -> ActivityHandle[FinalTable]:
     """Run the seal as a local activity: one event, in the workflow task that completes the workflow."""
-    within = timedelta(seconds=10)
-    return start(SEAL, order, FinalTable, "seal", summary, within=within, retries=PATIENT, here=True)
+    timeout = timedelta(seconds=10)
+    return start(SEAL, params, FinalTable, "seal", summary, within=timeout, retries=PATIENT, local=True)

@@ -1,4 +1,4 @@
-"""A long unwinding: another workflow takes it back page by page, while the saga's own workflow waits for it."""
+"""Starts `rescind.UndoSaga` for long unwinds and `rescind.Reconcile` for steps that need an operator."""
 
 from __future__ import annotations
 
@@ -40,92 +40,86 @@ from rescind.saga._start_activity import SHORT_IDS
 from rescind.saga._state import Stack
 
 _TRIES = 3
-"""How often the other workflow is started, where somebody has ended it; each goes on where the last one was."""
-
+"""A terminated undo workflow is restarted and resumes where it stopped."""
 
 _BEFORE_ANOTHER = timedelta(seconds=10)
 
-
 _NOT_UNDONE = (
-    "the workflow that undoes it was ended from outside; the sweeper starts it again, or `starter.py undo`"
+    "the undo workflow was stopped externally; wait for the sweeper to restart it, or run `rescind undo`"
 )
 
-
 _LONGEST_BEFORE = 900
-"""Bytes that these ids had at most before they had to fit Temporal's SQL stores."""
+"""The limit before IDs had to fit Temporal's SQL stores."""
 
 
-def _id_of(operation: Callable[[str, int], str], saga: str) -> str:
-    """The id of another workflow for a saga; a run that has used a longer one goes on with that."""
-    before, fitting = operation(saga, _LONGEST_BEFORE), operation(saga, LONGEST_ID)
-    return fitting if fitting == before or workflow.patched(SHORT_IDS) else before
+def _id_of(make_id: Callable[[str, int], str], saga: str) -> str:
+    """Return a system workflow's ID, keeping the longer legacy ID when replaying a run that used it."""
+    legacy_id, short_id = make_id(saga, _LONGEST_BEFORE), make_id(saga, LONGEST_ID)
+    return short_id if short_id == legacy_id or workflow.patched(SHORT_IDS) else legacy_id
 
 
-async def undo_elsewhere(stack: Stack, error: BaseException) -> None:
-    """Have everything that stands undone by `rescind.UndoSaga`, a child workflow that continues as new.
+async def undo_elsewhere(context: Stack, error: BaseException) -> None:
+    """Delegate the unwind to `rescind.UndoSaga`, which pages through the ledger in this workflow's epoch.
 
-    It works in this workflow's epoch and on the ledger alone. Afterwards the stack has the records that are worth
-    listing, and the counts of all others; where it could not be done, everything counts as standing.
+    The child's report replaces the step records. Without a report, every applied step counts as outstanding.
 
     Raises:
-        SagaTakenOver: Somebody else undoes this saga now.
+        SagaTakenOver: This run no longer owns the saga.
     """
-    stack.show(f"being undone by the workflow {_id_of(undo_id, stack.saga)}")
-    for tried in range(1, _TRIES + 1):
-        report = await _undone_by_child(stack, error)
+    context.show(f"being undone by the workflow {_id_of(undo_id, context.saga)}")
+    for attempt in range(1, _TRIES + 1):
+        report = await _undone_by_child(context, error)
         if report is not None:
-            _take_in(stack, report)
+            _take_in(context, report)
             return
-        if tried < _TRIES:
+        if attempt < _TRIES:
             await workflow.sleep(_BEFORE_ANOTHER)
-    _take_as_standing(stack)
+    _take_as_standing(context)
 
 
-async def _undone_by_child(stack: Stack, error: BaseException) -> SagaReport | None:
-    """The report of what was undone, or None where the child has ended without one."""
-    order = UndoSagaOrder(
-        saga=stack.saga,
+async def _undone_by_child(context: Stack, error: BaseException) -> SagaReport | None:
+    """Run the undo workflow and return its report, or None if it ends without one."""
+    params = UndoSagaOrder(
+        saga=context.saga,
         who="the saga's own workflow",
         why=deepest(error)[:200],
-        task_queue=stack.task_queue,
-        epoch=stack.epoch,
+        task_queue=context.task_queue,
+        epoch=context.epoch,
     )
     try:
         child = await workflow.start_child_workflow(
             UNDO_SAGA,
-            order,
-            id=_id_of(undo_id, stack.saga),
+            params,
+            id=_id_of(undo_id, context.saga),
             task_queue=OPERATIONS_QUEUE,
             result_type=SagaReport,
-            static_summary=short(
-                in_markdown(f"take back what {workflow.info().workflow_id} did, last first")
-            ),
+            static_summary=short(in_markdown(f"undo the steps of {workflow.info().workflow_id}")),
         )
-        done: SagaReport = await end_of(child)
+        report: SagaReport = await end_of(child)
     except WorkflowAlreadyStartedError:
         return None
-    except ChildWorkflowError as failed:
-        return _told_by(failed)
-    return done
+    except ChildWorkflowError as failure:
+        return _told_by(failure)
+    return report
 
 
-def _told_by(failed: ChildWorkflowError) -> SagaReport | None:
-    cause = failed.cause
+def _told_by(failure: ChildWorkflowError) -> SagaReport | None:
+    cause = failure.cause
     if isinstance(cause, ApplicationError) and cause.type == TAKEN_OVER:
-        raise SagaTakenOver(deepest(failed)) from failed
+        raise SagaTakenOver(deepest(failure)) from failure
     if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete":
         return SagaReport.model_validate(cause.details[0])
-    workflow.logger.error("the undo in another workflow has ended without a report: %s", deepest(failed))
+    workflow.logger.error("the undo workflow ended without a report: %s", deepest(failure))
     return None
 
 
-def _take_in(stack: Stack, report: SagaReport) -> None:
-    """Make the report's steps the stack's records; those that this run has words for keep them."""
-    known = {record.step: record for record in stack.records}
-    told = {step.step for step in report.steps}
-    not_told = [record for record in stack.records if record.step not in told and record.state in _UNTOLD]
-    stack.records = [_record(known.get(step.step), step) for step in report.steps] + not_told
-    stack.beyond = report.tally - counted(stack.records)
+def _take_in(context: Stack, report: SagaReport) -> None:
+    """Replace the records with the report's steps, keeping the summaries that this run already has."""
+    by_step = {record.step: record for record in context.records}
+    listed = {step.step for step in report.steps}
+    unlisted = [record for record in context.records if record.step not in listed and record.state in _UNTOLD]
+    context.records = [_record(by_step.get(step.step), step) for step in report.steps] + unlisted
+    context.beyond = report.tally - counted(context.records)
 
 
 def _record(record: Record | None, step: StepReport) -> Record:
@@ -137,55 +131,56 @@ def _record(record: Record | None, step: StepReport) -> Record:
 
 
 _UNTOLD = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
-"""What this run alone may know: a step that the ledger has lost, and one that was refused before it was begun."""
+"""States of steps that the ledger may not have: lost rows, and steps rejected before they started."""
 
 
-def _take_as_standing(stack: Stack) -> None:
-    """Nobody has said what was undone; whatever this workflow knows to stand may still do so."""
-    expected = stack.handed_on().changes()
-    for record in stack.records:
+def _take_as_standing(context: Stack) -> None:
+    expected = context.handed_on().changes()
+    for record in context.records:
         if record.step in expected:
             record.error = _NOT_UNDONE
-    own = counted(stack.records)
-    stack.beyond = Counts(steps=stack.earlier.steps, standing=len(expected)) - Counts(standing=own.standing)
+    own = counted(context.records)
+    context.beyond = Counts(steps=context.earlier.steps, standing=len(expected)) - Counts(
+        standing=own.standing
+    )
 
 
 async def open_reconciliation(saga: str, *, task_queue: str | None, reference: str | None) -> None:
-    """Open a saga's reconciliation from a workflow, or tell the open one to look again.
+    """Start a saga's reconciliation from a workflow, or signal the running one to reload the ledger.
 
-    It does not wait for its end, and never fails its caller: what is not opened here, the sweeper opens.
+    This neither waits for the reconciliation nor fails the caller. If the start fails, the sweeper starts it later.
 
     Args:
-        saga: Workflow id and first run id, joined by '/'.
-        task_queue: The queue of the workers that know the saga's tools; None where that is not known.
-        reference: What the business calls the case.
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        task_queue: The task queue that has the saga's tools, or None if unknown.
+        reference: The saga's business reference.
     """
-    order = ReconcileOrder(saga=saga, task_queue=task_queue, reference=reference)
+    params = ReconcileOrder(saga=saga, task_queue=task_queue, reference=reference)
     for _ in range(_TRIES):
         try:
             await workflow.start_child_workflow(
                 RECONCILE,
-                order,
+                params,
                 id=_id_of(reconciliation_id, saga),
                 task_queue=OPERATIONS_QUEUE,
                 parent_close_policy=ParentClosePolicy.ABANDON,
                 cancellation_type=ChildWorkflowCancellationType.ABANDON,
                 id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-                static_summary=summary(order),
+                static_summary=summary(params),
                 static_details=details_of_reconciliation(saga),
             )
         except WorkflowAlreadyStartedError:
             if await _told_to_look(saga):
                 return
         except FailureError as error:
-            workflow.logger.error("the reconciliation of %s was not opened: %s", saga, error)
+            workflow.logger.error("could not start the reconciliation of %s: %s", saga, error)
             return
         else:
             return
 
 
 async def _told_to_look(saga: str) -> bool:
-    """Whether the open reconciliation has heard; one that has just ended has not."""
+    """Signal the running reconciliation. Return False if it has just closed."""
     try:
         await workflow.get_external_workflow_handle(_id_of(reconciliation_id, saga)).signal(LOOK_AGAIN)
     except FailureError:

@@ -13,8 +13,6 @@ from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Counts, Record, Waiting, is_clean
 
 ROWS = 30
-"""Steps shown at most; the table is computed at every step, so its size is bounded (DESIGN 12)."""
-
 
 _MARK = {
     RecordState.INTENDED: "…",
@@ -28,18 +26,18 @@ _MARK = {
 }
 
 
-def details(headline: str, records: Sequence[Record], beyond: Counts) -> list[str]:
-    """Render a headline and the newest steps, line by line; others are counted, also those without a record."""
+def details(headline: str, records: Sequence[Record], unlisted: Counts) -> list[str]:
+    """Render a headline and the newest steps as Markdown lines. Other steps are only counted."""
     shown = records[-ROWS:]
     waiting = [record.step for record in shown if record.waits]
     if waiting:
         headline = f"waits for approval: {', '.join(waiting)}"
     lines = [f"**{in_markdown(headline)}**", ""]
-    steps = beyond.steps + len(records)
+    steps = unlisted.steps + len(records)
     if steps > len(shown):
-        standing = beyond.standing + sum(not is_clean(record) for record in records)
-        lines += [f"{steps} steps, {standing} standing; the newest {len(shown)}:", ""]
-    lines += ["| step | state | what |", "|---|---|---|"]
+        outstanding = unlisted.standing + sum(not is_clean(record) for record in records)
+        lines += [f"{steps} steps, {outstanding} outstanding; the newest {len(shown)}:", ""]
+    lines += ["| step | state | details |", "|---|---|---|"]
     lines += [_row(record) for record in shown]
     for record in shown:
         if record.waits:
@@ -47,32 +45,31 @@ def details(headline: str, records: Sequence[Record], beyond: Counts) -> list[st
     return lines
 
 
-def _question(record: Record, waits: Waiting) -> list[str]:
-    """What people are asked to approve, and how they answer."""
+def _question(record: Record, pending: Waiting) -> list[str]:
     fields = record.request.items() if isinstance(record.request, dict) else [("request", record.request)]
-    told = [
+    values = [
         (name, value if isinstance(value, str) else to_json(value).decode())
         for name, value in list(fields)[:ROWS]
     ]
     undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
     facts = [
-        ("tool", f"{record.tool} (risk {waits.risk}, {undo})"),
-        *(fact for fact in told if fits_a_cell(fact[1])),
-        ("approved by", f"{'; '.join(waits.given) or 'nobody'}; it takes {in_people(waits.people)}"),
-        ("until", f"{waits.until:%Y-%m-%d %H:%M:%S} UTC"),
-        ("digest", waits.digest),
+        ("tool", f"{record.tool} (risk {pending.risk}, {undo})"),
+        *(fact for fact in values if fits_a_cell(fact[1])),
+        ("approved by", f"{'; '.join(pending.given) or 'none yet'}; needs {in_people(pending.people)}"),
+        ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
+        ("digest", pending.digest),
     ]
-    answer = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
+    example = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
     return [
         *("", f"**{in_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"),
         *(table_row(fact) for fact in facts),
-        *(line for name, text in told if not fits_a_cell(text) for line in _whole(name, text)),
-        *("", f"Send the Update `approve` or `reject` with `{answer}`"),
+        *(line for name, text in values if not fits_a_cell(text) for line in _whole(name, text)),
+        *("", f"Send the Update `approve` or `reject` with `{example}`"),
     ]
 
 
 def _whole(name: str, text: str) -> list[str]:
-    """A field that no cell can show: nobody approves what he can't see."""
+    """Render a field that does not fit in a cell, because approvers must see all of it."""
     return ["", f"{in_markdown(name)}:", *code_block(text)]
 
 
@@ -102,23 +99,19 @@ def _note(record: Record) -> str:
 
 
 class LiveDetails:
-    """What a run shows of its saga; a table made at every step would mostly be read by nobody.
-
-    Attributes:
-        make: Makes the Markdown of now; None while there is nothing to show.
-    """
+    """Renders the step table on demand for the Web UI's query. `render` is None until there is a table."""
 
     def __init__(self) -> None:
         self.make: Callable[[], str] | None = None
 
-    def add_to(self, told: WorkflowMetadata) -> None:
-        """Put them below those that the workflow has set itself."""
+    def add_to(self, metadata: WorkflowMetadata) -> None:
+        """Append the table to the details that the workflow has set itself."""
         if self.make:
-            own = told.current_details
-            told.current_details = f"{own}\n\n{self.make()}" if own else self.make()
+            own = metadata.current_details
+            metadata.current_details = f"{own}\n\n{self.make()}" if own else self.make()
 
 
 details_of_this_run: contextvars.ContextVar[LiveDetails | None] = contextvars.ContextVar(
     "rescind_live_details", default=None
 )
-"""Set by the interceptor before the workflow's code runs, and seen by all of its tasks; not by signals and updates."""
+"""Set by the interceptor. Visible to the workflow's tasks, but not to signal and Update handlers."""

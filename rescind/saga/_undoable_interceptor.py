@@ -1,4 +1,4 @@
-"""Calls that stay as they were before there was a saga: those of activities with an undo become steps of it."""
+"""Turns ordinary calls to `undoable` activities and `saga_part` workflows into saga steps."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import contextvars
 import dataclasses
 from collections.abc import Mapping
 from datetime import timedelta
-from types import SimpleNamespace
 from typing import Any
 
 from temporalio import workflow
@@ -41,23 +40,23 @@ from rescind.saga._start_activity import activity_error
 Asked = StartActivityInput | StartLocalActivityInput
 
 _asked: contextvars.ContextVar[Asked | None] = contextvars.ContextVar("rescind_asked", default=None)
-"""The call that the current task makes a step of; its options are those of the step's activity."""
+"""The call that the current task runs as a step. Its options are applied to the step's activity."""
 
 
 class UnchangedCalls(WorkflowOutboundInterceptor):
-    """In a saga's block, makes a step of each call of an activity that was declared by `undoable`.
+    """Runs each call to an `undoable` activity inside a saga block as a step.
 
-    The caller sees what it sees without a saga: the activity's result, or an `ActivityError` with the original cause.
+    The caller gets the same result, or the same `ActivityError` and cause, as without a saga.
     """
 
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        asked = _asked.get()
-        if asked is not None and input.args and isinstance(input.args[0], ForwardOrder):
-            queue, saga = getattr(asked, "task_queue", None), saga_of_this_workflow()
+        call = _asked.get()
+        if call is not None and input.args and isinstance(input.args[0], ForwardOrder):
+            queue, saga = getattr(call, "task_queue", None), saga_of_this_workflow()
             if queue and saga:
                 saga.is_done_at(queue, input.args[0].step)
-            return super().start_activity(_with_options(input, asked))
+            return super().start_activity(_with_options(input, call))
         return self._as_step(input) or super().start_activity(input)
 
     def start_local_activity(self, input: StartLocalActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
@@ -66,11 +65,11 @@ class UnchangedCalls(WorkflowOutboundInterceptor):
 
     async def start_child_workflow(self, input: StartChildWorkflowInput) -> ChildWorkflowHandle[Any, Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        part = _part.get()
-        if part is not None and handed_down.get() is not None:
-            summary = part.asked.static_summary or input.static_summary
-            asked = dataclasses.replace(part.asked, ret_type=input.ret_type, static_summary=summary)
-            part.started.set_result(started := await super().start_child_workflow(asked))
+        handle = _part.get()
+        if handle is not None and handed_down.get() is not None:
+            summary = handle.asked.static_summary or input.static_summary
+            call = dataclasses.replace(handle.asked, ret_type=input.ret_type, static_summary=summary)
+            handle.started.set_result(started := await super().start_child_workflow(call))
             return started
         saga = saga_of_this_workflow()
         if saga is None or not saga.takes_steps or handed_down.get() is not None or _is_ours(input):
@@ -78,42 +77,42 @@ class UnchangedCalls(WorkflowOutboundInterceptor):
         if input.workflow not in PARTS:
             saga.run_beside(input.workflow)
             return await super().start_child_workflow(input)
-        part = _Part(saga, input)
-        await workflow.wait([part.started, part], return_when=asyncio.FIRST_COMPLETED)
-        if part.done() and not part.started.done():
-            await part  # it was not started, and says why
-        return part
+        handle = _Part(saga, input)
+        await workflow.wait([handle.started, handle], return_when=asyncio.FIRST_COMPLETED)
+        if handle.done() and not handle.started.done():
+            await handle  # raises the reason why the child did not start
+        return handle
 
-    def _as_step(self, asked: Asked) -> Any:
-        """A task that does the call as a step; None where it is to be made as ever."""
+    def _as_step(self, call: Asked) -> Any:
+        """Return a task that runs the call as a step, or None if the call should proceed unchanged."""
         saga = saga_of_this_workflow()
-        if saga is None or not saga.takes_steps or _is_ours(asked):
+        if saga is None or not saga.takes_steps or _is_ours(call):
             return None
-        known = UNDOABLE.get(asked.activity)
-        request = known.request(asked.args, workflow.payload_converter()) if known else None
-        if known is None or request is None:
-            saga.run_beside(asked.activity)
+        activity = UNDOABLE.get(call.activity)
+        request = activity.request(call.args, workflow.payload_converter()) if activity else None
+        if activity is None or request is None:
+            saga.run_beside(call.activity)
             return None
-        return asyncio.create_task(_step(saga, known, request, asked))
+        return asyncio.create_task(_step(saga, activity, request, call))
 
 
-async def _step(saga: Saga, known: Undoable, request: Any, asked: Asked) -> Any:
-    _asked.set(asked)
+async def _step(saga: Saga, activity: Undoable, request: Any, call: Asked) -> Any:
+    _asked.set(call)
     try:
-        result = await saga.step(known.tool, request, name=known.name)
-    except (StepFailed, asyncio.CancelledError) as failed:
-        error = _as_before(failed, asked)
+        result = await saga.step(activity.tool, request, name=activity.name)
+    except (StepFailed, asyncio.CancelledError) as failure:
+        error = _as_before(failure, call)
         if error is None:
             raise
         raise error from error.__cause__
-    return read(result.value, asked.ret_type, workflow.payload_converter())
+    return read(result.value, call.ret_type, workflow.payload_converter())
 
 
 class _Part(ChildWorkflowHandle[Any, Any]):
-    """A child workflow that is a step, as its caller sees any other."""
+    """Presents a child saga step as an ordinary child workflow handle."""
 
-    def __init__(self, saga: Saga, asked: StartChildWorkflowInput) -> None:
-        self.asked = asked
+    def __init__(self, saga: Saga, call: StartChildWorkflowInput) -> None:
+        self.asked = call
         self.started: asyncio.Future[ChildWorkflowHandle[Any, Any]] = (
             asyncio.get_running_loop().create_future()
         )
@@ -132,113 +131,108 @@ class _Part(ChildWorkflowHandle[Any, Any]):
 
     async def _run(self, saga: Saga) -> Any:
         _part.set(self)
-
-        async def run(_: object, __: object) -> Any:
-            """Stands for the workflow's run method, of which only the name is needed."""
-
-        setattr(run, "__temporal_workflow_definition", SimpleNamespace(name=self.asked.workflow))
         try:
-            result = await saga.child(run, None, id=self.asked.id)
-        except (StepFailed, asyncio.CancelledError) as failed:
-            told = failed.__cause__
-            if isinstance(told, ChildWorkflowError):
-                raise _child_error(told) from _in_the_child(told)
-            if isinstance(told, WorkflowAlreadyStartedError):
-                raise told from None
+            result: Any = await saga._run_child(self.asked.workflow, None, None, self.id)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (starting by name is internal)
+        except (StepFailed, asyncio.CancelledError) as failure:
+            original = failure.__cause__
+            if isinstance(original, ChildWorkflowError):
+                raise _child_error(original) from _in_the_child(original)
+            if isinstance(original, WorkflowAlreadyStartedError):
+                raise original from None
             raise
         return read(result, self.asked.ret_type, workflow.payload_converter())
 
 
 _part: contextvars.ContextVar[_Part | None] = contextvars.ContextVar("rescind_part_asked", default=None)
-"""The child workflow that the current task makes a step of."""
+"""The child workflow that the current task runs as a step."""
 
 
-def _child_error(told: ChildWorkflowError) -> ChildWorkflowError:
+def _child_error(original: ChildWorkflowError) -> ChildWorkflowError:
     return ChildWorkflowError(
-        told.message,
-        namespace=told.namespace,
-        workflow_id=told.workflow_id,
-        run_id=told.run_id,
-        workflow_type=told.workflow_type,
-        initiated_event_id=told.initiated_event_id,
-        started_event_id=told.started_event_id,
-        retry_state=told.retry_state,
+        original.message,
+        namespace=original.namespace,
+        workflow_id=original.workflow_id,
+        run_id=original.run_id,
+        workflow_type=original.workflow_type,
+        initiated_event_id=original.initiated_event_id,
+        started_event_id=original.started_event_id,
+        retry_state=original.retry_state,
     )
 
 
-def _in_the_child(told: ChildWorkflowError) -> BaseException | None:
-    """The error that ended the child, which it wraps where it has undone its part."""
-    cause = told.cause
+def _in_the_child(original: ChildWorkflowError) -> BaseException | None:
+    """Return the error that ended the child, without its `SagaUndone` wrapper."""
+    cause = original.cause
     return cause.cause if isinstance(cause, ApplicationError) and cause.type == "SagaUndone" else cause
 
 
-def _is_ours(asked: Asked | StartChildWorkflowInput) -> bool:
-    """Whether Rescind itself asks, whose orders are models of its own."""
-    return any(type(each).__module__.startswith("rescind.") for each in asked.args)
+def _is_ours(call: Asked | StartChildWorkflowInput) -> bool:
+    """Recognize Rescind's own calls by the module of their argument types."""
+    return any(type(arg).__module__.startswith("rescind.") for arg in call.args)
 
 
-def _with_options(step: StartActivityInput, asked: Asked) -> StartActivityInput:
-    """The step's activity with the options of the call; its tries are counted in the ledger."""
-    policy = asked.retry_policy or RetryPolicy()
-    heartbeat = getattr(asked, "heartbeat_timeout", None)
-    kept = {"tries": policy.maximum_attempts, "beats_itself": heartbeat is not None}
-    order: ForwardOrder = step.args[0].model_copy(update=kept)
+def _with_options(step: StartActivityInput, call: Asked) -> StartActivityInput:
+    """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
+    policy = call.retry_policy or RetryPolicy()
+    heartbeat = getattr(call, "heartbeat_timeout", None)
+    overrides = {"tries": policy.maximum_attempts, "beats_itself": heartbeat is not None}
+    params: ForwardOrder = step.args[0].model_copy(update=overrides)
     options: dict[str, Any] = {
-        "args": [order],
-        "activity_id": asked.activity_id or step.activity_id,
+        "args": [params],
+        "activity_id": call.activity_id or step.activity_id,
         "retry_policy": dataclasses.replace(policy, maximum_attempts=0),
-        "start_to_close_timeout": _and_slack(asked.start_to_close_timeout),
-        "schedule_to_close_timeout": _and_slack(asked.schedule_to_close_timeout),
-        "schedule_to_start_timeout": asked.schedule_to_start_timeout,
-        "summary": asked.summary or step.summary,
-        "headers": {**asked.headers, **step.headers},
+        "start_to_close_timeout": _and_slack(call.start_to_close_timeout),
+        "schedule_to_close_timeout": _and_slack(call.schedule_to_close_timeout),
+        "schedule_to_start_timeout": call.schedule_to_start_timeout,
+        "summary": call.summary or step.summary,
+        "headers": {**call.headers, **step.headers},
     }
-    if isinstance(asked, StartActivityInput):
+    if isinstance(call, StartActivityInput):
         options |= {
-            "task_queue": asked.task_queue,
+            "task_queue": call.task_queue,
             "heartbeat_timeout": heartbeat or step.heartbeat_timeout,
-            "disable_eager_execution": asked.disable_eager_execution,
-            "versioning_intent": asked.versioning_intent,
-            "priority": asked.priority,
+            "disable_eager_execution": call.disable_eager_execution,
+            "versioning_intent": call.versioning_intent,
+            "priority": call.priority,
         }
     return dataclasses.replace(step, **options)
 
 
-def _and_slack(limit: timedelta | None) -> timedelta | None:
-    return None if limit is None else limit + SLACK
+def _and_slack(timeout: timedelta | None) -> timedelta | None:
+    return None if timeout is None else timeout + SLACK
 
 
-def _as_before(failed: BaseException, asked: Asked) -> BaseException | None:
-    """The error that the call raises without a saga; None where there is none such."""
-    told = failed.__cause__
-    if isinstance(told, ApplicationError):  # it says more of the step than its activity did
-        told = told.__cause__
+def _as_before(failure: BaseException, call: Asked) -> BaseException | None:
+    """Return the error that the call would raise without a saga, or None if there is no equivalent."""
+    original = failure.__cause__
+    if isinstance(original, ApplicationError):  # the wrapper added for an unusable result
+        original = original.__cause__
     task = asyncio.current_task()
     is_cancelled = workflow.cancellation_reason() is not None or bool(task and task.cancelling())
-    if isinstance(told, ActivityError) and not is_cancelled:
-        return _activity_error(told, asked)
-    if not (is_cancelled or isinstance(failed, asyncio.CancelledError)):
+    if isinstance(original, ActivityError) and not is_cancelled:
+        return _activity_error(original, call)
+    if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
         return None
-    error = activity_error(asked.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
+    error = activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
     error.__cause__ = CancelledError("Activity cancelled")
     return error
 
 
-def _activity_error(told: ActivityError, asked: Asked) -> ActivityError:
-    cause, state = told.cause, told.retry_state
+def _activity_error(original: ActivityError, call: Asked) -> ActivityError:
+    cause, state = original.cause, original.retry_state
     if isinstance(cause, ApplicationError) and _left_by_a_step(cause) and cause.cause is not None:
-        cause = cause.cause  # what the activity itself has raised
-        types = (asked.retry_policy or RetryPolicy()).non_retryable_error_types or ()
+        cause = cause.cause  # the activity's own error
+        types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()
         is_final = isinstance(cause, ApplicationError) and (cause.non_retryable or cause.type in types)
         if state is RetryState.NON_RETRYABLE_FAILURE and not is_final and not is_cancelled_exception(cause):
             state = RetryState.MAXIMUM_ATTEMPTS_REACHED
     error = ActivityError(
-        told.message,
-        scheduled_event_id=told.scheduled_event_id,
-        started_event_id=told.started_event_id,
-        identity=told.identity,
-        activity_type=asked.activity,
-        activity_id=told.activity_id,
+        original.message,
+        scheduled_event_id=original.scheduled_event_id,
+        started_event_id=original.started_event_id,
+        identity=original.identity,
+        activity_type=call.activity,
+        activity_id=original.activity_id,
         retry_state=state,
     )
     error.__cause__ = cause

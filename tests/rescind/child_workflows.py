@@ -1,4 +1,4 @@
-"""Workflows whose sagas are parts of another's."""
+"""Test workflows with child sagas."""
 
 import asyncio
 
@@ -13,14 +13,14 @@ with workflow.unsafe.imports_passed_through():
 
 
 class Part(BaseModel):
-    """What a child saga makes.
+    """The input of a child saga.
 
     Attributes:
-        things: What it makes, in this order.
-        child: What a child of its own makes after that.
-        rest: What the run makes that continues it as new.
-        wait: Wait for the signal `go` before the commit.
-        fail_after: Fail after the saga's block.
+        things: The things to create, in order.
+        child: The input of a nested child that runs afterwards.
+        rest: The things to create after continue-as-new.
+        wait: Wait for the `go` signal before the commit.
+        fail_after: Fail after the saga block.
     """
 
     things: list[str]
@@ -32,22 +32,22 @@ class Part(BaseModel):
 
 
 class Made(BaseModel):
-    """What was made."""
+    """The things that a saga created."""
 
     things: tuple[str, ...]
 
 
 class Family(BaseModel):
-    """What a saga with child sagas does.
+    """The input of a saga with child sagas.
 
     Attributes:
-        before: What it makes first.
-        parts: What its child sagas make, one after the other.
-        together: Run them side by side.
-        instead: Where a child saga has failed, catch it and make this.
-        savepoint: Run them inside a savepoint's block, and fail there.
-        after: What it makes after them.
-        fail: Fail in the end.
+        before: The things to create first.
+        parts: The inputs of the children.
+        together: Run the children concurrently.
+        instead: The things to create after catching a child's failure.
+        savepoint: Run the children in a savepoint, and fail inside it.
+        after: The things to create after the children.
+        fail: Fail at the end.
     """
 
     world: str
@@ -61,14 +61,14 @@ class Family(BaseModel):
 
 
 async def make(saga: Saga, world: str, names: list[str]) -> None:
-    """Make things one after the other."""
+    """Create things sequentially."""
     for name in names:
         await saga.step(toy.MAKE_THING, toy.MakeThing(world=world, name=name))
 
 
 @workflow.defn
 class MakePart:
-    """A saga that is the child of another, or one of its own."""
+    """A saga that runs either as a child or as a root."""
 
     def __init__(self) -> None:
         self.go_on = False
@@ -90,7 +90,7 @@ class MakePart:
 
     @workflow.signal
     def go(self) -> None:
-        """Go on."""
+        """Resume the workflow."""
         self.go_on = True
 
 
@@ -133,7 +133,7 @@ class MakeFamily:
 
 @workflow.defn
 class MakeCrowd:
-    """Child sagas and steps of its own side by side in a task group."""
+    """Runs child sagas and its own steps concurrently in a task group."""
 
     @workflow.run
     async def run(self, family: Family) -> None:

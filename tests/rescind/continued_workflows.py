@@ -1,4 +1,4 @@
-"""Workflows whose saga goes on over several runs."""
+"""Test workflows whose saga spans continue-as-new."""
 
 import asyncio
 
@@ -13,16 +13,16 @@ with workflow.unsafe.imports_passed_through():
 
 
 class Stages(BaseModel):
-    """What is made, a part of it in each run.
+    """The input of a saga that runs one stage per run.
 
     Attributes:
-        world: The world it writes to.
-        things: What is made, by run.
-        catch: Go on after a step that failed.
-        mistake: What the first run does wrong when it continues as new.
-        skip: What the second run does before, or instead of, entering its saga.
+        world: The name of the fake provider.
+        things: The things to create, by run.
+        catch: Continue after a failed step.
+        mistake: How the first run misuses continue-as-new.
+        skip: What the second run does before, or instead of, entering the saga.
         fail: Fail in the last run.
-        wait: Wait for the signal `go` at the end of the last run.
+        wait: Wait for the `go` signal at the end of the last run.
     """
 
     world: str
@@ -83,7 +83,7 @@ class MakeInStages:
 
     @workflow.signal
     def go(self) -> None:
-        """Go on."""
+        """Resume the workflow."""
         self.go_on = True
 
 

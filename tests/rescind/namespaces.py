@@ -1,4 +1,4 @@
-"""Namespaces of a test's own: no other test's worker polls its queues, and no other saga is looked at with its own."""
+"""Per-test namespaces, isolated from the workers and sagas of other tests."""
 
 import uuid
 from collections.abc import AsyncGenerator
@@ -15,7 +15,7 @@ from tests.rescind.sagas import until
 
 
 async def new_namespace(address: str, kind: str) -> str:
-    """Make a namespace, and wait until every part of the server knows it, which takes some seconds."""
+    """Create a namespace and wait the few seconds until all server components know it."""
     name = f"{kind}-{uuid.uuid4()}"
     client = await Client.connect(address, namespace=name)
     request = RegisterNamespaceRequest(
@@ -38,7 +38,7 @@ async def new_namespace(address: str, kind: str) -> str:
 
 @asynccontextmanager
 async def swept(client: Client) -> AsyncGenerator[Client]:
-    """A client whose workers keep the sweeper's schedule; the server would go on with it long after the test."""
+    """Yield a client whose workers create the sweeper's schedule, which must not outlive the test."""
     try:
         yield client
     finally:

@@ -1,4 +1,4 @@
-"""Start toy workflows, and look at how they ended and what is on record."""
+"""Starts test workflows and inspects their outcomes and ledger records."""
 
 import asyncio
 import uuid
@@ -22,14 +22,14 @@ Handle = WorkflowHandle[Any, Any]
 
 @dataclass
 class Sagas:
-    """What a test needs to run sagas and to look at them."""
+    """A test's handle for running and inspecting sagas."""
 
     client: Client
     ledger: Ledger
     task_queue: str
 
     async def start(self, workflow: Any, plan: BaseModel, **options: Any) -> Handle:
-        """Start a workflow under an id of its own."""
+        """Start a workflow with a unique ID."""
         options = {"id": f"toy-{uuid.uuid4()}", "task_queue": self.task_queue} | options
         return await self.client.start_workflow(workflow, plan, **options)
 
@@ -38,14 +38,14 @@ class Sagas:
         return self.client.get_workflow_handle(f"{handle.id}/MakePart#1")
 
     async def failure(self, handle: Handle) -> ApplicationError:
-        """Wait for a workflow to fail, and answer with its failure."""
+        """Wait for a workflow to fail, and return the failure."""
         with pytest.raises(WorkflowFailureError) as failed:
             await handle.result()
         assert isinstance(failed.value.cause, ApplicationError), failed.value.cause
         return failed.value.cause
 
     async def report(self, handle: Handle) -> SagaReport:
-        """Wait for a workflow to fail, and answer with the report in its failure."""
+        """Wait for a workflow to fail, and return the report in the failure."""
         return SagaReport.model_validate((await self.failure(handle)).details[0])
 
     async def cancelled(self, handle: Handle) -> None:
@@ -66,17 +66,17 @@ class Sagas:
         return f"{described.namespace_info.id}/{handle.id}/{handle.first_execution_run_id}"
 
     async def view(self, handle: Handle) -> SagaView:
-        """What is on record of the saga."""
+        """Return the saga as recorded in the ledger."""
         view = await self.ledger.show(await self.saga_id(handle))
         assert view is not None
         return view
 
     async def states(self, handle: Handle) -> list[str]:
-        """The states of the effects on record, in order."""
+        """Return the recorded states of the effects, in order."""
         return [effect.state.value for effect in (await self.view(handle)).effects]
 
     async def reset(self, handle: Handle, *, before_activity: int) -> Handle:
-        """Reset a workflow to the workflow task that scheduled its n-th activity; answer with the new run."""
+        """Reset a workflow to the task that scheduled its n-th activity, and return the new run."""
         tasks: list[int] = []
         first = self.client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
         async for event in first.fetch_history_events():
@@ -90,13 +90,13 @@ class Sagas:
         return await self.reset_to(handle, tasks[-1])
 
     async def reset_to_last(self, handle: Handle) -> Handle:
-        """Reset a workflow to the last task that it completed; answer with the new run."""
+        """Reset a workflow to its last completed task, and return the new run."""
         events = [event async for event in handle.fetch_history_events()]
         tasks = [event.event_id for event in events if event_name(event) == "workflow_task_completed"]
         return await self.reset_to(handle, tasks[-1])
 
     async def reset_to(self, handle: Handle, task: int) -> Handle:
-        """Reset a run to the workflow task that was completed by this event; answer with the new run."""
+        """Reset a run to the workflow task completed by this event, and return the new run."""
         run = await self.client.workflow_service.reset_workflow_execution(
             ResetWorkflowExecutionRequest(
                 namespace=self.client.namespace,
@@ -124,25 +124,25 @@ class Sagas:
 
 
 def event_name(event: Any) -> str:
-    """`ActivityTaskScheduled` and the like."""
+    """Return an event's type name, such as `ActivityTaskScheduled`."""
     attributes: str = event.WhichOneof("attributes")
     return attributes.removesuffix("_event_attributes")
 
 
 def undone_by(world: World) -> list[str]:
-    """What was taken away, in order."""
+    """Return the names of the undone things, in order."""
     return [call.removeprefix("unmake ") for call in world.log if call.startswith("unmake ")]
 
 
 async def eventually(condition: Callable[[], bool], *, within: float = 15) -> None:
-    """Wait until something is true; fail after so many seconds."""
+    """Wait until a condition is true, or fail on timeout."""
     async with asyncio.timeout(within):
         while not condition():  # noqa: ASYNC110  (what it waits for is in the world, not in this loop)
             await asyncio.sleep(0.02)
 
 
 async def until(answer: Callable[[], Awaitable[bool]], *, within: float = 60) -> None:
-    """Ask a server until it says yes, ten times a second at most; fail after so many seconds."""
+    """Poll an async condition at most ten times a second, or fail on timeout."""
     async with asyncio.timeout(within):
         while not await answer():  # noqa: ASYNC110  (the answer is on a server, not in this loop)
             await asyncio.sleep(0.1)

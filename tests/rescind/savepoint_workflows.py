@@ -1,4 +1,4 @@
-"""Workflows that try one way, take it back, and try another."""
+"""Test workflows that roll back to a savepoint and run a fallback."""
 
 import asyncio
 
@@ -13,19 +13,19 @@ with workflow.unsafe.imports_passed_through():
 
 
 class Ways(BaseModel):
-    """Two ways to do something.
+    """A primary path and its fallback.
 
     Attributes:
-        world: The world it writes to.
-        before: What is made before either.
-        first: The way that is tried first, inside a savepoint.
-        second: The other one.
-        tool: The tool of the first way.
-        fail: Fail after the first way's last step.
-        limit: Seconds in which the first way has to be gone.
-        stubborn: Go on as well where the savepoint was not reached.
+        world: The name of the fake provider.
+        before: The things to create before either path.
+        first: The primary path, which runs in a savepoint.
+        second: The fallback.
+        tool: The tool of the primary path.
+        fail: Fail after the primary path's last step.
+        limit: The timeout of the primary path, in seconds.
+        stubborn: Continue even if the rollback is incomplete.
         commit_inside: Commit inside the savepoint.
-        fail_at_last: Fail after the second way.
+        fail_at_last: Fail after the fallback.
     """
 
     world: str
@@ -53,7 +53,7 @@ class _Making:
 
 @workflow.defn
 class TryTwoWays:
-    """One way, and another if it fails."""
+    """Runs the fallback if the primary path fails."""
 
     @workflow.run
     async def run(self, ways: Ways) -> None:
@@ -80,7 +80,7 @@ class TryTwoWays:
 
 @workflow.defn
 class TryBesideABranch:
-    """One branch tries two ways, the first with steps side by side; another branch makes a thing meanwhile."""
+    """Rolls back concurrent steps in one task while another task creates a thing."""
 
     @workflow.run
     async def run(self, ways: Ways) -> None:
@@ -99,7 +99,7 @@ class TryBesideABranch:
 
 @workflow.defn
 class TryInside:
-    """A savepoint inside another: the inner one is reached and another way is gone, then the outer one fails."""
+    """Nested savepoints: the inner one rolls back and runs its fallback, then the outer one fails."""
 
     @workflow.run
     async def run(self, ways: Ways) -> None:

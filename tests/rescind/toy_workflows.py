@@ -1,4 +1,4 @@
-"""Workflows over the toy world, one for each shape of saga that the tests need."""
+"""Test workflows that use the fake provider, one for each saga shape."""
 
 import asyncio
 from datetime import timedelta
@@ -14,21 +14,21 @@ with workflow.unsafe.imports_passed_through():
 
 
 class Plan(BaseModel):
-    """What a toy workflow does.
+    """The input of a test workflow.
 
     Attributes:
-        world: The world it writes to.
-        things: What it makes, in this order.
+        world: The name of the fake provider.
+        things: The things to create, in order.
         fail: Raise a failure after the last step.
-        wait: Wait for the signal `go` after this many steps.
+        wait: Wait for the `go` signal after this many steps.
         commit: Commit before leaving the block.
-        final: Let the commit be final, and wait for the signal `go` after the block.
-        catch: Go on after a step that failed.
-        tell: Use an irreversible tool first.
-        tool: Which tool makes the things.
-        bug_after: Have a bug after the saga's block.
-        padding: Characters added to each request.
-        details: What the workflow says of itself in the Web UI.
+        final: Make the commit final, and wait for the `go` signal after the block.
+        catch: Continue after a failed step.
+        tell: Run an irreversible tool first.
+        tool: The tool that creates the things.
+        bug_after: Fail the workflow task after the saga block.
+        padding: The number of characters added to each request.
+        details: The workflow's own details in the Web UI.
     """
 
     world: str
@@ -48,7 +48,7 @@ class Plan(BaseModel):
 
 @workflow.defn
 class MakeThings:
-    """Steps one after the other."""
+    """Runs steps sequentially."""
 
     def __init__(self) -> None:
         self.go_on = False
@@ -84,7 +84,7 @@ class MakeThings:
 
     @workflow.signal
     def go(self) -> None:
-        """Go on."""
+        """Resume the workflow."""
         self.go_on = True
 
     @workflow.signal
@@ -99,7 +99,7 @@ class MakeThings:
 
 @workflow.defn
 class MakeTogether:
-    """Steps side by side, in a task group or gathered."""
+    """Runs steps concurrently, in a task group or with `gather`."""
 
     @workflow.run
     async def run(self, plan: Plan) -> list[str]:
@@ -119,7 +119,7 @@ class MakeTogether:
 
 @workflow.defn
 class TwoSagas:
-    """A second saga in one workflow, which is refused."""
+    """Opens a second saga, which is rejected."""
 
     @workflow.run
     async def run(self, plan: Plan) -> None:
@@ -136,7 +136,7 @@ BROKEN = {"broken": False}
 
 @workflow.defn(sandboxed=False)
 class MakeWithBug:
-    """Code with a bug after the second step, until it is mended."""
+    """Fails the workflow task after the second step while `BROKEN` is set."""
 
     @workflow.run
     async def run(self, plan: Plan) -> None:
@@ -152,7 +152,7 @@ class MakeWithBug:
 
 @workflow.defn
 class ReadOnly:
-    """A read-only step enters nothing."""
+    """Runs a read-only step, which is not recorded."""
 
     @workflow.run
     async def run(self, plan: Plan) -> str:
@@ -165,7 +165,7 @@ class ReadOnly:
 
 @workflow.defn
 class ContinuesAsNew:
-    """A saga in a run that continues another."""
+    """Opens a saga after continue-as-new."""
 
     @workflow.run
     async def run(self, plan: Plan) -> None:

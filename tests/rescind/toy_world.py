@@ -1,4 +1,4 @@
-"""A small world with a log, and tools that write to it; what a test plans, they do."""
+"""A fake provider with a call log and scripted faults, and the tools that use it."""
 
 import asyncio
 import sys
@@ -61,22 +61,22 @@ Behaviour = Literal[
     "find_nothing",
     "several",
 ]
-"""What the next call does: `lose_reply` acts and raises, `late` acts a second after the client has gone.
+"""The scripted behaviour of the next call.
 
-`not_now` and `later` refuse for a tenth of a second and for ten seconds. `deaf` does not act and outlives its attempt.
-An undo that is to `scratch` takes the thing away and leaves a trace.
-`still` finds a thing that is gone, as a register does that keeps what was cancelled. `half_way` tells Temporal how far
-it is, and the world how far the attempt before was, and can't go on; `slowly_half_way` does so after some seconds.
-`exit`, `cut_off`, `ring` and `find_nothing` act, and raise what is no error of a provider. An undo has `several` calls
-that fail at once.
+- `lose_reply` takes effect and raises; `late` takes effect a second after the client has given up.
+- `not_now` and `later` reject the call for 0.1 s and 10 s; `deaf` has no effect and outlives its attempt.
+- `scratch` makes an undo leave residue; `several` makes it fail with several errors.
+- `still` makes the lookup find a deleted thing, like a registry that keeps cancelled entries.
+- `half_way` heartbeats its progress, logs the previous attempt's, and fails; `slowly_half_way` does so after a delay.
+- `exit`, `cut_off`, `ring` and `find_nothing` take effect and raise something other than a provider error.
 """
 
 
 @dataclass
 class World:
-    """Things by name, with the key of the call that made them; and every call that reached it.
+    """The fake provider: named things with the key of the call that created each, and a call log.
 
-    The tools use its methods alone, so that it may live in another process than they do.
+    Tools use only its methods, so it can live in another process.
     """
 
     things: dict[str, str] = field(default_factory=dict[str, str])
@@ -87,17 +87,17 @@ class World:
     name: str = ""
 
     def next(self, call: str) -> Behaviour:
-        """What this call is to do; it is taken from the plan."""
+        """Pop the scripted behaviour for this call."""
         self.log.append(call)
         planned = self.plan[call]
         return planned.pop(0) if planned else "ok"
 
     def plans(self, call: str) -> bool:
-        """Whether something is planned for this call."""
+        """Return whether a behaviour is scripted for this call."""
         return bool(self.plan.get(call))
 
     def make(self, name: str, key: str, after: float = 0) -> None:
-        """Make a thing, and count it; now or after so many seconds, whatever has become of the client."""
+        """Create and count a thing, now or after a delay that outlasts the client."""
         if after:
             threading.Timer(after, self.make, (name, key)).start()
             return
@@ -105,19 +105,19 @@ class World:
         self.makes[name] += 1
 
     def used(self, name: str, key: str) -> None:
-        """Keep the key of a call."""
+        """Record a call's idempotency key."""
         self.keys[name].add(key)
 
     def owner(self, name: str) -> str | None:
-        """The key of the call that made a thing, or who else has it; None where there is none."""
+        """Return the key or other owner of a thing, or None if it does not exist."""
         return self.things.get(name)
 
     def take_away(self, name: str) -> None:
-        """Take a thing away, if it is there."""
+        """Delete a thing if it exists."""
         self.things.pop(name, None)
 
     def was_made(self, name: str) -> bool:
-        """Whether a thing was ever made, also where it is gone."""
+        """Return whether a thing was ever created, even if it was deleted since."""
         return self.makes[name] > 0
 
     def count(self) -> int:
@@ -151,7 +151,7 @@ class Seen(BaseModel):
 
 @activity.defn
 async def make_thing(call: Call[MakeThing]) -> Thing:
-    """Make it, unless somebody else has."""
+    """Create the thing unless another caller has."""
     request, world = call.request, WORLDS[call.request.world]
     behaviour = world.next(f"make {request.name}")
     world.used(request.name, call.key)
@@ -164,7 +164,7 @@ async def make_thing(call: Call[MakeThing]) -> Thing:
 
 
 def half_way(world: World, name: str) -> NoReturn:
-    """Go on where the attempt before has stopped, come one further, and stop."""
+    """Resume from the previous attempt's heartbeat, advance by one, and fail."""
     before = sum(activity.info().heartbeat_details)
     world.next(f"go on with {name} at {before}")
     activity.heartbeat(before + 1)
@@ -172,7 +172,7 @@ def half_way(world: World, name: str) -> NoReturn:
 
 
 def stumble(behaviour: Behaviour) -> None:
-    """Raise what tools raise by mistake after they have acted, where that is planned."""
+    """Raise a scripted programming error after the effect."""
     match behaviour:
         case "exit":  # as a command line does that is called as a function
             sys.exit("usage: make THING")
@@ -194,7 +194,7 @@ def _refuse(name: str, behaviour: Behaviour) -> NoReturn:
 
 
 async def _stop_before(world: World, name: str, behaviour: Behaviour) -> None:
-    """Raise where the call is planned to end before it has done anything."""
+    """Raise if the call is scripted to fail before its effect."""
     if behaviour.startswith("refuse"):
         _refuse(name, behaviour)
     if behaviour in ("not_now", "later"):
@@ -238,7 +238,7 @@ async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour
 
 @activity.defn
 async def unmake_thing(receipt: Receipt[MakeThing, Thing]) -> Restoration:
-    """Take it away if it is still ours."""
+    """Delete the thing if this call still owns it."""
     request, world = receipt.call.request, WORLDS[receipt.call.request.world]
     behaviour = world.next(f"unmake {request.name}")
     world.used(f"undo {request.name}", receipt.call.undo_key)
@@ -270,7 +270,7 @@ async def unmake_thing(receipt: Receipt[MakeThing, Thing]) -> Restoration:
 
 @activity.defn
 async def find_thing(call: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown:
-    """Look whether this call made it."""
+    """Look up whether this call created the thing."""
     request, world = call.request, WORLDS[call.request.world]
     behaviour = world.next(f"find {request.name}")
     if behaviour == "fail":
@@ -284,7 +284,7 @@ async def find_thing(call: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown
 
 @activity.defn
 async def may_be_made(call: Call[MakeThing]) -> None:
-    """Look whether the world would have it; it says what is planned, and only then is it in the log."""
+    """Check the precondition. The call is logged only if a behaviour is scripted for it."""
     request, world = call.request, WORLDS[call.request.world]
     if not world.plans(look := f"check {request.name}"):
         return
@@ -317,13 +317,13 @@ MAKE_THING = Tool(
 
 @activity.defn(name="make_thing_blind")
 async def make_blind(call: Call[MakeThing]) -> Thing:
-    """Make it at a provider that can't be asked."""
+    """Create the thing at a provider without a lookup."""
     return await make_thing(call)
 
 
 @activity.defn(name="unmake_thing_blind")
 async def unmake_blind(receipt: Receipt[MakeThing, Thing]) -> Restoration:
-    """Take it away if it is still ours."""
+    """Delete the thing if this call still owns it."""
     return await unmake_thing(receipt)
 
 
@@ -343,7 +343,7 @@ MAKE_BLIND = Tool(
 
 @activity.defn(name="make_thing_deduplicated")
 async def make_deduplicated(call: Call[MakeThing]) -> Thing:
-    """Make it at a provider that knows the key again, and says so by `changed`."""
+    """Create the thing at a provider that deduplicates by key and reports that in `changed`."""
     request, world = call.request, WORLDS[call.request.world]
     behaviour = world.next(f"make {request.name}")
     if world.owner(request.name) == call.key:
@@ -353,7 +353,7 @@ async def make_deduplicated(call: Call[MakeThing]) -> Thing:
 
 @activity.defn(name="unmake_thing_deduplicated")
 async def unmake_deduplicated(receipt: Receipt[MakeThing, Thing]) -> Restoration:
-    """Take it away if it is still ours."""
+    """Delete the thing if this call still owns it."""
     return await unmake_thing(receipt)
 
 
@@ -374,7 +374,7 @@ MAKE_DEDUPLICATED = Tool(
 
 @activity.defn(no_thread_cancel_exception=True)
 def make_thing_in_thread(call: Call[MakeThing]) -> Thing:
-    """Make it with a blocking client."""
+    """Create the thing with a blocking client."""
     world = WORLDS[call.request.world]
     behaviour = world.next(f"make {call.request.name}")
     if behaviour == "slow":
@@ -388,7 +388,7 @@ def make_thing_in_thread(call: Call[MakeThing]) -> Thing:
 
 @activity.defn(no_thread_cancel_exception=True)
 def unmake_thing_in_thread(receipt: Receipt[MakeThing, Thing]) -> Restoration:
-    """Take it away with a blocking client."""
+    """Delete the thing with a blocking client."""
     WORLDS[receipt.call.request.world].take_away(receipt.call.request.name)
     return Restoration.exact()
 
@@ -407,19 +407,19 @@ MAKE_IN_THREAD = Tool(
 
 @activity.defn(name="make_thing_dear")
 async def make_dear(call: Call[MakeThing]) -> Thing:
-    """Make a thing that much depends on."""
+    """Create a high-risk thing."""
     return await make_thing(call)
 
 
 @activity.defn(name="unmake_thing_dear")
 async def unmake_dear(receipt: Receipt[MakeThing, Thing]) -> Restoration:
-    """Take it away if it is still ours."""
+    """Delete the thing if this call still owns it."""
     return await unmake_thing(receipt)
 
 
 @activity.defn(name="find_thing_dear")
 async def find_dear(call: Call[MakeThing]) -> Applied[Thing] | Absent | Unknown:
-    """Look whether this call made it."""
+    """Look up whether this call created the thing."""
     return await find_thing(call)
 
 
@@ -439,7 +439,7 @@ MAKE_DEAR = Tool(
 
 
 class Odd(Result):
-    """An answer with a part that JSON has no form for."""
+    """A result that is not JSON-serializable."""
 
     name: str
     answer: JsonValue = None
@@ -454,12 +454,12 @@ ODD: dict[str, dict[str, Any]] = {
     "infinity": {"answer": [float("inf")]},
     "a huge number": {"answer": 10**5000},
 }
-"""What is odd in the answer, by the thing's name."""
+"""The unserializable part of the result, by thing name."""
 
 
 @activity.defn
 async def make_odd(call: Call[MakeThing]) -> Odd:
-    """Make it, and answer oddly."""
+    """Create the thing and return an unserializable result."""
     request, world = call.request, WORLDS[call.request.world]
     behaviour = world.next(f"make {request.name}")
     world.make(request.name, call.key)
@@ -470,14 +470,14 @@ async def make_odd(call: Call[MakeThing]) -> Odd:
 
 @activity.defn
 async def unmake_odd(receipt: Receipt[MakeThing, Odd]) -> Restoration:
-    """Take it away; what it says of it is odd, too."""
+    """Delete the thing and return an unserializable detail."""
     WORLDS[receipt.call.request.world].take_away(receipt.call.request.name)
     return Restoration.equivalent("caf\ud83d")
 
 
 @activity.defn
 async def find_odd(call: Call[MakeThing]) -> Applied[Odd] | Absent:
-    """Find it, with the same odd answer."""
+    """Find the thing and return the same unserializable result."""
     request = call.request
     if WORLDS[request.world].owner(request.name) != call.key:
         return Absent()
@@ -500,13 +500,13 @@ MAKE_ODD = Tool(
 
 @activity.defn(name="make_odd_blind")
 async def make_odd_blind(call: Call[MakeThing]) -> Odd:
-    """Make it at a provider that can't be asked again."""
+    """Like `make_odd`, at a provider without a lookup."""
     return await make_odd(call)
 
 
 @activity.defn(name="unmake_odd_blind")
 async def unmake_odd_blind(receipt: Receipt[MakeThing, Odd]) -> Restoration:
-    """Take it away."""
+    """Delete the thing."""
     return await unmake_odd(receipt)
 
 
@@ -524,7 +524,7 @@ MAKE_ODD_BLIND = Tool(
 
 @activity.defn
 async def tell_world(call: Call[MakeThing]) -> Thing:
-    """Say something that can't be unsaid."""
+    """Send an irreversible message."""
     world = WORLDS[call.request.world]
     return await _make(world, call.request, call.key, world.next(f"tell {call.request.name}"))
 
@@ -540,7 +540,7 @@ TELL_WORLD = Tool(
 
 @activity.defn
 async def shout(call: Call[MakeThing]) -> Thing:
-    """Say something to everybody."""
+    """Send an irreversible broadcast."""
     return await tell_world(call)
 
 
@@ -554,7 +554,7 @@ SHOUT = Tool(
 
 @activity.defn
 async def count_things(call: Call[MakeThing]) -> Thing:
-    """Only look."""
+    """Count the things."""
     return Thing(name=str(WORLDS[call.request.world].count()), changed=False)
 
 
@@ -565,7 +565,7 @@ COUNT_THINGS = Tool(
 
 @activity.defn(no_thread_cancel_exception=True)
 def count_in_thread(call: Call[MakeThing]) -> Thing:
-    """Only look, in a thread."""
+    """Count the things in a thread."""
     world = WORLDS[call.request.world]
     match world.next(f"count {call.request.name}"):
         case "slow":

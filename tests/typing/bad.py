@@ -1,6 +1,6 @@
-"""What type checkers have to refuse: a line marked `E:` is an error for the checkers named there, and no other is.
+"""Code that type checkers must reject. Exactly the lines marked `E:` are errors for the named checkers.
 
-Pyright does not know that a subclass of a frozen Pydantic model is frozen too; all else both of them refuse.
+Pyright does not know that subclasses of a frozen Pydantic model are frozen. Both checkers reject everything else.
 """
 # fmt: off
 # ruff: noqa: E501, B018  (a mistake is one line, so that the errors can be compared by their lines)

@@ -1,4 +1,4 @@
-"""What type checkers have to accept, with the types that they have to infer."""
+"""Code that type checkers must accept, with the types that they must infer."""
 
 from datetime import timedelta
 from typing import assert_type

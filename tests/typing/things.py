@@ -49,23 +49,23 @@ async def find_picture(call: Call[Hang]) -> Applied[Picture] | Absent | Unknown:
 
 @activity.defn
 async def wall_is_free(_call: Call[Hang]) -> None:
-    """Look whether there is room."""
+    """Check that there is room."""
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def wall_is_free_in_thread(_call: Call[Hang]) -> None:
-    """Look whether there is room with a blocking client."""
+    """Check that there is room, with a blocking client."""
 
 
 @activity.defn
 async def is_wall_free(call: Call[Hang]) -> bool:
-    """Answer with what nobody would look at."""
+    """A check that wrongly returns a value."""
     return bool(call.request.wall)
 
 
 @activity.defn
 async def find_picture_or_absent(_call: Call[Hang]) -> Applied[Picture] | Absent:
-    """Look for it, and always know."""
+    """A lookup that never returns Unknown."""
     return Absent()
 
 
@@ -131,7 +131,7 @@ async def dictionary_result(call: Call[Hang]) -> dict[str, int]:
 
 @activity.defn
 async def silent_undo(receipt: Receipt[Hang, Picture]) -> None:
-    """A compensation that does not say how well it restored."""
+    """A compensation that returns no Restoration."""
     await take_down(receipt)
 
 

@@ -132,11 +132,11 @@ def test_what_a_planner_is_told() -> None:
         (
             "print_badge",
             [
-                "no lookup: a call whose reply is lost is for a person to settle",
+                "no lookup: a call whose reply is lost must be resolved by an operator",
                 "no comparison: its undo is unverified",
             ],
         ),
-        ("register", ["no lookup: a call whose reply is lost is for a person to settle"]),
+        ("register", ["no lookup: a call whose reply is lost must be resolved by an operator"]),
     ],
 )
 def test_what_a_declaration_lacks(name: str, lacks: list[str]) -> None:
@@ -189,14 +189,18 @@ def _no_activity() -> None: ...
 @pytest.mark.parametrize(
     ("do", "undo", "words"),
     [
-        (send_again, call_back_number, "takes 'id', of another type; say what it is given: undo_args=lambda"),
-        (send_again, call_back, "takes 'to', which is none of its arguments; say what it is given"),
+        (
+            send_again,
+            call_back_number,
+            "takes 'id', which has another type in the activity; pass undo_args=lambda",
+        ),
+        (send_again, call_back, "takes 'to', which the activity does not take; pass undo_args"),
         (
             _no_activity,
             call_back,
-            "it is no activity with a name of its own; decorate it with @activity.defn",
+            "not a named activity; decorate it with @activity.defn",
         ),
-        (send, call_back, "it is declared undoable already, and one of the two would be forgotten"),
+        (send, call_back, "already declared undoable"),
     ],
 )
 def test_a_declaration_that_could_not_be_kept(do: Any, undo: Any, words: str) -> None:

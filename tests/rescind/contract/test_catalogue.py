@@ -60,8 +60,7 @@ def test_a_tool_made_with_model_construct() -> None:
     construct: Any = Tool[wall.Paint, wall.Painted].model_construct
     assert refusal(construct(name="wall.paint", description="Paint.", forward=wall.paint)) == (
         "the tool 'wall.paint' breaks the contract:\n"
-        "  - it can't be undone and its risk is medium; a point of no return has a risk of Risk.HIGH or "
-        "Risk.CRITICAL, so that a person is asked"
+        "  - an irreversible tool cannot have medium risk; set Risk.HIGH or Risk.CRITICAL"
     )
     assert refusal(construct(description="Paint.")) == (
         "the tool '?' breaks the contract:\n  - name: Field required\n  - forward: Field required"
@@ -72,8 +71,7 @@ def test_a_tool_changed_with_model_copy() -> None:
     """The copy is checked now; a misspelt part is not dropped in silence."""
     assert refusal(PAINT.model_copy(update={"is_reversible": False, "risk": Risk.HIGH})) == (
         "the tool 'wall.paint' breaks the contract:\n"
-        "  - it has a compensate activity and is not declared reversible, and that is declared, never derived; write "
-        "is_reversible=True, or take compensate away"
+        "  - the tool has a compensation but is not declared reversible; set is_reversible=True or remove compensate"
     )
     assert refusal(PAINT.model_copy(update={"reversible": False})) == (
         "the tool 'wall.paint' breaks the contract:\n  - reversible: Extra inputs are not permitted"
@@ -83,15 +81,14 @@ def test_a_tool_changed_with_model_copy() -> None:
 def test_the_plugin_refuses_before_there_is_a_client() -> None:
     """The same checks run when the plugin is made, before any worker starts."""
     broken = PAINT.model_copy(update={"description": ""})
-    with pytest.raises(ToolRefused, match="its description is empty"):
+    with pytest.raises(ToolRefused, match="description is empty"):
         RescindPlugin([broken], ledger="postgresql://nowhere.invalid/ledger")
 
 
 def test_something_that_is_no_tool() -> None:
     """A function in the list is named, not unpacked."""
     assert refusal("wall.paint") == (
-        "the tool '?' breaks the contract:\n"
-        "  - 'wall.paint' is no Tool; write Tool(...) and put that into the catalogue"
+        "the tool '?' breaks the contract:\n  - 'wall.paint' is not a Tool; declare it with Tool(...)"
     )
 
 
@@ -100,7 +97,7 @@ def test_two_tools_of_one_name() -> None:
     again = Tool(name="wall.paint", description="Paint once more.", forward=repaint, risk=Risk.HIGH)
     assert refusal(PAINT, again) == (
         "the tool 'wall.paint' breaks the contract:\n"
-        "  - another tool has this name; the ledger could not tell them apart"
+        "  - another tool has this name; tool names must be unique in the ledger"
     )
 
 
@@ -109,10 +106,10 @@ def test_two_activities_of_one_name() -> None:
     other = Tool(name="wall.repaint", description="Repaint.", forward=paint_of_the_same_name, risk=Risk.HIGH)
     assert refusal(PAINT, other) == (
         "the tool 'wall.repaint' breaks the contract:\n"
-        "  - its activity 'paint' has the name of one of 'wall.paint'; write @activity.defn(name=...)"
+        "  - the activity name 'paint' is already used by 'wall.paint'; set @activity.defn(name=...)"
     )
     itself = PAINT.model_copy(update={"compensate": unpaint_of_the_same_name})
     assert refusal(itself) == (
         "the tool 'wall.paint' breaks the contract:\n"
-        "  - its activity 'paint' has the name of another activity of its own; write @activity.defn(name=...)"
+        "  - the activity name 'paint' is already used by this tool; set @activity.defn(name=...)"
     )

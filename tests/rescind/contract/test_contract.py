@@ -48,32 +48,28 @@ def test_sound_tools_of_each_class() -> None:
 )
 def test_a_name_that_is_no_dotted_lower_case_identifier(name: str) -> None:
     """It is refused with an example of one that is."""
-    assert refusal(name=name) == [
-        "its name is not a dotted lower-case identifier; write for example 's3.create_bucket'"
-    ]
+    assert refusal(name=name) == ["name must be a dotted lower-case identifier, such as 's3.create_bucket'"]
 
 
 @pytest.mark.parametrize("description", ["", " \n"])
 def test_an_empty_description(description: str) -> None:
     """It is refused, since a planner chooses by it."""
     assert refusal(description=description) == [
-        "its description is empty; say what it does and what its undo does, a planner chooses by it"
+        "description is empty; describe the tool and its undo, because planners choose tools by it"
     ]
 
 
 def test_reversible_without_a_compensation() -> None:
     """Nothing could undo it."""
     assert refusal(compensate=None) == [
-        "it is declared reversible and has no compensate activity, so nothing could undo it; pass compensate=..., "
-        "or is_reversible=False with risk=Risk.HIGH"
+        "a reversible tool needs a compensation; pass compensate=..., or is_reversible=False with risk=Risk.HIGH"
     ]
 
 
 def test_not_reversible_with_a_compensation() -> None:
     """Whether it can be undone is declared, never derived."""
     assert refusal(is_reversible=False, risk=Risk.HIGH) == [
-        "it has a compensate activity and is not declared reversible, and that is declared, never derived; write "
-        "is_reversible=True, or take compensate away"
+        "the tool has a compensation but is not declared reversible; set is_reversible=True or remove compensate"
     ]
 
 
@@ -81,15 +77,14 @@ def test_not_reversible_with_a_compensation() -> None:
 def test_a_point_of_no_return_of_too_low_a_risk(risk: Risk) -> None:
     """A person has to be asked, so the risk is at least HIGH."""
     assert refusal(sound=IRREVERSIBLE, risk=risk) == [
-        f"it can't be undone and its risk is {risk.value}; a point of no return has a risk of Risk.HIGH or "
-        "Risk.CRITICAL, so that a person is asked"
+        f"an irreversible tool cannot have {risk.value} risk; set Risk.HIGH or Risk.CRITICAL"
     ]
 
 
 def test_an_irreversible_tool_by_default() -> None:
     """Without a word about reversing or risk it is refused: MEDIUM is too low for a point of no return."""
     problems = refusal(sound={key: SOUND[key] for key in ("name", "description", "forward")})
-    assert [problem[:40] for problem in problems] == ["it can't be undone and its risk is mediu"]
+    assert [problem.split(";")[0] for problem in problems] == ["an irreversible tool cannot have medium risk"]
 
 
 @pytest.mark.parametrize(
@@ -104,15 +99,14 @@ def test_an_irreversible_tool_by_default() -> None:
 def test_a_read_only_tool_with_something_to_undo(mistakes: dict[str, Any]) -> None:
     """It changes nothing, so nothing of it can be undone, repeated, looked up or checked before."""
     assert refusal(sound=READ_ONLY, **mistakes) == [
-        "it is read-only, so there is nothing to undo, to repeat, to look up or to check before; take is_reversible, "
-        "retriable, lookup and check away, or read_only"
+        "a read-only tool cannot set is_reversible, retriable, lookup or check; remove them or read_only"
     ]
 
 
 def test_looked_up_before_a_repeat_without_a_lookup() -> None:
     """It names what is missing and the other way out."""
     assert refusal(lookup=None, repeat=Repeat.LOOKED_UP) == [
-        "it is to be looked up before it is repeated and has no lookup; pass lookup=..., or repeat=Repeat.NEVER"
+        "Repeat.LOOKED_UP needs a lookup; pass lookup=... or repeat=Repeat.NEVER"
     ]
 
 
@@ -122,7 +116,7 @@ def test_looked_up_before_a_repeat_without_a_lookup() -> None:
 def test_a_thing_that_is_no_path_of_the_request_s_fields(path: str) -> None:
     """It could name nothing when a plan is checked."""
     assert refusal(acts_on=("wall/{wall}", path)) == [
-        f"acts_on {path!r} is no path of words and of Paint's fields; write for example 's3/{{bucket}}/{{key}}'"
+        f"acts_on {path!r} must be a path of literals and fields of Paint, such as 's3/{{bucket}}/{{key}}'"
     ]
 
 
@@ -131,29 +125,25 @@ def test_a_thing_that_is_no_path_of_the_request_s_fields(path: str) -> None:
 def test_a_time_out_that_is_not_above_zero(field: str, seconds: int) -> None:
     """Every attempt would be given up at once."""
     limit: dict[str, Any] = {field: timedelta(seconds=seconds)}
-    assert refusal(**limit) == [
-        f"{field} is not above zero, so every attempt would be given up before it begins; raise it"
-    ]
+    assert refusal(**limit) == [f"{field} must be positive"]
 
 
 def test_a_lateness_below_zero() -> None:
     """Nobody acts before being asked."""
-    assert refusal(late_for=timedelta(seconds=-1)) == [
-        "late_for is below zero; it says how long the provider may still act after the client has gone"
-    ]
+    assert refusal(late_for=timedelta(seconds=-1)) == ["max_provider_delay (late_for) must not be negative"]
 
 
 def test_an_undo_that_may_run_where_nobody_knows_the_result() -> None:
     """It has to do without a result, so that no field of one is required."""
     (said,) = refusal(undo_if_unsure=True)
-    assert "has a field without a default, which nobody knows where a call never reported" in said
+    assert "a default for every field" in said
 
 
 @pytest.mark.parametrize("seconds", [0, -1])
 def test_an_undo_window_that_is_not_above_zero(seconds: int) -> None:
     """It could never be undone."""
     assert refusal(undo_within=timedelta(seconds=seconds)) == [
-        "undo_within is not above zero, so it could never be undone; write None to undo it at any time"
+        "undo_within must be positive, or None for no limit"
     ]
 
 
@@ -174,15 +164,14 @@ def test_an_undo_window_that_is_not_above_zero(seconds: int) -> None:
 def test_a_forward_that_does_not_take_one_call(forward: Callable[..., Any], written: str) -> None:
     """Temporal would hand over a dict; the refusal shows the parameters as they are written."""
     assert refusal(sound=IRREVERSIBLE, forward=forward) == [
-        f"forward: it takes {written}; it has to take one Call[...] of a rescind.Request and nothing else, since "
-        "Temporal would hand over a dict"
+        f"forward: takes {written}, but must take exactly one Call[...] of a rescind.Request"
     ]
 
 
 @pytest.mark.parametrize(
     ("forward", "returned"),
     [
-        (wall.no_return, "nothing that is annotated"),
+        (wall.no_return, "an unannotated value"),
         (wall.plain_return, "dict[str, int]"),
         (wall.optional_return, "Painted | None"),
     ],
@@ -190,8 +179,7 @@ def test_a_forward_that_does_not_take_one_call(forward: Callable[..., Any], writ
 def test_a_forward_that_returns_no_result(forward: Callable[..., Any], returned: str) -> None:
     """Without a typed result nobody knows whether anything was changed."""
     assert refusal(sound=IRREVERSIBLE, forward=forward) == [
-        f"forward: it returns {returned}; it has to be annotated with a rescind.Result, which says whether anything "
-        "was changed"
+        f"forward: returns {returned}, but must return a rescind.Result"
     ]
 
 
@@ -204,22 +192,21 @@ def test_a_compensation_that_does_not_take_this_tools_receipt(
 ) -> None:
     """It is undone with what its own forward leaves behind."""
     assert refusal(compensate=compensate) == [
-        f"compensate: it takes {written}; it has to take one Receipt[Paint, Painted], which is what this tool's "
-        "forward leaves behind"
+        f"compensate: takes {written}, but must take one Receipt[Paint, Painted]"
     ]
 
 
 def test_a_compensation_that_does_not_say_how_well_it_restored() -> None:
     """It answers with a Restoration."""
     assert refusal(compensate=wall.unpaint_silently) == [
-        "compensate: it returns None; it has to say how well it restored: Restoration"
+        "compensate: returns None, but must return Restoration"
     ]
 
 
 def test_a_lookup_for_another_request() -> None:
     """It is asked about the call that forward was given."""
     assert refusal(lookup=wall.find_wash) == [
-        "lookup: it takes (_call: Call[Wash]); it has to take one Call[Paint], as forward does"
+        "lookup: takes (_call: Call[Wash]), but must take one Call[Paint], as forward does"
     ]
 
 
@@ -234,8 +221,7 @@ def test_a_lookup_for_another_request() -> None:
 def test_a_lookup_with_other_answers(lookup: Callable[..., Any], returned: str) -> None:
     """It says applied with this tool's result, absent or unknown, and has at least two answers to choose from."""
     assert refusal(lookup=lookup) == [
-        f"lookup: it returns {returned}; it has to be Applied[Painted] | Absent | Unknown or two of them, since with "
-        "one answer it could tell nothing"
+        f"lookup: returns {returned}, but must return a union of at least two of Applied[Painted], Absent and Unknown"
     ]
 
 
@@ -248,15 +234,14 @@ def test_a_sound_check() -> None:
 def test_a_check_for_another_request() -> None:
     """It is asked about the call that forward is about to be given."""
     assert refusal(check=wall.wash_is_there) == [
-        "check: it takes (_call: Call[Wash]); it has to take one Call[Paint], as forward does"
+        "check: takes (_call: Call[Wash]), but must take one Call[Paint], as forward does"
     ]
 
 
 def test_a_check_that_answers() -> None:
     """A `False` would let the call go; it says no by raising."""
     assert refusal(check=wall.is_wall_there) == [
-        "check: it returns bool, which nobody would look at; annotate it with None, and raise "
-        "rescind.evidence.Refused where the call can't succeed any more"
+        "check: returns bool, but must return None; raise rescind.evidence.Refused to prevent the call"
     ]
 
 
@@ -278,8 +263,7 @@ def test_a_function_that_is_no_activity() -> None:
 def test_something_else_that_can_be_called(forward: Callable[..., Any], kind: str) -> None:
     """Only functions and methods have a name and annotations."""
     assert refusal(sound=IRREVERSIBLE, forward=forward) == [
-        f"forward: {kind} is no function, so it has no name and no annotations of its own; write a function or a "
-        "method with @activity.defn"
+        f"forward: {kind} is not a function; pass a function or method decorated with @activity.defn"
     ]
 
 
@@ -287,16 +271,15 @@ def test_an_annotation_that_does_not_resolve() -> None:
     """It says which name is missing, and that it has to be there at run time."""
     assert refusal(sound=IRREVERSIBLE, forward=wall.unresolved) == [
         "forward: unresolved is not an activity; decorate it with @activity.defn",
-        "forward: an annotation can't be read: name 'Elsewhere' is not defined; Temporal reads them at run time, so "
-        "import what they name at the top of the module, and not under TYPE_CHECKING",
+        "forward: cannot resolve an annotation: name 'Elsewhere' is not defined; Temporal reads annotations at run "
+        "time, so import their types at module level and not under TYPE_CHECKING",
     ]
 
 
 def test_an_activity_name_that_is_one_of_rescinds() -> None:
     """The prefix is kept for Rescind's own activities."""
     assert refusal(sound=IRREVERSIBLE, forward=wall.named_like_ours) == [
-        "forward: its activity name 'rescind.paint' begins with 'rescind.', as Rescind's own do; write "
-        "@activity.defn(name=...)"
+        "forward: the activity name 'rescind.paint' uses the reserved prefix 'rescind.'; set @activity.defn(name=...)"
     ]
 
 
@@ -311,32 +294,31 @@ def test_an_activity_name_that_is_one_of_rescinds() -> None:
 def test_a_secret_in_a_request_or_result(forward: Callable[..., Any], what: str) -> None:
     """It would be masked on the way, and a secret belongs to the worker."""
     assert refusal(sound=IRREVERSIBLE | {"lookup": None}, forward=forward) == [
-        f"its {what} has a secret field, which would be masked on the way; name a connection that the worker knows, "
-        "and keep the secret in the worker's settings"
+        f"the {what} has a secret field, which serialization would mask; name a connection instead, and keep the "
+        "secret in the worker's settings"
     ]
 
 
 def test_a_request_that_json_can_not_carry() -> None:
     """It travels and is kept as JSON."""
     assert refusal(sound=IRREVERSIBLE | {"lookup": None}, forward=wall.by_function) == [
-        "its request PaintByFunction has a field that has no form in JSON, and it travels and is kept as JSON; use "
-        "plain data and models of it"
+        "the request PaintByFunction has a field that is not JSON-serializable; use JSON values or models"
     ]
 
 
 def test_a_thread_that_a_cancellation_interrupts() -> None:
     """An exception thrown into the thread could fall between the effect and its record."""
     assert refusal(sound=IRREVERSIBLE, forward=wall.interruptible) == [
-        "forward: it is a `def` whose thread a cancellation would interrupt, perhaps between the effect and its "
-        "record; write @activity.defn(no_thread_cancel_exception=True)"
+        "forward: cancellation could interrupt this synchronous activity before its effect is recorded; use "
+        "@activity.defn(no_thread_cancel_exception=True)"
     ]
 
 
 def test_an_async_def_that_a_decorator_hides() -> None:
     """It would run in a thread and answer with a coroutine."""
     assert refusal(sound=IRREVERSIBLE, forward=wall.wrapped_in_def) == [
-        "forward: it is a `def` around an `async def`, whose work nobody would await; let the decorator return "
-        "`async def`"
+        "forward: a `def` wraps an `async def`, which would never be awaited; make the decorator return an `async "
+        "def`"
     ]
 
 
@@ -352,8 +334,8 @@ def test_an_async_def_that_a_decorator_hides() -> None:
 def test_a_blocking_client_in_an_async_def(forward: Callable[..., Any], used: str) -> None:
     """It names what blocks, also in a function of the same module and behind a late import."""
     assert refusal(sound=IRREVERSIBLE, forward=forward) == [
-        f"forward: it is `async def` and uses {used}, which blocks every other activity of the worker; write `def` "
-        "with @activity.defn(no_thread_cancel_exception=True), it then runs in a thread"
+        f"forward: the async activity uses {used}, which blocks the worker's event loop; to run it in a thread, use "
+        "`def` with @activity.defn(no_thread_cancel_exception=True)"
     ]
 
 
@@ -377,11 +359,10 @@ def test_several_mistakes_at_once() -> None:
         declare(name="paint", description="", compensate=wall.unwash, lookup=wall.find_wash)
     assert str(refused.value) == (
         "the tool 'paint' breaks the contract:\n"
-        "  - its name is not a dotted lower-case identifier; write for example 's3.create_bucket'\n"
-        "  - its description is empty; say what it does and what its undo does, a planner chooses by it\n"
-        "  - compensate: it takes (receipt: Receipt[Wash, Washed]); it has to take one Receipt[Paint, Painted], which "
-        "is what this tool's forward leaves behind\n"
-        "  - lookup: it takes (_call: Call[Wash]); it has to take one Call[Paint], as forward does"
+        "  - name must be a dotted lower-case identifier, such as 's3.create_bucket'\n"
+        "  - description is empty; describe the tool and its undo, because planners choose tools by it\n"
+        "  - compensate: takes (receipt: Receipt[Wash, Washed]), but must take one Receipt[Paint, Painted]\n"
+        "  - lookup: takes (_call: Call[Wash]), but must take one Call[Paint], as forward does"
     )
     assert refused.value.tool == "paint"
 
@@ -410,7 +391,7 @@ def test_what_a_second_attempt_does_by_default(parts: dict[str, Any], repeats: R
 
 def test_waits_that_temporal_would_refuse() -> None:
     """A longest wait below the first is refused here; in a workflow it would stop its task for ever."""
-    with pytest.raises(ValidationError, match=r"longest_wait \(30 s\) is below first_wait \(60 s\)"):
+    with pytest.raises(ValidationError, match=r"longest_wait, 30 s.*first_wait, 60 s"):
         Retries(tries=3, first_wait=timedelta(seconds=60))
     with pytest.raises(ValidationError, match="greater than 0 seconds"):
         Retries(tries=3, first_wait=timedelta(0))

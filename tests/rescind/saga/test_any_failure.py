@@ -46,7 +46,7 @@ class FailOddly:
     async def run(self, plan: Plan) -> None:
         """Fail in the way that the plan names."""
         odd = ODD[plan.details]
-        async with Saga(reference=odd.get("reference"), tell=[tell]) as saga:
+        async with Saga(reference=odd.get("reference"), on_failure=[tell]) as saga:
             for name in plan.things:
                 await saga.step(toy.MAKE_THING, toy.MakeThing(world=plan.world, name=name))
             raise ApplicationError(*odd.get("error", ["no"]), non_retryable=True)

@@ -34,16 +34,16 @@ FITS: list[tuple[Callable[..., Any], list[Any]]] = [
     (Takes.anything, [None, 3]),
 ]
 MISFITS: list[tuple[Callable[..., Any], list[Any], str]] = [
-    (Takes.one, [], "W was given 0 arguments, and takes 1: `order` (Order)"),
-    (Takes.none, [3], "W was given 1 arguments, and takes 0: none"),
+    (Takes.one, [], "W was given 0 arguments, but takes 1: `order` (Order)"),
+    (Takes.none, [3], "W was given 1 arguments, but takes 0: none"),
     (
         Takes.optional,
         [1, 2, 3],
-        "W was given 3 arguments, and takes 2: `order` (Order), `note` (str | None)",
+        "W was given 3 arguments, but takes 2: `order` (Order), `note` (str | None)",
     ),
-    (Takes.one, [None], "W was given null for `order`, which has to be a JSON object of Order"),
-    (Takes.optional, [{}], "W was given a dict for `order`, which has to be a JSON object of Order"),
-    (Takes.one, [b"{}"], "W was given a bytes for `order`, which has to be a JSON object of Order"),
+    (Takes.one, [None], "W was given null for `order`, which must be a JSON object of Order"),
+    (Takes.optional, [{}], "W was given a dict for `order`, which must be a JSON object of Order"),
+    (Takes.one, [b"{}"], "W was given a bytes for `order`, which must be a JSON object of Order"),
 ]
 
 

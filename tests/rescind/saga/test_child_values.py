@@ -29,7 +29,10 @@ class Given(BaseModel):
 
 
 ANSWERS: dict[str, Any] = {"half an emoji": [HALF], "not a number": {"ratio": NAN}}
-FORMLESS = {"half an emoji": "has no form in JSON", "not a number": "has NaN or an infinity in it"}
+FORMLESS = {
+    "half an emoji": "is not JSON-serializable",
+    "not a number": "is not JSON-serializable: it contains NaN",
+}
 """What is odd, and what is said of it."""
 
 
@@ -65,8 +68,8 @@ class AskOddly:
 @pytest.mark.parametrize(
     ("answers", "what", "words"),
     [
-        *one_quick((False, what, f"what it is given {words}") for what, words in FORMLESS.items()),
-        (False, "an id", "its workflow's id has half of a surrogate pair"),
+        *one_quick((False, what, f"the input {words}") for what, words in FORMLESS.items()),
+        (False, "an id", "its workflow ID contains a lone surrogate"),
         *one_quick((True, what, f"the workflow's result {words}") for what, words in FORMLESS.items()),
     ],
 )

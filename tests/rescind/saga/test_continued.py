@@ -101,7 +101,7 @@ async def test_steps_of_every_kind_and_a_failure(sagas: Sagas, world: World) -> 
 @pytest.mark.parametrize(
     ("mistake", "words"),
     [
-        ("running", "nobody knows yet whether make_thing#3 took effect"),
+        ("running", "the outcome of make_thing#3 is not known yet"),
         ("savepoint", "inside a savepoint's block"),
         ("commit", "the saga is committed"),
     ],
@@ -117,7 +117,7 @@ async def test_a_continuation_that_would_lose_something(
 
 
 @pytest.mark.parametrize(
-    ("skip", "words"), [("saga", "has not entered it"), ("fail", "failed before the saga's block")]
+    ("skip", "words"), [("saga", "never entered it"), ("fail", "failed before the saga's block")]
 )
 async def test_a_run_that_does_not_enter_the_saga_it_was_handed(
     sagas: Sagas, world: World, skip: str, words: str
@@ -151,5 +151,5 @@ async def test_an_effect_that_the_ledger_has_lost(
     await sagas.client.get_workflow_handle(handle.id).signal(MakeInStages.go)
     cause = await sagas.failure(handle)
     assert cause.type == "UndoIncomplete"
-    assert "restored from an older copy" in cause.message
+    assert "older backup restored" in cause.message
     assert sorted(world.things) == ["b", "e"]

@@ -89,7 +89,7 @@ async def test_a_step_of_any_name(sagas: Sagas, world: World, name: str) -> None
 async def test_a_name_that_cannot_be_kept(sagas: Sagas, world: World, name: str) -> None:
     """The step is refused with the reason, and nothing is done."""
     cause = await sagas.failure(await sagas.start(MakeWide.run, Wide(world=world.name, steps=[name])))
-    assert "nothing was done. Give it another name" in cause.message
+    assert "nothing was done. Rename it" in cause.message
     assert world.log == []
 
 

@@ -30,7 +30,7 @@ async def test_details_are_of_now(sagas: Sagas, world: World, own: list[str]) ->
     def row(step: str, thing: str) -> str:
         return f"| ✓ {step} | applied | toy.make_thing name={thing} padding= |"
 
-    head = [*own, "**running**", "", "| step | state | what |", "|---|---|---|"]
+    head = [*own, "**running**", "", "| step | state | details |", "|---|---|---|"]
     await until(lambda: applied(handle))
     assert await details(handle) == [*head, row("make_thing#1", "a")]
     await handle.signal(MakeThings.go)

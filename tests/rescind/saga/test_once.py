@@ -48,7 +48,7 @@ async def test_the_same_again(sagas: Sagas, world: World) -> None:
     refusal = await sagas.failure(await sagas.start(MakeOnce.run, plan, id=failed.id))
     saga = f"{first.id}/{first.first_execution_run_id}"
     assert refusal.type == "SagaRefused"
-    assert f"this is done already, and stands: {saga}. Nothing was done" in refusal.message
+    assert f"has already completed: {saga}. Nothing was done" in refusal.message
     assert world.makes == {"a": 1}
     order = UndoSagaOrder(saga=saga, who="anna", why="once more", committed=True, task_queue=sagas.task_queue)
     await (await start_undo(sagas.client, order, join=False)).result()

@@ -29,7 +29,7 @@ async def test_a_failed_step_undoes_everything_last_first(sagas: Sagas, world: W
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b", "c"]))
     cause = await sagas.failure(handle)
     assert cause.type == "SagaUndone"
-    assert cause.message == "make_thing#3 failed: c is not allowed. 2 steps had taken effect and are undone"
+    assert cause.message == "make_thing#3 failed: c is not allowed. 2 steps took effect and were undone"
     assert world.things == {}
     assert [call for call in world.log if call.startswith("unmake")] == ["unmake b", "unmake a"]
     view = await sagas.view(handle)
@@ -174,7 +174,7 @@ async def test_an_undo_that_leaves_something(sagas: Sagas, world: World) -> None
     world.plan["unmake a"] = ["scratch"]
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"], fail=True))
     assert (await sagas.failure(handle)).message == (
-        "planned failure. 2 steps had taken effect and are undone, but something is left: make_thing#1: a scratch "
+        "planned failure. 2 steps took effect and were undone, but residue remains: make_thing#1: a scratch "
         "where a was"
     )
 
@@ -202,7 +202,7 @@ async def test_an_approved_irreversible_tool(sagas: Sagas, world: World) -> None
     handle = await sagas.start(MakeThings.run, plan)
     cause = await sagas.failure(handle)
     assert cause.type == "UndoIncomplete"
-    assert "point of no return" in cause.message
+    assert "irreversible" in cause.message
     assert list(world.things) == ["hello"]
     view = await sagas.view(handle)
     assert any("pre-approved in the workflow's input" in str(line.body) for line in view.journal)
@@ -220,7 +220,7 @@ async def test_a_read_only_step(sagas: Sagas, world: World) -> None:
 async def test_a_second_saga_in_one_workflow(sagas: Sagas, world: World) -> None:
     """It is refused, and says to use one block."""
     handle = await sagas.start(TwoSagas.run, Plan(world=world.name, things=[]))
-    assert "had a saga already" in (await sagas.failure(handle)).message
+    assert "already had a saga" in (await sagas.failure(handle)).message
 
 
 async def test_a_workflow_with_a_cron_schedule_or_a_retry_policy(sagas: Sagas, world: World) -> None:
@@ -264,7 +264,7 @@ async def test_parallel_steps_succeed(sagas: Sagas, world: World) -> None:
 async def test_a_workflow_that_has_continued_as_new(sagas: Sagas, world: World) -> None:
     """Its saga is refused, since it would share the keys of the run before."""
     handle = await sagas.start(ContinuesAsNew.run, Plan(world=world.name, things=["a"]))
-    assert "continues another as new" in (await sagas.failure(handle)).message
+    assert "after continue-as-new" in (await sagas.failure(handle)).message
     assert world.log == []
 
 

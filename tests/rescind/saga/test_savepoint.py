@@ -73,7 +73,7 @@ async def test_a_point_of_no_return_in_the_part(sagas: Sagas, world: World) -> N
     """It can't be taken back, so the saga can't go on."""
     ways = Ways(world=world.name, before=["x"], first=["a"], second=["c"], tool="toy.tell_world", fail=True)
     handle = await sagas.start(TryTwoWays.run, ways)
-    assert "point of no return" in (await sagas.failure(handle)).message
+    assert "irreversible" in (await sagas.failure(handle)).message
     assert list(world.things) == ["a"]
 
 

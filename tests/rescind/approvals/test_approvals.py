@@ -97,7 +97,7 @@ async def test_approved_before_the_workflow_hears_of_its_question(sagas: Sagas, 
             return bool(await sagas.ledger.gates(await sagas.saga_id(handle)))
 
         await until(shown)
-        assert "does not wait" in await people.refused("approve", {"step": "other#1", "who": "anna"})
+        assert "is not waiting" in await people.refused("approve", {"step": "other#1", "who": "anna"})
         assert (
             await people.say("approve", step="tell_world#1", **ANNA)
             == "tell_world#1 is approved by anna: go ahead"
@@ -145,7 +145,7 @@ async def test_rejected(sagas: Sagas, world: World) -> None:
     cause = await sagas.failure(handle)
     assert cause.type == "SagaUndone"
     assert cause.message == (
-        "tell_world#1 failed: rejected by anna: too early. 1 step had taken effect and is undone"
+        "tell_world#1 failed: rejected by anna: too early. 1 step took effect and was undone"
     )
     assert await sagas.status(handle) is WorkflowExecutionStatus.FAILED
     assert world.things == NOTHING_LEFT
@@ -195,7 +195,7 @@ async def test_a_word_that_does_not_fit(sagas: Sagas, world: World, word: object
     """Its sender gets an error, and the saga still waits (scenarios 31 and 33)."""
     handle, people = await begun(sagas, world)
     await people.asked("tell_world#1")
-    assert "Nothing was changed by this" in await people.refused("approve", word)
+    assert "Nothing was changed" in await people.refused("approve", word)
     assert world.log == []
     await people.say("approve", step="tell_world#1", who="anna")
     await handle.result()
@@ -222,9 +222,9 @@ async def test_the_first_gate_approved_twice(sagas: Sagas, world: World) -> None
     await people.say("approve", step="tell_world#1", who="anna")
     second = await people.asked("tell_world#2")
     for again in ({"step": "tell_world#1"}, {"digest": first.digest}):
-        assert "does not wait" in await people.refused("approve", {**again, "who": "anna"})
+        assert "is not waiting" in await people.refused("approve", {**again, "who": "anna"})
     why = await people.refused("approve", {"step": "tell_world#2", "digest": first.digest, "who": "anna"})
-    assert "not what was seen" in why
+    assert "digest does not match" in why
     assert list(world.things) == ["one"]
     await people.say("approve", digest=second.digest[:12], who="anna")
     await handle.result()
@@ -236,7 +236,7 @@ async def test_a_critical_tool(sagas: Sagas, world: World) -> None:
     handle, people = await begun(sagas, world, shout=True)
     assert (await people.asked("shout#1")).people == 2
     answer = await people.say("approve", step="shout#1", who="anna")
-    assert answer == "shout#1 is approved by anna; it takes 1 more of 2"
+    assert answer == "shout#1 is approved by anna; it needs 1 more of 2 approvals"
     assert "another one is needed" in await people.refused("approve", {"step": "shout#1", "who": " Anna"})
     assert (await people.asked("shout#1")).given == ["anna"]
     assert world.log == []
@@ -286,5 +286,5 @@ async def test_a_later_step_fails(sagas: Sagas, world: World) -> None:
 async def test_a_workflow_with_an_update_of_this_name(sagas: Sagas, world: World) -> None:
     """The step is refused with the way out, since nobody could approve it."""
     handle = await sagas.start(AskDeafly.run, Asking(world=world.name))
-    assert "nobody can approve it" in (await sagas.failure(handle)).message
+    assert "its own Update handler" in (await sagas.failure(handle)).message
     assert world.log == []

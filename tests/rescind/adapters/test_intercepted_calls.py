@@ -151,7 +151,7 @@ async def test_a_child_that_does_what_has_no_undo(
         await handle.result()
     assert providers.stands(guest) == ([] if undoable_only else ["mail"])
     if undoable_only:
-        assert "send_welcome was refused: it has no undo here" in deepest(failed.value.cause)
+        assert "send_welcome was not started: it has no undo" in deepest(failed.value.cause)
     else:
         report = report_of(await Sagas(congress, ledger, "congress").view(handle))
         assert report.beside == ["send_welcome"]

@@ -70,7 +70,7 @@ def test_a_request_with_all_that_models_have() -> None:
 def test_sets_in_another_process() -> None:
     """Their order does not depend on the process, so that an approval and a retry are for the same request."""
     code = (
-        "from tests.rescind.contract.test_plain import INVITE, written, request_digest;"
+        "from tests.rescind.contract.test_serialization import INVITE, written, request_digest;"
         "print(request_digest('a.b', written(INVITE)))"
     )
     told = {
@@ -126,10 +126,10 @@ class Seated(Result):
 @pytest.mark.parametrize(
     ("model", "instead"),
     [
-        (Seated, "write a list of models"),
-        (Told, "write alias=..."),
-        (Hidden, "take exclude=True away"),
-        (Packed, "give ser_json_bytes and val_json_bytes"),
+        (Seated, "a list of models"),
+        (Told, "use alias=..."),
+        (Hidden, "remove exclude=True"),
+        (Packed, "set ser_json_bytes and val_json_bytes"),
     ],
 )
 def test_a_result_that_would_not_come_back(model: Any, instead: str) -> None:

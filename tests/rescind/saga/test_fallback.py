@@ -118,5 +118,5 @@ async def test_one_that_cannot_be_undone(sagas: Sagas, world: World, instead: st
     choice = Choice(world=world.name, given_up="to_its_end", tool="toy.tell_world", instead=instead)
     cause = await sagas.failure(await sagas.start(TakeAnother.run, choice))
     assert cause.type == "UndoIncomplete"
-    assert "had taken effect and could not be undone: tell_world#1 is stuck" in cause.message
+    assert "took effect and could not be undone: tell_world#1 is stuck" in cause.message
     assert "make b" not in world.log

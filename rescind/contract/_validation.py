@@ -1,0 +1,246 @@
+"""Validates the definitions, signatures and payload models of a tool's activities."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+import typing
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from types import UnionType
+from typing import Any
+
+from pydantic import (
+    BaseModel,
+    Secret,
+    SecretBytes,
+    SecretStr,
+)
+from pydantic.errors import PydanticInvalidForJsonSchema
+
+from rescind._temporal_compat import get_activity_definition
+from rescind.contract._blocking_calls import blocking_call
+from rescind.contract._models import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Unknown,
+)
+from rescind.contract._serialization import not_read_back
+
+_OURS = "rescind."
+
+
+def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -> Iterator[str]:
+    """Yield a message for each problem in a tool's activities, which are given by role."""
+    signatures: dict[str, Signature] = {}
+    for role, activity in activities.items():
+        problems = [] if activity is None else list(_activity(activity))
+        yield from (f"{role}: {problem}" for problem in problems)
+        if activity is not None and _is_function(activity):
+            try:
+                signatures[role] = signature(activity)
+            except NameError as error:
+                yield (
+                    f"{role}: cannot resolve an annotation: {error}; Temporal reads annotations at run time, so "
+                    "import their types at module level and not under TYPE_CHECKING"
+                )
+    if "forward" in signatures:
+        yield from _forward(signatures["forward"])
+        if _is_sound(signatures["forward"]):
+            yield from _beside_forward(signatures)
+
+
+@dataclass(frozen=True, slots=True)
+class Signature:
+    """An activity's parameter and return annotations.
+
+    Attributes:
+        formatted_parameters: The parameter list, for error messages.
+        parameter: The annotation of the only parameter. None if it is missing or there is not exactly one parameter.
+        parameter_origin: The parameter's generic model, such as `Call`.
+        parameter_arguments: The type arguments of that model.
+        returns: The return annotation, or None.
+    """
+
+    written: str
+    parameter: Any
+    parameter_origin: Any
+    parameter_arguments: tuple[Any, ...]
+    returns: Any
+
+
+def _is_sound(forward: Signature) -> bool:
+    return not list(_forward(forward))
+
+
+def _forward(forward: Signature) -> Iterator[str]:
+    arguments = forward.parameter_arguments
+    if forward.parameter_origin is not Call or not _is_subclass(arguments[0], Request):
+        yield f"forward: takes {forward.written}, but must take exactly one Call[...] of a rescind.Request"
+    else:
+        yield from problems(arguments[0], "request")
+    if not _is_subclass(forward.returns, Result):
+        yield f"forward: returns {shown(forward.returns)}, but must return a rescind.Result"
+    else:
+        yield from problems(forward.returns, "result")
+
+
+def _beside_forward(signatures: dict[str, Signature]) -> Iterator[str]:
+    request, result = signatures["forward"].parameter_arguments[0], signatures["forward"].returns
+    if undo := signatures.get("compensate"):
+        if undo.parameter_origin is not Receipt or undo.parameter_arguments != (request, result):
+            yield f"compensate: takes {undo.written}, but must take one Receipt[{request.__name__}, {result.__name__}]"
+        if undo.returns is not Restoration:
+            yield f"compensate: returns {shown(undo.returns)}, but must return Restoration"
+    for role in ("lookup", "check"):
+        related = signatures.get(role)
+        if related and (related.parameter_origin is not Call or related.parameter_arguments != (request,)):
+            yield f"{role}: takes {related.written}, but must take one Call[{request.__name__}], as forward does"
+    if lookup := signatures.get("lookup"):
+        yield from _lookup(lookup, result)
+    if (check := signatures.get("check")) and check.returns is not type(None):
+        yield (
+            f"check: returns {shown(check.returns)}, but must return None; raise rescind.evidence.Refused to prevent "
+            "the call"
+        )
+
+
+def _lookup(lookup: Signature, result: type[Result]) -> Iterator[str]:
+    applied: Any = Applied[result]  # type: ignore[valid-type]  # known only at run time
+    return_types = _union(lookup.returns)
+    if len(return_types) < 2 or not return_types <= {applied, Absent, Unknown}:
+        yield (
+            f"lookup: returns {shown(lookup.returns)}, but must return a union of at least two of "
+            f"Applied[{result.__name__}], Absent and Unknown"
+        )
+
+
+def _activity(activity: Callable[..., Any]) -> Iterator[str]:
+    if not _is_function(activity):
+        yield f"{_kind(activity)} is not a function; pass a function or method decorated with @activity.defn"
+        return
+    definition = get_activity_definition(activity)
+    if definition is None:
+        yield f"{shown(activity)} is not an activity; decorate it with @activity.defn"
+        return
+    yield from _named(definition.name)
+    if inspect.iscoroutinefunction(activity):
+        if used := blocking_call(activity):
+            yield (
+                f"the async activity uses {used}, which blocks the worker's event loop; to run it in a thread, use "
+                "`def` with @activity.defn(no_thread_cancel_exception=True)"
+            )
+    elif inspect.iscoroutinefunction(inspect.unwrap(activity)):
+        yield "a `def` wraps an `async def`, which would never be awaited; make the decorator return an `async def`"
+    elif not definition.no_thread_cancel_exception:
+        yield (
+            "cancellation could interrupt this synchronous activity before its effect is recorded; use "
+            "@activity.defn(no_thread_cancel_exception=True)"
+        )
+
+
+def _named(name: str | None) -> Iterator[str]:
+    if name is None:
+        yield "a dynamic activity cannot be scheduled by name; give it a name"
+    elif name.startswith(_OURS):
+        yield f"the activity name {name!r} uses the reserved prefix 'rescind.'; set @activity.defn(name=...)"
+
+
+def _is_function(activity: object) -> bool:
+    return inspect.isfunction(activity) or inspect.ismethod(activity)
+
+
+def _kind(activity: object) -> str:
+    return f"the class {activity.__name__}" if inspect.isclass(activity) else f"a {type(activity).__name__}"
+
+
+def _is_subclass(annotation: Any, kind: type) -> bool:
+    return inspect.isclass(annotation) and issubclass(annotation, kind)
+
+
+def _union(annotation: Any) -> set[Any]:
+    if typing.get_origin(annotation) in (typing.Union, UnionType):
+        return set(typing.get_args(annotation))
+    return set() if annotation is None else {annotation}
+
+
+_SECRETS = (Secret, SecretBytes, SecretStr)
+
+
+def problems(model: type[BaseModel], role: str) -> Iterator[str]:
+    """Yield the reasons why a request or result model cannot be used as a payload."""
+    try:
+        schema = json.dumps(model.model_json_schema(mode="serialization"))
+    except PydanticInvalidForJsonSchema:
+        schema = ""
+        yield f"the {role} {model.__name__} has a field that is not JSON-serializable; use JSON values or models"
+    if '"writeOnly": true' in schema or _has_secret(model, set()):
+        yield (
+            f"the {role} {model.__name__} has a secret field, which serialization would mask; name a connection "
+            "instead, and keep the secret in the worker's settings"
+        )
+    yield from not_read_back(model, role)
+
+
+def _has_secret(annotation: Any, seen: set[Any]) -> bool:
+    origin = typing.get_origin(annotation)
+    if origin is not None:
+        return _is_secret(origin) or any(
+            _has_secret(argument, seen) for argument in typing.get_args(annotation)
+        )
+    if not inspect.isclass(annotation) or annotation in seen:
+        return False
+    if not issubclass(annotation, BaseModel):
+        return _is_secret(annotation)
+    seen.add(annotation)
+    return any(_has_secret(field.annotation, seen) for field in annotation.model_fields.values())
+
+
+def _is_secret(annotation: Any) -> bool:
+    return inspect.isclass(annotation) and issubclass(annotation, _SECRETS)
+
+
+_STARS: dict[object, str] = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
+_NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+
+
+@functools.cache
+def signature(activity: Callable[..., Any]) -> Signature:
+    """Read an activity's annotations. Raise `NameError` if one cannot be resolved at run time."""
+    hints = typing.get_type_hints(activity)
+    parameters = list(inspect.signature(activity).parameters.values())
+    single = len(parameters) == 1 and parameters[0].kind in _NAMED
+    parameter = hints.get(parameters[0].name) if single else None
+    generic = getattr(parameter, "__pydantic_generic_metadata__", {})
+    formatted = ", ".join(_written(param, hints) for param in parameters)
+    return Signature(
+        f"({formatted})",
+        parameter,
+        generic.get("origin"),
+        tuple(generic.get("args", ())),
+        hints.get("return"),
+    )
+
+
+def shown(annotation: Any) -> str:
+    """Format an annotation roughly as it appears in source code."""
+    if annotation is None:
+        return "an unannotated value"
+    if typing.get_origin(annotation) in (typing.Union, UnionType):
+        return " | ".join(map(shown, typing.get_args(annotation)))
+    if annotation is type(None):
+        return "None"
+    named = inspect.isclass(annotation) or inspect.isroutine(annotation)
+    return annotation.__name__ if named else str(annotation)
+
+
+def _written(parameter: inspect.Parameter, hints: dict[str, Any]) -> str:
+    stars = _STARS.get(parameter.kind, "")
+    annotation = f": {shown(hints[parameter.name])}" if parameter.name in hints else ""
+    return f"{stars}{parameter.name}{annotation}"
