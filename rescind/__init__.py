@@ -1,13 +1,14 @@
-"""Rescind: durable sagas on Temporal, for agents and programs that write to several outside systems."""
+"""Rescind: durable sagas on Temporal, for agents and programs that write to several external systems."""
 
 from temporalio.workflow import unsafe
 
 if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():
     raise ImportError(
-        "a worker has a workflow that imports rescind, and its client has no RescindPlugin. Nothing was started. Give "
-        "it one: Client.connect(..., plugins=[RescindPlugin(...)])"
+        "A worker's workflow imports rescind, but its client has no RescindPlugin. Nothing was started. "
+        "Add the plugin: Client.connect(..., plugins=[RescindPlugin(...)])"
     )
 
+from rescind import _aliases
 from rescind.adapters._undoable import idempotency_key, saga_part, undoable
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
@@ -92,3 +93,5 @@ __all__ = [
     "undoable",
     "visible",
 ]
+
+_aliases.install_aliases(_aliases.ALIASES)

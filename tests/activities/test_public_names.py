@@ -1,4 +1,4 @@
-"""Where programs import the tools from: the paths and names of released versions stay."""
+"""Import paths of the example tools, including re-exports that the API snapshots do not list."""
 
 import importlib
 
@@ -42,6 +42,5 @@ RELEASED = {
 
 @pytest.mark.parametrize("module", RELEASED)
 def test_names_of_a_released_version(module: str) -> None:
-    """Every name can still be imported from where it was."""
     missing = set(RELEASED[module].split()) - set(vars(importlib.import_module(module)))
     assert missing == set()

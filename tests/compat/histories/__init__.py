@@ -1,4 +1,4 @@
-"""Histories of real runs of the toy and the SDK's own workflows, which every later version of the SDK has to replay."""
+"""Recorded workflow histories that every later version must replay. See also `tests.compat.patches`."""
 
 import json
 import sys
@@ -8,10 +8,10 @@ from typing import Any
 from temporalio.client import WorkflowHistory
 
 FOLDER = Path(__file__).parent
-NAMES = ("success", "undone", "cancelled_in_mid_unwind", "waiting", "in_doubt", "quick")
-"""Of the toy workflow MakeThings."""
+BASIC_HISTORIES = ("success", "undone", "cancelled_in_mid_unwind", "waiting", "in_doubt", "quick")
+"""Histories of the test workflow MakeThings."""
 
-OTHERS = (
+OTHER_HISTORIES = (
     "reconciled",
     "taken_back",
     "plan_undone",
@@ -22,12 +22,11 @@ OTHERS = (
     "listed",
     "agent",
 )
-"""Of Reconcile, UndoSaga and (two) ExecutePlan; of one that people approve, one with a child saga, one that is
-rejected, a reconciliation that says in the Web UI's list that it needs a person, and a RunAgent."""
+"""Histories of the SDK's workflows, approvals and child sagas. `record.py` describes each scenario."""
 
 
-def recorded(name: str) -> WorkflowHistory:
-    """The history of this name, under the workflow's own id: a reconciliation's is made of it."""
+def load_history(name: str) -> WorkflowHistory:
+    """Load a history under its original workflow ID, from which reconciliation IDs are derived."""
     history: dict[str, Any] = json.loads((FOLDER / f"{name}.json").read_text())
     started = history["events"][0]["workflowExecutionStartedEventAttributes"]
     return WorkflowHistory.from_json(started.get("workflowId", name), history)

@@ -1,1 +1,1 @@
-"""What was released once and has to go on working."""
+"""Snapshots, archives and programs of released versions, and the tests that keep them working."""

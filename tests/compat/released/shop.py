@@ -1,4 +1,4 @@
-"""A shop that works on any release: `python shop.py QUEUE`, with RESCIND_LEDGER_DSN and TEMPORAL_ADDRESS."""
+"""A worker that runs on any release: `python shop.py QUEUE`, with RESCIND_LEDGER_DSN and TEMPORAL_ADDRESS."""
 
 import asyncio
 import os
@@ -14,7 +14,7 @@ from rescind import Absent, Applied, Call, Receipt, Request, RescindPlugin, Rest
 
 
 class Pack(Request):
-    """Put something into a folder; `lost` loses the reply."""
+    """Create a file in a folder. If `lost` is set, the response is lost."""
 
     folder: str
     name: str
@@ -22,20 +22,18 @@ class Pack(Request):
 
 
 class Packed(Result):
-    """Who has put it there."""
+    """The ID of the process that created the file."""
 
     by: int
 
 
-def place(call: Call[Pack]) -> Path:
-    """Where it is."""
+def item_path(call: Call[Pack]) -> Path:
     return Path(call.request.folder, f"{call.request.name} {call.key}")
 
 
 @activity.defn
 async def pack(call: Call[Pack]) -> Packed:
-    """Put it there."""
-    with place(call).open("x") as file:  # a second time fails
+    with item_path(call).open("x") as file:  # a second time fails
         file.write(str(os.getpid()))
     if call.request.lost:
         raise ConnectionResetError("the reply was lost")
@@ -44,17 +42,15 @@ async def pack(call: Call[Pack]) -> Packed:
 
 @activity.defn
 async def unpack(receipt: Receipt[Pack, Packed]) -> Restoration:
-    """Take it out again."""
-    assert place(receipt.call).read_text() == str(receipt.result.by)
-    place(receipt.call).unlink()
+    assert item_path(receipt.call).read_text() == str(receipt.result.by)
+    item_path(receipt.call).unlink()
     return Restoration.exact()
 
 
 @activity.defn
 async def find(call: Call[Pack]) -> Applied[Packed] | Absent:
-    """Look whether it is there."""
-    there = place(call)
-    return Applied(result=Packed(by=int(there.read_text()))) if there.exists() else Absent()
+    path = item_path(call)
+    return Applied(result=Packed(by=int(path.read_text()))) if path.exists() else Absent()
 
 
 PACK = Tool(
@@ -69,31 +65,29 @@ PACK = Tool(
 
 @workflow.defn
 class Order:
-    """Two things, and a customer's word between them."""
+    """Pack two items, and wait for the customer's decision between them."""
 
     def __init__(self) -> None:
-        self.word = ""
+        self.decision = ""
 
     @workflow.run
     async def run(self, folder: str, number: int) -> list[int]:
-        """Pack both; answer with the processes that have."""
+        """Return the IDs of the processes that packed the items."""
         async with Saga() as saga:
             first = await saga.step(PACK, Pack(folder=folder, name=f"{number}a", lost=False))
-            await workflow.wait_condition(lambda: bool(self.word))
+            await workflow.wait_condition(lambda: bool(self.decision))
             second = await saga.step(PACK, Pack(folder=folder, name=f"{number}b", lost=number % 3 == 0))
-            if self.word == "no":
+            if self.decision == "no":
                 raise ApplicationError("the customer said no", non_retryable=True)
             await saga.commit()
         return [first.by, second.by]
 
     @workflow.signal
-    def say(self, word: str) -> None:
-        """Hear the customer."""
-        self.word = word
+    def decide(self, decision: str) -> None:
+        self.decision = decision
 
 
-async def work(queue: str) -> None:
-    """Work until the process is ended."""
+async def run_worker(queue: str) -> None:
     plugin = RescindPlugin([PACK], ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None)
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
     async with Worker(client, task_queue=queue, workflows=[Order], max_cached_workflows=0):
@@ -102,4 +96,4 @@ async def work(queue: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(work(sys.argv[1]))
+    asyncio.run(run_worker(sys.argv[1]))

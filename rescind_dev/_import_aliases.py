@@ -1,0 +1,54 @@
+"""Keeps old import paths working. Each top-level package passes its table to `install_aliases`.
+
+This module is in `rescind_dev` because `embedded` needs it and may not import the SDK.
+"""
+
+import sys
+from collections.abc import Mapping
+from functools import partial
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from operator import attrgetter
+from types import ModuleType
+from typing import Any
+
+_TARGETS: dict[str, str] = {}
+
+
+def install_aliases(aliases: Mapping[str, str]) -> None:
+    """Make each old path resolve to the object at its new path, which is imported on first use.
+
+    Args:
+        aliases: New paths by old path: `package.module` for a module, `package.module:name` for a name in one.
+            Attribute access, which names depend on, works only if the old path's parent is already imported and
+            defines no `__getattr__`.
+    """
+    if not _TARGETS:
+        # First, or a directory left behind with only __pycache__ would be imported as an empty package.
+        sys.meta_path.insert(0, _AliasImporter())
+    _TARGETS.update(aliases)
+    for old_path in aliases:
+        parent = old_path.replace(":", ".").rpartition(".")[0]
+        if parent in sys.modules:
+            vars(sys.modules[parent]).setdefault("__getattr__", partial(_get_aliased_attribute, parent))
+
+
+def _import_target(path: str) -> Any:
+    module, _, name = path.partition(":")
+    __import__(module)  # Unlike importlib, this respects the passthrough list of Temporal's sandbox.
+    return attrgetter(name)(sys.modules[module]) if name else sys.modules[module]
+
+
+def _get_aliased_attribute(module: str, name: str) -> Any:
+    if target := _TARGETS.get(f"{module}.{name}") or _TARGETS.get(f"{module}:{name}"):
+        return _import_target(target)
+    raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+
+class _AliasImporter(Loader):
+    def find_spec(self, name: str, _path: object, _target: object = None, /) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in _TARGETS else None
+
+    def exec_module(self, module: ModuleType) -> None:
+        # Python returns this entry instead of the placeholder, so the target keeps its own name and spec.
+        sys.modules[module.__name__] = _import_target(_TARGETS[module.__name__])
