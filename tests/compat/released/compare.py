@@ -55,7 +55,11 @@ def _positional(entries: dict[str, Any]) -> list[str]:
 
 
 def _without_parameter_aliases(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """Undo the renaming of parameters whose old name is still accepted as an optional keyword."""
+    """Return the signature as it would be without aliases.
+
+    Either the new name takes the parameter's place and the old name remains as a keyword, or the new name is a keyword
+    and both default to None. The second form hides the effective default, so the alias needs a test of its own.
+    """
     for name, entry in old.items():
         if new.get(name) in ("KEYWORD_ONLY optional", "KEYWORD_ONLY optional = None") and not _is_compatible(
             entry, new[name]
@@ -63,4 +67,10 @@ def _without_parameter_aliases(old: dict[str, Any], new: dict[str, Any]) -> dict
             successor = next((key for key in new if key not in old and _is_compatible(entry, new[key])), None)
             if successor:
                 new = {name if key == successor else key: value for key, value in new.items() if key != name}
-    return new
+    aliases = [name for name in new if name not in old and new[name] == "KEYWORD_ONLY optional = None"]
+    hidden = [
+        name
+        for name, entry in old.items()
+        if entry != new.get(name) == f"{str(entry).partition(' = ')[0]} = None"
+    ]
+    return new | {name: old[name] for name in hidden[: len(aliases)]}

@@ -28,9 +28,14 @@ _PROGRAMS = {
 _PLAN = {"steps": [{"id": "a", "tool": "s3.create_bucket", "arguments": {"bucket": "example-bucket"}}]}
 
 
+def _load_app(program: str) -> typer.Typer:
+    names = vars(importlib.import_module(_PROGRAMS[program]))
+    return names.get("app") or next(value for value in names.values() if isinstance(value, typer.Typer))
+
+
 def run_json_command(program: str, *arguments: str, **options: Any) -> dict[str, Any]:
     """Run a command in this process, and return its exit code and the paths of its JSON fields."""
-    app = importlib.import_module(_PROGRAMS[program]).app
+    app = _load_app(program)
     result = CliRunner().invoke(app, arguments, **options)
     assert result.stdout, (result.exception, result.output)
     exit_code = getattr(result.exception, "code", result.exit_code)
@@ -52,8 +57,8 @@ def _describe_json(value: Any, path: str = "") -> dict[str, str]:
 def describe_commands() -> dict[str, Any]:
     """Return the options and arguments of every command. Arguments are identified by position."""
     commands = {}
-    for program, module in _PROGRAMS.items():
-        commands |= _describe_command(typer.main.get_command(importlib.import_module(module).app), program)
+    for program in _PROGRAMS:
+        commands |= _describe_command(typer.main.get_command(_load_app(program)), program)
     return commands
 
 

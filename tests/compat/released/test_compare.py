@@ -18,6 +18,8 @@ from tests.compat.released.stored_names import describe_payload
         ("a=0, b=1", True),
         ("a, renamed=1, *, b=None", True),
         ("a, b=1, **options", True),
+        ("a, b=None, *, alias=None", True),
+        ("a, b=None", False),
         ("a", False),
         ("a, b", False),
         ("a, b=10", False),
