@@ -1,4 +1,4 @@
-"""AWS clients for one attempt: no retries of their own, time-outs that fit into it, no proxy on loopback."""
+"""AWS clients with retries disabled, timeouts that fit within an attempt, and no proxy for loopback hosts."""
 
 from __future__ import annotations
 
@@ -27,11 +27,10 @@ if TYPE_CHECKING:
 CONNECT_SECONDS = 2.0
 READ_SECONDS = 4.0
 REQUEST_SECONDS = CONNECT_SECONDS + READ_SECONDS
-"""The longest that one request may take."""
 
 _DEFAULT_REGION = "us-east-1"
 _CONNECTIONS = 32
-"""Requests that may be under way at once; more than a worker's threads by default would need."""
+"""Larger than a worker's default number of activity threads."""
 
 _MAKING = threading.Lock()
 _PAUSE_SECONDS = 0.5
@@ -39,95 +38,92 @@ _PAUSE_SECONDS = 0.5
 Service: TypeAlias = Literal["s3", "ecs", "ec2"]
 
 _SHOWN_WITHIN: dict[Service, float] = {"s3": 120.0, "ecs": 60.0, "ec2": 300.0}
-"""For how many seconds AWS is taken to answer as if a write had not been; it promises no such time.
+"""Assumed upper bound on stale reads after a write. AWS does not guarantee one.
 
-ECS and EC2 call themselves eventually consistent, and S3's "data consistency model" says so of buckets and their
-configurations; objects are shown at once. Terraform's AWS provider waits two minutes for a new bucket.
+ECS and EC2 are eventually consistent. So are S3 buckets and their configuration, but not objects (S3's "data
+consistency model"). Terraform's AWS provider waits two minutes for a new bucket.
 """
 
 
 def s3_client() -> S3Client:
-    """The client for the S3 endpoint of the settings; safe to use from several threads."""
+    """Return a thread-safe client for the configured S3 endpoint."""
     client: S3Client = _client("s3", settings().s3_endpoint, shown_within("s3"), _environment())
     return client
 
 
 def ecs_client() -> ECSClient:
-    """The client for the ECS endpoint of the settings; safe to use from several threads."""
+    """Return a thread-safe client for the configured ECS endpoint."""
     client: ECSClient = _client("ecs", settings().ecs_endpoint, shown_within("ecs"), _environment())
     return client
 
 
 def ec2_client() -> EC2Client:
-    """The client for the EC2 endpoint of the settings; safe to use from several threads."""
+    """Return a thread-safe client for the configured EC2 endpoint."""
     client: EC2Client = _client("ec2", settings().ec2_endpoint, shown_within("ec2"), _environment())
     return client
 
 
 def shown_within(service: Service) -> float:
-    """For how many seconds after a write the service may still answer as if it had not been."""
-    known = settings()
-    if known.aws_shown_within is not None:
-        return known.aws_shown_within
-    return 0.0 if getattr(known, f"{service}_endpoint") else _SHOWN_WITHIN[service]
+    """Return how many seconds after a write the service may still return stale reads."""
+    config = settings()
+    if config.aws_shown_within is not None:
+        return config.aws_shown_within
+    return 0.0 if getattr(config, f"{service}_endpoint") else _SHOWN_WITHIN[service]
 
 
-def hidden_until(service: Service, asked_at: datetime, before: datetime, attempt: timedelta) -> datetime:
-    """Until when the service may not show what a call has made whose attempts are all over.
+def hidden_until(
+    service: Service, queried_at: datetime, snapshot_at: datetime, attempt_timeout: timedelta
+) -> datetime:
+    """Return the time by which a write from a call's finished attempts should be visible.
 
-    The attempt that saw the world before made it within its own time. A later one may have made it just now, which
-    nobody knows here: that gets as long as this attempt has.
+    The first attempt wrote within its timeout. A later attempt may have written just now, which cannot be detected
+    here, so the deadline also uses the time left in the current attempt.
 
     Args:
-        service: The service.
-        asked_at: When it was asked first and did not show it.
-        before: When the first attempt saw the world before.
-        attempt: How long an attempt takes at most.
+        service: The AWS service.
+        queried_at: Time of the first read that did not show the write.
+        snapshot_at: When the first attempt took its before-image.
+        attempt_timeout: Maximum duration of an attempt.
     """
-    hidden = timedelta(seconds=shown_within(service))
-    patience = min(hidden, timedelta(seconds=max(0.0, time_left() - 2 * REQUEST_SECONDS)))
-    return max(min(asked_at, before + attempt) + hidden, asked_at + patience)
+    delay = timedelta(seconds=shown_within(service))
+    max_wait = min(delay, timedelta(seconds=max(0.0, time_left() - 2 * REQUEST_SECONDS)))
+    return max(min(queried_at, snapshot_at + attempt_timeout) + delay, queried_at + max_wait)
 
 
-def ask_again(why: str) -> None:
-    """Pause before the same is asked again, as long as this attempt has time for that.
-
-    Raises:
-        NothingHappened: It has not; the next attempt asks.
-    """
+def ask_again(reason: str) -> None:
+    """Sleep for one poll interval. Raise `NothingHappened` if the attempt has no time for another request."""
     if time_left() < REQUEST_SECONDS + _PAUSE_SECONDS:
-        raise NothingHappened(f"{why}. Nothing was changed; it is asked again", retry_after=5)
+        raise NothingHappened(f"{reason}. Nothing was changed; the next attempt checks again", retry_after=5)
     time.sleep(_PAUSE_SECONDS)
 
 
 @functools.lru_cache(maxsize=16)
 def _client(
-    service: Service, endpoint: str | None, late: float, environment: frozenset[tuple[str, str]]
+    service: Service, endpoint: str | None, consistency_delay: float, environment: frozenset[tuple[str, str]]
 ) -> Any:
-    """A client is dear to make (0.1 s and more), so it is kept for as long as endpoint and environment are the same."""
-    with _MAKING:  # a session is not safe to share between threads, its clients are
+    """Return a client, cached per endpoint and environment because creating one takes 0.1 s or more."""
+    with _MAKING:  # sessions are not thread-safe, but their clients are
         session = _session(environment)
         region = session.region_name or os.environ.get("AWS_REGION") or (endpoint and _DEFAULT_REGION)
         if region is None:
             raise Refused(
-                "this worker was not told which region of AWS is meant. Nothing was sent. Set AWS_REGION and restart "
-                "the worker"
+                "no AWS region is configured on this worker. Nothing was sent. Set AWS_REGION and restart the worker"
             )
         return session.client(
-            service, endpoint_url=endpoint, region_name=region, config=_config(endpoint, late)
+            service, endpoint_url=endpoint, region_name=region, config=_config(endpoint, consistency_delay)
         )
 
 
 @functools.lru_cache(maxsize=4)
 def _session(_: frozenset[tuple[str, str]]) -> boto3.session.Session:
-    """One for all services: each session reads again what botocore knows of AWS."""
+    """Share one session between services, because each session reloads botocore's data files."""
     return boto3.session.Session()
 
 
-def _config(endpoint: str | None, late: float) -> Config:
+def _config(endpoint: str | None, consistency_delay: float) -> Config:
     options: dict[str, Any] = {}
     if endpoint:
-        # Checksums in trailers, the default towards AWS, are not understood by every S3 server.
+        # Some S3-compatible servers do not support trailing checksums, which are the default for AWS.
         options |= {
             "request_checksum_calculation": "when_required",
             "response_checksum_validation": "when_required",
@@ -140,7 +136,7 @@ def _config(endpoint: str | None, late: float) -> Config:
         retries={"total_max_attempts": 1},
         s3={"addressing_style": "path"} if endpoint else {},
         max_pool_connections=_CONNECTIONS,
-        user_agent_extra=f"rescind late/{late:g}",  # by which the stand-in knows how old its answers may be
+        user_agent_extra=f"rescind late/{consistency_delay:g}",  # the fake AWS service parses this to limit staleness
         **options,
     )
 
@@ -150,30 +146,25 @@ def _environment() -> frozenset[tuple[str, str]]:
 
 
 def enough_time() -> None:
-    """Returns if a request that is sent now is answered, or given up, within the attempt.
-
-    Raises:
-        NothingHappened: There is not enough time left; the request must not be sent.
-    """
+    """Raise `NothingHappened` if a request sent now could outlast the attempt."""
     if time_left() < REQUEST_SECONDS:
         raise NothingHappened(
-            f"less than {REQUEST_SECONDS:g} s of the attempt were left when its request was to be sent. Nothing was "
-            "sent"
+            f"less than {REQUEST_SECONDS:g} s of the attempt remained, too little for an AWS request. Nothing was sent"
         )
 
 
 def headers_of(error: ClientError) -> dict[str, str]:
-    """The headers of the answer, with lower-case names."""
+    """Return the response headers, keyed by lowercase name."""
     return error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
 
 
 def is_not_implemented(error: ClientError) -> bool:
-    """Whether the server does not know this request at all, as servers other than AWS's say of some."""
+    """Return True if the server does not implement the operation, as with some AWS-compatible servers."""
     return error.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 501
 
 
 def code_of(error: ClientError) -> str:
-    """AWS's own code; to a HEAD it answers with a bare status, whose digits are the code then."""
+    """Return the AWS error code. For a HEAD request this is the HTTP status as a string."""
     return str(error.response.get("Error", {}).get("Code", ""))
 
 

@@ -1,4 +1,4 @@
-"""What booking systems for flights and hotels have in common: book by key, look up by key, cancel for a fee."""
+"""Client shared by the flight and hotel tools: book, look up and cancel by idempotency key."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ def _in_the_calendar(day: str) -> None:
     try:
         date.fromisoformat(day)
     except ValueError:
-        raise ValueError(f"there is no day {day}. Write year, month and day, such as 2026-11-30") from None
+        raise ValueError(f"{day} is not a valid date. Use YYYY-MM-DD, such as 2026-11-30") from None
 
 
 Day: TypeAlias = Annotated[
     str, Field(pattern=r"^\d{4}-\d{2}-\d{2}$", examples=["2026-11-30"]), WhenNew(_in_the_calendar)
 ]
-"""A day of the calendar."""
+"""A date in YYYY-MM-DD format."""
 
 
 class Booked(BaseModel):
-    """A booking as its system shows it; amounts are in the currency's smallest unit."""
+    """A booking as returned by the provider. The price is in the currency's smallest unit."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -44,7 +44,7 @@ class Booked(BaseModel):
 
 
 class _Cancelled(BaseModel):
-    """The answer to a cancellation; `never` where nothing was booked with the key, and can't be any more."""
+    """A cancellation result. Status `never` means that the key made no booking and can no longer make one."""
 
     model_config = ConfigDict(extra="ignore")
 
@@ -54,10 +54,10 @@ class _Cancelled(BaseModel):
 
 
 class _Problem(BaseModel):
-    """The body of an error."""
+    """An error response body."""
 
     class Detail(BaseModel):
-        """Its code tells errors of one status apart."""
+        """The code that distinguishes errors with the same HTTP status."""
 
         code: str
 
@@ -65,10 +65,9 @@ class _Problem(BaseModel):
 
 
 def proves_booking(error: BaseException) -> Evidence | None:
-    """What an error of these systems proves; `sold_out` is a refusal, and any other 409 is unknown as ever.
+    """Classify a provider error. `sold_out` is a rejection; any other 409 leaves the outcome unknown.
 
-    Source: docs/sandbox.md, "Stock": with this code nothing was booked, and a key that has booked is never
-    answered so.
+    The fake providers return `sold_out` only if nothing was booked, and never for a key that has a booking.
     """
     if isinstance(error, httpx.HTTPStatusError) and _is_sold_out(error.response):
         return REFUSED
@@ -85,12 +84,12 @@ def _is_sold_out(response: httpx.Response) -> bool:
 
 
 class BookingSystem:
-    """One booking system.
+    """HTTP client for one booking provider.
 
     Args:
-        name: What it is called in errors.
-        setting: The setting that holds its address.
-        path: Where its bookings are, below that.
+        name: The provider's name in error messages.
+        setting: The setting that holds the base URL.
+        path: Path of the bookings resource, relative to the base URL.
     """
 
     def __init__(
@@ -99,56 +98,58 @@ class BookingSystem:
         self._name, self._setting, self._path = name, setting, path
 
     async def book(self, request: Request, key: str | None) -> Booked:
-        """Book; with the key of an earlier booking nothing is booked, and that one is answered."""
+        """Create a booking, or return the existing one if the key was used before."""
         headers = {} if key is None else {"Idempotency-Key": key}
-        answer = await ask(self._name, "POST", self._url(), json=_plain(request), headers=headers)
-        return answer.read(Booked)
+        response = await ask(self._name, "POST", self._url(), json=_plain(request), headers=headers)
+        return response.read(Booked)
 
     async def of_key(self, key: str) -> Booked | None:
-        """The booking that was made with this key, unless it was cancelled."""
-        answer = await read_fresh(self._name, self._url("by-key", key), expected=(200, 404, _GONE))
-        return answer.read(Booked) if answer.status == 200 else None
+        """Return the booking made with this key, or None if it is missing or cancelled."""
+        response = await read_fresh(self._name, self._url("by-key", key), expected=(200, 404, _GONE))
+        return response.read(Booked) if response.status == 200 else None
 
     async def cancel_key(self, request: Request, key: str, undo_key: str) -> Restoration:
-        """Cancel what was booked with this key if it is still as it was made, and keep the key from booking.
+        """Cancel the key's booking and block further bookings with the key.
 
-        A read that does not find the booking is not believed: only the answer to the cancellation is.
+        The cancellation is sent even if no booking is found, because the read may be stale.
 
         Raises:
-            Conflict: It is another one now. Nothing was cancelled.
+            Conflict: The booking was modified. Nothing was cancelled.
         """
-        found = await self.of_key(key)
-        if found is not None:
-            self._require_own(found, request)
+        booking = await self.of_key(key)
+        if booking is not None:
+            self._require_own(booking, request)
         return await self._cancel(self._url("by-key", key), {"Idempotency-Key": undo_key})
 
     async def cancel_reference(self, reference: str) -> Restoration:
-        """Cancel a booking of a system that does not show it, as it may be now."""
+        """Cancel a booking without checking for changes, for providers that have no lookup."""
         return await self._cancel(self._url(reference), {})
 
     async def _cancel(self, url: str, headers: dict[str, str]) -> Restoration:
-        answer = await ask(self._name, "DELETE", url, expected=(200, 404, _GONE), headers=headers)
-        if answer.status == 404:
-            return Restoration.nothing(f"{self._name} does not know the booking any more")
-        cancelled = answer.read(_Cancelled)
+        response = await ask(self._name, "DELETE", url, expected=(200, 404, _GONE), headers=headers)
+        if response.status == 404:
+            return Restoration.nothing(f"{self._name} no longer has the booking")
+        cancelled = response.read(_Cancelled)
         if cancelled.status == "never":
-            return Restoration.nothing(f"{self._name} had booked nothing")
+            return Restoration.nothing(f"{self._name} made no booking")
         if cancelled.fee:
             cost = in_words(cancelled.fee, cancelled.currency)
-            return Restoration.residue(f"{self._name} keeps {cost} for the cancellation")
-        return Restoration.equivalent(f"{self._name} keeps the booking as a cancelled one, at no cost")
+            return Restoration.residue(f"{self._name} charged a cancellation fee of {cost}")
+        return Restoration.equivalent(
+            f"{self._name} cancelled the booking free of charge and keeps a record of it"
+        )
 
-    def _require_own(self, found: Booked, request: Request) -> None:
-        shown = found.model_dump(mode="json")
-        differs = [
-            f"{name} is {shown.get(name)!r} and not {value!r}"
+    def _require_own(self, booking: Booked, request: Request) -> None:
+        actual = booking.model_dump(mode="json")
+        differences = [
+            f"{name} is {actual.get(name)!r} instead of {value!r}"
             for name, value in _plain(request).items()
-            if shown.get(name) != value
+            if actual.get(name) != value
         ]
-        if differs:
+        if differences:
             raise Conflict(
-                f"the booking {found.reference} at {self._name} is not as this step made it: {'; '.join(differs)}. "
-                "Nothing was cancelled. Decide by hand whether it is kept"
+                f"the booking {booking.reference} at {self._name} was modified after this step: "
+                f"{'; '.join(differences)}. Nothing was cancelled. Keep it or cancel it manually"
             )
 
     def _url(self, *parts: str) -> str:
@@ -157,5 +158,5 @@ class BookingSystem:
 
 
 def _plain(request: Request) -> dict[str, JsonValue]:
-    plain: dict[str, JsonValue] = request.model_dump(mode="json")
-    return plain
+    fields: dict[str, JsonValue] = request.model_dump(mode="json")
+    return fields

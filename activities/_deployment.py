@@ -1,4 +1,4 @@
-"""What deployments have in common, whatever they run on: what ran before, and what a failed one leaves."""
+"""Before-image and failure handling shared by the container and ECS deployment tools."""
 
 from collections.abc import Callable
 from datetime import datetime
@@ -9,10 +9,11 @@ from rescind.evidence import NothingHappened, Proves, Refused, weigh
 
 
 class Before(BaseModel):
-    """What ran for the service, a container's id or a task definition; None if nothing did.
+    """The state of a service before a deployment.
 
     Attributes:
-        at: When that was seen; None in before-images of earlier versions.
+        previous: The container ID or task definition that was running, if any.
+        at: When the state was read. None in before-images from earlier versions.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -22,36 +23,36 @@ class Before(BaseModel):
 
 
 class Unhealthy(Exception):
-    """A deployment that failed, did not stay up, or was not healthy within its limit."""
+    """The deployment failed, exited, or did not become healthy in time."""
 
 
 class Unfinished(Exception):
-    """A deployment that stopped half way; what it left is found by the lookup, and taken back there."""
+    """The deployment stopped partway. The lookup finds and rolls back the partial changes."""
 
 
 def failed(
-    shown: str, error: Exception, proves: Proves, take_back: Callable[[], object], *, now: str
+    message: str, error: Exception, proves: Proves, roll_back: Callable[[], object], *, restored_message: str
 ) -> Exception:
-    """Take back what was begun where no request is in flight any more; the error to raise says what is left.
+    """Roll back a failed deployment unless a request may still be in flight, and return the error to raise.
 
     Args:
-        shown: Which deployment failed, in words.
-        error: Why. An unhealthy one is refused; it would be unhealthy again.
-        proves: Weighs the error of a client.
-        take_back: Lets what ran before run again, and removes the new.
-        now: How things are after it, in words.
+        message: Description of the deployment.
+        error: The failure. `Unhealthy` is not retried, because the result would be the same.
+        proves: The client's error classifier.
+        roll_back: Restores the previous revision and removes the new one.
+        restored_message: Describes the state after a successful rollback.
 
     Returns:
-        NothingHappened or Refused once all is taken back, else Unfinished.
+        `NothingHappened` or `Refused` after a complete rollback, otherwise `Unfinished`.
     """
     evidence = weigh(error, proves)
-    shown = f"{shown} failed: {error}"
+    message = f"{message} failed: {error}"
     if not (isinstance(error, Unhealthy) or evidence.nothing_happened):
-        return Unfinished(f"{shown}. It is looked up what of it took effect")
+        return Unfinished(f"{message}. A lookup will determine which changes were applied")
     try:
-        take_back()
-    except Exception as again:  # noqa: BLE001  (whatever it was, the half-made deployment is still there)
-        return Unfinished(f"{shown}. It could not be taken back at once ({again}); that is tried again")
+        roll_back()
+    except Exception as rollback_error:  # noqa: BLE001  (any error leaves the partial deployment in place)
+        return Unfinished(f"{message}. The rollback also failed ({rollback_error}) and will be retried")
     retry = evidence.try_again and not isinstance(error, Unhealthy)
-    shown = f"{shown}. {now}"
-    return NothingHappened(shown, retry_after=evidence.retry_after) if retry else Refused(shown)
+    message = f"{message}. {restored_message}"
+    return NothingHappened(message, retry_after=evidence.retry_after) if retry else Refused(message)

@@ -1,4 +1,4 @@
-"""One JSON request over HTTP in its own connection: bounded in time and size, with the provider's words in errors."""
+"""JSON-over-HTTP requests with time and size limits. Errors include the provider's message."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ M = TypeVar("M", bound=BaseModel)
 
 _CONNECT_SECONDS = 2.0
 _LARGEST = 8 << 20
-"""Bytes of an answer that are read; ours are a few hundred, and a large one still says what was done."""
+"""Far above the usual few hundred bytes, because a large response still reports the outcome."""
 
 _AS_SENT = {"content-encoding", "content-length", "transfer-encoding"}
 
 
 class Unreadable(Exception):
-    """The provider's answer is not what its interface says. The request may have taken effect."""
+    """The provider's response is invalid or stale. The request may have taken effect."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer whose status was expected."""
+    """A response with an expected status."""
 
     status: int
     headers: httpx.Headers
@@ -41,24 +41,20 @@ class Answer:
     said_by: str
 
     def read(self, model: type[M]) -> M:
-        """The content as a model.
-
-        Raises:
-            Unreadable: It is not one.
-        """
+        """Parse the body as `model`. Raise `Unreadable` if validation fails."""
         try:
             return model.model_validate_json(self.content)
         except ValidationError as error:
             problem = error.errors()[0]
-            where = ".".join(map(str, problem["loc"])) or "the whole"
+            location = ".".join(map(str, problem["loc"])) or "body"
             raise Unreadable(
-                f"{self.said_by} answered {self.status} with something else than a {model.__name__} "
-                f"({where}: {problem['msg']}): {shortened(self.content)}"
+                f"{self.said_by} returned {self.status} with a body that is not a valid {model.__name__} ({location}: "
+                f"{problem['msg']}): {shortened(self.content)}"
             ) from None
 
 
 async def ask(
-    system: str,
+    provider: str,
     method: str,
     url: str,
     *,
@@ -67,16 +63,15 @@ async def ask(
     headers: Mapping[str, str] | None = None,
     params: Mapping[str, str] | None = None,
 ) -> Answer:
-    """Send one request in a connection of its own, without retries and without following redirects.
+    """Send one request on a new connection, without retries or redirects.
 
-    A connection is not used twice, since one that was closed meanwhile can't be told from a lost reply.
+    Connections are not reused, because a stale connection is indistinguishable from a lost response.
 
     Raises:
-        httpx.HTTPStatusError: The status is not an expected one; the provider's own words are in it, and the body
-            of its response was read.
-        httpx.HTTPError: There was no answer.
-        Unreadable: The answer is too large.
-        TimeoutError: It took longer than the settings allow.
+        httpx.HTTPStatusError: The status is unexpected. The error has the provider's message and the response body.
+        httpx.HTTPError: No response was received.
+        Unreadable: The response is too large.
+        TimeoutError: The request exceeded the configured timeout.
     """
     seconds = min(settings().http_seconds, time_left())
     connect = min(seconds, _CONNECT_SECONDS)
@@ -89,33 +84,33 @@ async def ask(
             ) as client,
             client.stream(method, url, json=json, headers=headers, params=params) as response,
         ):
-            content = await _content(response, system)
-    except (httpx.TimeoutException, TimeoutError) as error:  # neither has words of its own
+            content = await _content(response, provider)
+    except (httpx.TimeoutException, TimeoutError) as error:  # neither has a message
         waited = connect if isinstance(error, httpx.ConnectTimeout) else seconds
-        raise type(error)(f"{system} did not answer within {waited:g} seconds") from None
+        raise type(error)(f"{provider} did not respond within {waited:g} seconds") from None
     if response.status_code in expected:
-        return Answer(response.status_code, response.headers, content, system)
-    words = f"{system} answered {response.status_code}: {words_in(content)}"
-    raise httpx.HTTPStatusError(words, request=response.request, response=_whole(response, content))
+        return Answer(response.status_code, response.headers, content, provider)
+    message = f"{provider} returned {response.status_code}: {words_in(content)}"
+    raise httpx.HTTPStatusError(message, request=response.request, response=_whole(response, content))
 
 
 async def read_fresh(
-    system: str, url: str, *, expected: Sequence[int] = (200,), params: Mapping[str, str] | None = None
+    provider: str, url: str, *, expected: Sequence[int] = (200,), params: Mapping[str, str] | None = None
 ) -> Answer:
-    """Read what is true now: no cache may answer (RFC 9111, 5.2.1.4), and one that does is found out by its Age.
+    """Send a GET that bypasses caches (RFC 9111, 5.2.1.4).
 
     Raises:
-        Unreadable: The answer has an age, so it says what was true some time ago; and as `ask` does.
+        Unreadable: The Age header shows that a cache responded anyway. See `send_request` for other errors.
     """
     headers = {"Cache-Control": "no-cache"}
-    answer = await ask(system, "GET", url, expected=expected, headers=headers, params=params)
-    if answer.headers.get("age", "0").strip() not in ("", "0"):
-        raise Unreadable(f"{system} answered with what was true {answer.headers['age']} s ago")
-    return answer
+    response = await ask(provider, "GET", url, expected=expected, headers=headers, params=params)
+    if response.headers.get("age", "0").strip() not in ("", "0"):
+        raise Unreadable(f"{provider} returned a cached response that is {response.headers['age']} s old")
+    return response
 
 
 def is_loopback(url: str) -> bool:
-    """Whether the URL leads to this machine, where no proxy has a place."""
+    """Return True if the URL has a loopback host, which must not be proxied."""
     host = urlsplit(url).hostname or ""
     try:
         return ipaddress.ip_address(host).is_loopback
@@ -124,41 +119,41 @@ def is_loopback(url: str) -> bool:
 
 
 def certificates(url: str) -> ssl.SSLContext | bool:
-    """What an HTTPS server is checked against: read once for the process, since that takes longer than a request."""
+    """Return httpx's `verify` argument. The context is cached because loading it takes longer than a request."""
     return _tls() if url.startswith("https:") else False
 
 
 def words_in(content: bytes) -> str:
-    """What an error's body says: its text under a usual name, else the body, cut short."""
+    """Return the `error`, `detail` or `message` field of an error body, or else the body itself, truncated."""
     try:
         body = from_json(content)
     except ValueError:
         return shortened(content)
-    said: object = body
+    message: object = body
     for name in ("error", "detail", "message"):
-        if isinstance(said, dict) and name in said:
-            said = cast("dict[str, object]", said)[name]
-    return shortened(said.encode() if isinstance(said, str) else content)
+        if isinstance(message, dict) and name in message:
+            message = cast("dict[str, object]", message)[name]
+    return shortened(message.encode() if isinstance(message, str) else content)
 
 
 def shortened(content: bytes) -> str:
-    """The first 200 characters in one line."""
-    return " ".join(content[:800].decode(errors="replace").split())[:200] or "nothing"
+    """Return the first 200 characters on one line."""
+    return " ".join(content[:800].decode(errors="replace").split())[:200] or "(empty body)"
 
 
 def _whole(response: httpx.Response, content: bytes) -> httpx.Response:
-    """The response with its body, which was decoded while it was read."""
-    headers = [each for each in response.headers.multi_items() if each[0] not in _AS_SENT]
+    """Return a copy of a streamed response with its decoded body."""
+    headers = [header for header in response.headers.multi_items() if header[0] not in _AS_SENT]
     return httpx.Response(response.status_code, headers=headers, content=content, request=response.request)
 
 
-async def _content(response: httpx.Response, system: str) -> bytes:
+async def _content(response: httpx.Response, provider: str) -> bytes:
     content = b""
-    async for part in response.aiter_bytes(65_536):
-        content += part
+    async for chunk in response.aiter_bytes(65_536):
+        content += chunk
         if len(content) > _LARGEST:
             raise Unreadable(
-                f"{system} answered {response.status_code} with more than {_LARGEST} bytes; the rest was not read"
+                f"{provider} returned {response.status_code} with more than {_LARGEST} bytes; the rest was not read"
             )
     return content
 

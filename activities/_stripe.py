@@ -1,4 +1,4 @@
-"""A Stripe client for one attempt: without retries of its own, in time, with no proxy on loopback."""
+"""Per-attempt Stripe client with retries disabled, a timeout, and no proxy for loopback hosts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rescind import time_left
 M = TypeVar("M")
 
 KEY = "rescind_key"
-"""The metadata field that holds the key of the call that made an object."""
+"""Metadata field that stores the key of the call that created an object."""
 
 _LIVE = "https://api.stripe.com"
 _CONNECT_SECONDS = 2.0
@@ -28,36 +28,36 @@ _SERVER_ERROR = 500
 
 @asynccontextmanager
 async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
-    """The client for the settings' account, in connections of its own."""
-    known = settings()
-    base = (known.stripe_api_base or _LIVE).rstrip("/")
-    seconds = min(known.http_seconds, time_left())
+    """Yield a client for the configured account, with its own connection pool."""
+    config = settings()
+    base = (config.stripe_api_base or _LIVE).rstrip("/")
+    seconds = min(config.http_seconds, time_left())
     async with httpx.AsyncClient(
         timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_SECONDS)),
         verify=_certificates() if base.startswith("https:") else False,
         trust_env=not is_loopback(base),
         follow_redirects=False,
-    ) as connections:
+    ) as http_client:
         yield stripe.StripeClient(
-            known.required("stripe_api_key"),
+            config.required("stripe_api_key"),
             base_addresses={"api": base},
             max_network_retries=0,
-            http_client=_Transport(connections),
+            http_client=_Transport(http_client),
         )
 
 
 async def with_key(
-    send: Callable[[str], Awaitable[M]], key: str, look: Callable[[], Awaitable[M | None]]
+    send: Callable[[str], Awaitable[M]], key: str, lookup: Callable[[], Awaitable[M | None]]
 ) -> M:
-    """Send a request under this key, or under the next one where Stripe has kept an error of its own with it.
+    """Send a request with an idempotency key, moving to a derived key if Stripe replays a server error.
 
-    API v1 answers a key with what it said first, a 500 too, until it forgets the key after a day (docs.stripe.com,
-    "Idempotent requests"). Such an answer says that the first request is over, and not whether it has done anything.
+    API v1 replays a key's first response, even a 500, until the key expires after a day (docs.stripe.com, "Idempotent
+    requests"). A replayed 500 shows that the first request has ended, but not whether it took effect.
 
     Args:
-        send: Sends the request under the key that it is given.
-        key: The key.
-        look: Answers with what is there of the request, or None.
+        send: Sends the request with the given key.
+        key: The initial idempotency key.
+        lookup: Returns the result if the request already took effect, otherwise None.
     """
     for number in count(1):
         try:
@@ -65,14 +65,14 @@ async def with_key(
         except stripe.StripeError as error:
             if (error.http_status or 0) < _SERVER_ERROR or not _is_old(error.headers):
                 raise
-        if (found := await look()) is not None:
-            return found
-    raise AssertionError("count never ends")
+        if (existing := await lookup()) is not None:
+            return existing
+    raise AssertionError("unreachable")
 
 
-def is_old(answer: stripe.StripeObject) -> bool:
-    """Whether Stripe has given this answer before, so that the object may be another one by now."""
-    return _is_old(answer.last_response.headers if answer.last_response else None)
+def is_old(response: stripe.StripeObject) -> bool:
+    """Return True if Stripe replayed an earlier response, in which case the object may be stale."""
+    return _is_old(response.last_response.headers if response.last_response else None)
 
 
 def _is_old(headers: Mapping[str, str] | None) -> bool:
@@ -82,28 +82,30 @@ def _is_old(headers: Mapping[str, str] | None) -> bool:
 
 
 class _Transport(stripe.HTTPClient):
-    """Hands Stripe's requests to httpx; Stripe's own one reads its certificates anew for each client."""
+    """Sends Stripe requests through httpx. Stripe's own transport reloads its CA bundle for every client."""
 
     name = "httpx"
 
-    def __init__(self, connections: httpx.AsyncClient) -> None:
+    def __init__(self, http_client: httpx.AsyncClient) -> None:
         super().__init__()
-        self._connections = connections
+        self._connections = http_client
 
     async def request_async(
         self, method: str, url: str, headers: Mapping[str, str], post_data: Any = None
     ) -> tuple[bytes, int, Mapping[str, str]]:
-        """Send one request, once.
+        """Send one request without retries.
 
         Raises:
-            stripe.APIConnectionError: There was no answer; its cause says how far the request came.
+            stripe.APIConnectionError: No response was received. The cause shows whether the request was sent.
         """
         try:
-            answer = await self._connections.request(method, url, headers=headers, content=post_data or None)
+            response = await self._connections.request(
+                method, url, headers=headers, content=post_data or None
+            )
         except httpx.HTTPError as error:
-            words = f"Stripe did not answer: {str(error) or type(error).__name__}"
-            raise stripe.APIConnectionError(words) from error  # type: ignore[no-untyped-call]  # Stripe's own lacks them
-        return answer.content, answer.status_code, answer.headers
+            message = f"Stripe did not respond: {str(error) or type(error).__name__}"
+            raise stripe.APIConnectionError(message) from error  # type: ignore[no-untyped-call]  # untyped in stripe
+        return response.content, response.status_code, response.headers
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-"""A message to an URL that is itself the secret: sent once, and without the URL in any error."""
+"""Posts to a webhook once, keeping its secret URL out of error messages."""
 
 from __future__ import annotations
 
@@ -14,18 +14,17 @@ from rescind.evidence import Evidence, NothingHappened, Refused, Unproven
 from rescind.evidence.http import proves, proves_status
 
 _ANSWER_LIMIT = 4096
-"""Bytes of the answer that are read; a webhook's own answers are a word."""
 
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """Where a message goes.
+    """A webhook endpoint.
 
     Attributes:
-        url: The secret.
-        named: What it is called in errors.
-        setting: The variable that holds its URL.
-        look: What to do where it is not known whether the message was taken.
+        url: The secret URL.
+        display_name: The webhook's name in error messages.
+        setting: The environment variable that holds the URL.
+        recovery_hint: What the operator should do if the outcome is unknown.
     """
 
     url: str
@@ -39,43 +38,42 @@ class Webhook:
         headers: Mapping[str, str],
         is_success: Callable[[int, str], bool],
     ) -> int:
-        """Post the body as JSON once; a redirect is not followed. Returns the status.
+        """Post the body as JSON, without retries or redirects, and return the status.
 
         Raises:
-            Refused: It was not taken, and never will be.
-            NothingHappened: It was not taken this time.
-            Unproven: It may have been taken.
+            Refused: The message was not accepted, and the failure is permanent.
+            NothingHappened: The message was not accepted, and a retry may succeed.
+            Unproven: The message may have been accepted.
         """
         try:
-            status, answered, answer = await self._send(body, headers)
+            status, response_headers, text = await self._send(body, headers)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            # Without the cause, which may show the URL.
+            # Suppress the cause, which may contain the URL.
             raise self._failure(proves(error), f"{self.named}: {self._said(error)}") from None
-        if is_success(status, answer):
+        if is_success(status, text):
             return status
-        evidence = None if status < 300 else proves_status(status, answered)
-        raise self._failure(evidence, f"{self.named} answered {status}: {answer[:200]!r}")
+        evidence = None if status < 300 else proves_status(status, response_headers)
+        raise self._failure(evidence, f"{self.named} returned {status}: {text[:200]!r}")
 
     async def _send(
         self, body: Mapping[str, JsonValue], headers: Mapping[str, str]
     ) -> tuple[int, httpx.Headers, str]:
-        """The status, headers and first bytes of the answer."""
-        proxied, checked = not is_loopback(self.url), certificates(self.url)
+        """Return the status, the headers and the start of the response body."""
+        proxied, verify = not is_loopback(self.url), certificates(self.url)
         async with (
-            httpx.AsyncClient(timeout=time_left(), verify=checked, trust_env=proxied) as client,
+            httpx.AsyncClient(timeout=time_left(), verify=verify, trust_env=proxied) as client,
             client.stream("POST", self.url, json=body, headers=headers) as response,
         ):
             content = b""
-            async for part in response.aiter_raw(_ANSWER_LIMIT):
-                content += part
+            async for chunk in response.aiter_raw(_ANSWER_LIMIT):
+                content += chunk
                 if len(content) >= _ANSWER_LIMIT:
                     break
             return response.status_code, response.headers, content.decode(errors="replace").strip()
 
     def _said(self, error: Exception) -> str:
-        """The error without what may be a part of the URL."""
         if isinstance(error, httpx.InvalidURL | httpx.UnsupportedProtocol):
-            return f"its address is not usable; mend it in {self.setting} and restart the worker"
+            return f"the URL is invalid; fix it in {self.setting} and restart the worker"
         return f"{type(error).__name__}: {error}"
 
     def _failure(self, evidence: Evidence | None, message: str) -> Exception:

@@ -1,4 +1,4 @@
-"""The tools of this application; a new tool is added here and nowhere else."""
+"""The application's tool catalogue. Register new tools here."""
 
 from activities.billing import CREATE_INVOICE
 from activities.chat import NOTIFY

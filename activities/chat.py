@@ -1,4 +1,4 @@
-"""The tool that posts a message by a Slack-compatible webhook; what was said can't be taken back."""
+"""Irreversible tool that posts a message to a Slack-compatible webhook."""
 
 import re
 from collections.abc import Mapping
@@ -13,57 +13,57 @@ from rescind import Call, Repeat, Request, Result, Risk, Tool, visible
 from rescind.evidence.http import proves
 
 LONGEST = 40_000
-"""Characters of a message; longer ones Slack cuts off (docs.slack.dev, "Truncating content")."""
+"""Maximum message length in characters. Slack truncates longer ones (docs.slack.dev, "Truncating content")."""
 
 _CUT_ENTITY = re.compile(r"&[a-z]{0,3}$")
 
 
 class Notify(Request):
-    """Post a text by a webhook that the worker knows by this alias; the chat's markup in it is taken as such."""
+    """Post a message to the chat webhook configured under the alias `webhook`. Markup in the text is interpreted."""
 
     webhook: str
     text: str = Field(min_length=1, max_length=LONGEST)
 
 
 class Notification(Result):
-    """A message that the chat has accepted."""
+    """A message accepted by the chat service."""
 
     webhook: str
 
 
 @activity.defn
 async def notify(call: Call[Notify]) -> Notification:
-    """Post the message once, in the chat's own markup."""
+    """Post the message once, without escaping markup."""
     await _post(call.request.webhook, {"text": call.request.text})
     return Notification(webhook=call.request.webhook)
 
 
 async def post_as_it_is(webhook: str, text: str) -> None:
-    """Post a text of which nothing becomes markup, a link or a call to everybody; what is too long is cut off.
+    """Post text with markup, links and mentions disabled, truncating it if necessary.
 
-    Slack takes `<!channel>` in whatever it is sent for such a call, unless its three signs are written as entities
-    (docs.slack.dev, "Formatting message text").
+    Slack treats `<!channel>` as a mention in any message unless `&`, `<` and `>` are escaped (docs.slack.dev,
+    "Formatting message text").
     """
-    safe = visible(text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    if len(safe) > LONGEST:
-        safe = _CUT_ENTITY.sub("", safe[:LONGEST])
-    await _post(webhook, {"text": safe, "mrkdwn": False})
+    escaped = visible(text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    if len(escaped) > LONGEST:
+        escaped = _CUT_ENTITY.sub("", escaped[:LONGEST])
+    await _post(webhook, {"text": escaped, "mrkdwn": False})
 
 
 async def _post(webhook: str, body: Mapping[str, JsonValue]) -> None:
-    """Post once; only the answer 200 with "ok" is success, and a redirect is not followed."""
+    """Post once, without following redirects. Only status 200 with the body "ok" counts as success."""
     hook = Webhook(
         url=settings().chat_webhook(webhook),
         named=f"the chat webhook {webhook!r}",
         setting="RESCIND_CHAT_WEBHOOKS",
-        look="look into the chat before it is sent again",
+        look="check the chat before resending it",
     )
-    await hook.post(body, {}, lambda status, answer: (status, answer) == (200, "ok"))
+    await hook.post(body, {}, lambda status, response: (status, response) == (200, "ok"))
 
 
 NOTIFY: Tool[Notify, Notification] = Tool(
     name="chat.notify",
-    description="Post a message to a chat. It can't be taken back.",
+    description="Post a chat message. This cannot be undone.",
     forward=notify,
     risk=Risk.HIGH,
     repeat=Repeat.NEVER,

@@ -1,4 +1,4 @@
-"""The tool that writes a file below a folder that the worker knows; the undo puts back what was there before."""
+"""Tool that writes a file under a configured folder. The undo restores the previous state."""
 
 from __future__ import annotations
 
@@ -29,23 +29,25 @@ from rescind import (
 from rescind.evidence import Conflict, NothingHappened
 
 _SHORTEST = 1.0
-"""Seconds of the attempt below which nothing is written any more."""
+"""A write starts only if the attempt has this much time left."""
 
 
 def _stays_below(path: str) -> str:
     parts = path.split("/")
     if "\0" in path or any(part in ("", ".", "..") or len(part.encode()) > 200 for part in parts):
-        raise ValueError(f"{path!r} is no path below a folder: write it as reports/2026.txt")
+        raise ValueError(
+            f"{path!r} is not a valid path inside the folder. Use a relative path such as reports/2026.txt"
+        )
     return path
 
 
 class WriteFile(Request):
-    """Write a text file; folders on the way are not made, and links are not followed.
+    """Write a text file. Parent directories are not created and symlinks are not followed.
 
     Attributes:
-        folder: The name under which the worker knows the folder.
-        path: The file below it, as `reports/2026.txt`.
-        text: All that it will hold, as UTF-8.
+        folder: Alias of a folder configured on the worker.
+        path: Path relative to the folder, such as `reports/2026.txt`.
+        text: The complete content, written as UTF-8.
     """
 
     folder: str
@@ -62,7 +64,7 @@ class WrittenFile(Result):
 
 
 class FileBefore(BaseModel):
-    """The before-image: the file as it was; None if there was none."""
+    """Before-image: the previous file, or None if it did not exist."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -71,69 +73,70 @@ class FileBefore(BaseModel):
 
 @activity.defn(no_thread_cancel_exception=True)
 def write_file(call: Call[WriteFile]) -> WrittenFile:
-    """Replace the file as a whole, marked with the call's key; its permissions, group and attributes stay.
+    """Replace the file atomically and mark it with the call key, preserving its mode, group and attributes.
 
     Raises:
-        Refused: The way to it leads over a link, or it is no ordinary file of this worker's user.
+        Refused: The path crosses a symlink, or the target is not a regular file owned by the worker's user.
     """
-    asked, content = call.request, call.request.text.encode()
-    with opened(asked.folder, asked.path) as place:
-        now = place.look()
-        own = now is not None and now.key == call.key
-        if now is not None and now.digest == _digest(asked) and not own:
-            return _written(asked, changed=False)
-        before = remember_blocking(FileBefore(file=now)).file
-        if not own:
+    request, content = call.request, call.request.text.encode()
+    with opened(request.folder, request.path) as location:
+        current = location.look()
+        is_applied = current is not None and current.key == call.key
+        if current is not None and current.digest == _digest(request) and not is_applied:
+            return _written(request, changed=False)
+        before = remember_blocking(FileBefore(file=current)).file
+        if not is_applied:
             if time_left() < _SHORTEST:
                 raise NothingHappened(
-                    "looking at the file took all the time of this attempt. Nothing was written"
+                    "too little of the attempt's time remained after reading the file. Nothing was written"
                 )
-            place.put(content, before, call.key, call.key)
-    return _written(asked)
+            location.put(content, before, call.key, call.key)
+    return _written(request)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def put_file_back(receipt: Receipt[WriteFile, WrittenFile]) -> Restoration:
-    """Put back the file that was there before, or remove the new one, if it is still the one that the call wrote.
+    """Restore the previous file, or remove the file if the step created it.
 
-    Between the comparison and the replacement no file system holds others off: who writes within that moment, by
-    another way than this tool, is overwritten.
+    The comparison and the replacement are not atomic: another program's write between the two is overwritten.
 
     Raises:
-        Conflict: Somebody has changed, replaced or removed it since. Nothing was changed.
+        Conflict: The file was modified, replaced or removed after the step. Nothing was changed.
     """
-    call, asked = receipt.call, receipt.call.request
+    call, request = receipt.call, receipt.call.request
     before = receipt.before_as(FileBefore)
-    with opened(asked.folder, asked.path) as place:
-        place.tidy(call.key)
-        now = place.look()
-        if before is not None and _is_as_before(now, before):
-            return Restoration.nothing(f"{place.shown} is as it was")
-        if before is None or now is None or (now.key, now.digest) != (call.key, _digest(asked)):
-            raise Conflict(_differs(place, now))
-        _restore(place, before.file, call.undo_key)
+    with opened(request.folder, request.path) as location:
+        location.tidy(call.key)
+        current = location.look()
+        if before is not None and _is_as_before(current, before):
+            return Restoration.nothing(f"{location.shown} is already in its previous state")
+        if before is None or current is None or (current.key, current.digest) != (call.key, _digest(request)):
+            raise Conflict(_differs(location, current))
+        _restore(location, before.file, call.undo_key)
     return Restoration.exact()
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_file(call: Call[WriteFile]) -> Applied[WrittenFile] | Absent | Unknown:
-    """Tell by the mark and the content."""
-    asked, before = call.request, remembered(FileBefore)
+    """Look up the outcome from the call key stored on the file and from its content."""
+    request, before = call.request, remembered(FileBefore)
     if before is None:
-        return Absent()  # nothing is written before that is remembered
-    with opened(asked.folder, asked.path) as place:
-        place.tidy(call.key)
-        now = place.look()
-        if now is not None and now.key == call.key:
-            return Applied(result=_written(asked))
-        if _is_as_before(now, before):
+        return Absent()  # the before-image is recorded before any write
+    with opened(request.folder, request.path) as location:
+        location.tidy(call.key)
+        current = location.look()
+        if current is not None and current.key == call.key:
+            return Applied(result=_written(request))
+        if _is_as_before(current, before):
             return Absent()
-        return Unknown(why=f"{_differs(place, now)}, which hides whether this step had written it before")
+        return Unknown(
+            why=f"{_differs(location, current)}. It is unknown whether this step wrote the file first"
+        )
 
 
 WRITE_FILE = Tool(
     name="files.write",
-    description="Write a text file; the undo puts back what was there before, unless it was changed since.",
+    description="Write a text file. The undo restores the previous state unless the file has changed again.",
     forward=write_file,
     compensate=put_file_back,
     lookup=find_file,
@@ -146,28 +149,30 @@ WRITE_FILE = Tool(
 )
 
 
-def _restore(place: Place, before: Seen | None, undo_key: str) -> None:
+def _restore(location: Place, before: Seen | None, undo_key: str) -> None:
     if before is None:
-        place.remove()
+        location.remove()
         return
     content = base64.b64decode(before.content)
-    place.put(content, before, before.key, undo_key, before.changed_at)
+    location.put(content, before, before.key, undo_key, before.changed_at)
 
 
-def _is_as_before(now: Seen | None, before: FileBefore) -> bool:
-    return before.file is None if now is None else now.is_as(before.file)
+def _is_as_before(current: Seen | None, before: FileBefore) -> bool:
+    return before.file is None if current is None else current.is_as(before.file)
 
 
-def _differs(place: Place, now: Seen | None) -> str:
-    is_now = (
-        "is gone" if now is None else f"holds something else now (SHA-256 {now.digest[:12]}, by {now.key})"
+def _differs(location: Place, current: Seen | None) -> str:
+    state = (
+        "has been deleted"
+        if current is None
+        else f"has been modified (SHA-256 {current.digest[:12]}, call key {current.key})"
     )
-    return f"{place.shown} {is_now}, not what this step wrote. Nothing was changed. Decide by hand which one holds"
+    return f"{location.shown} {state}. Nothing was changed. Decide manually which version to keep"
 
 
-def _digest(asked: WriteFile) -> str:
-    return hashlib.sha256(asked.text.encode()).hexdigest()
+def _digest(request: WriteFile) -> str:
+    return hashlib.sha256(request.text.encode()).hexdigest()
 
 
-def _written(asked: WriteFile, *, changed: bool = True) -> WrittenFile:
-    return WrittenFile(changed=changed, folder=asked.folder, path=asked.path, sha256=_digest(asked))
+def _written(request: WriteFile, *, changed: bool = True) -> WrittenFile:
+    return WrittenFile(changed=changed, folder=request.folder, path=request.path, sha256=_digest(request))

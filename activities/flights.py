@@ -1,4 +1,4 @@
-"""The tool that books a flight; the undo cancels it, and says what that cost."""
+"""Tool that books a flight. The undo cancels the booking and reports any fee."""
 
 from datetime import timedelta
 from typing import Annotated, Literal
@@ -13,7 +13,7 @@ _AIRLINE = BookingSystem("the airline", "flights_url")
 
 
 class BookFlight(Request):
-    """Book seats on a flight; `day` is one as 2026-11-30, and a flexible rate can be cancelled at no cost."""
+    """Book seats on a flight. `day` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
 
     flight: Annotated[str, Field(pattern=r"^[A-Z0-9]{2}[0-9]{1,4}$", examples=["LH123"])]
     day: Day
@@ -23,7 +23,7 @@ class BookFlight(Request):
 
 
 class FlightBooking(Result):
-    """Booked seats; the price is in the currency's smallest unit."""
+    """A flight booking. The price is in the currency's smallest unit."""
 
     booking: str
     flight: str
@@ -33,16 +33,16 @@ class FlightBooking(Result):
 
 @activity.defn
 async def book_flight(call: Call[BookFlight]) -> FlightBooking:
-    """Book the seats; the airline books once for each key, however often it is asked."""
+    """Book the seats. The airline deduplicates requests by idempotency key."""
     return _booking(call, await _AIRLINE.book(call.request, call.key))
 
 
 @activity.defn
 async def cancel_flight(receipt: Receipt[BookFlight, FlightBooking]) -> Restoration:
-    """Cancel the booking if it is still as it was made; a fee is what is left of it.
+    """Cancel the booking, reporting any fee as residue.
 
     Raises:
-        Conflict: It was changed since. Nothing was cancelled.
+        Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
     return await _AIRLINE.cancel_key(call.request, call.key, call.undo_key)
@@ -50,14 +50,14 @@ async def cancel_flight(receipt: Receipt[BookFlight, FlightBooking]) -> Restorat
 
 @activity.defn
 async def find_flight(call: Call[BookFlight]) -> Applied[FlightBooking] | Absent | Unknown:
-    """Ask the airline for the booking with the call's key."""
-    found = await _AIRLINE.of_key(call.key)
-    return Applied(result=_booking(call, found)) if found else Absent()
+    """Look up the booking by the call's idempotency key."""
+    booking = await _AIRLINE.of_key(call.key)
+    return Applied(result=_booking(call, booking)) if booking else Absent()
 
 
 BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
     name="flights.book",
-    description="Book seats on a flight; the undo cancels it, for which the airline may take a fee.",
+    description="Book seats on a flight. The undo cancels the booking; the airline may charge a fee.",
     forward=book_flight,
     compensate=cancel_flight,
     lookup=find_flight,
@@ -70,7 +70,7 @@ BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
 )
 
 
-def _booking(call: Call[BookFlight], booked: Booked) -> FlightBooking:
+def _booking(call: Call[BookFlight], booking: Booked) -> FlightBooking:
     return FlightBooking(
-        booking=booked.reference, flight=call.request.flight, price=booked.price, currency=booked.currency
+        booking=booking.reference, flight=call.request.flight, price=booking.price, currency=booking.currency
     )

@@ -1,4 +1,4 @@
-"""The tools that book hotel rooms: at a supplier with keys and a status interface, and at one with neither."""
+"""Hotel booking tools for two suppliers: one with idempotency keys and a lookup, and one with neither."""
 
 from datetime import timedelta
 from typing import Annotated, Literal
@@ -10,11 +10,11 @@ from activities._bookings import Booked, BookingSystem, Day, proves_booking
 from rescind import Absent, Applied, Call, Receipt, Repeat, Request, Restoration, Result, Tool, Unknown
 
 _SUPPLIER = BookingSystem("the hotel supplier", "hotels_url")
-_BLIND_SUPPLIER = BookingSystem("the hotel supplier without keys", "hotels_url", "blind/bookings")
+_BLIND_SUPPLIER = BookingSystem("the hotel supplier without idempotency keys", "hotels_url", "blind/bookings")
 
 
 class BookRoom(Request):
-    """Book rooms for some nights; `arrival` is a day as 2026-11-30, a flexible rate is cancelled at no cost."""
+    """Book hotel rooms. `arrival` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
 
     hotel: Annotated[str, Field(min_length=1, max_length=200)]
     guest: Annotated[str, Field(min_length=1, max_length=200)]
@@ -25,7 +25,7 @@ class BookRoom(Request):
 
 
 class RoomBooking(Result):
-    """Booked rooms; the price is in the currency's smallest unit."""
+    """A hotel booking. The price is in the currency's smallest unit."""
 
     booking: str
     hotel: str
@@ -35,16 +35,16 @@ class RoomBooking(Result):
 
 @activity.defn
 async def book_room(call: Call[BookRoom]) -> RoomBooking:
-    """Book the rooms; the supplier books once for each key, however often it is asked."""
+    """Book the rooms. The supplier deduplicates requests by idempotency key."""
     return _booking(call, await _SUPPLIER.book(call.request, call.key))
 
 
 @activity.defn
 async def cancel_room(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
-    """Cancel the booking if it is still as it was made; a fee is what is left of it.
+    """Cancel the booking, reporting any fee as residue.
 
     Raises:
-        Conflict: It was changed since. Nothing was cancelled.
+        Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
     return await _SUPPLIER.cancel_key(call.request, call.key, call.undo_key)
@@ -52,14 +52,14 @@ async def cancel_room(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
 
 @activity.defn
 async def find_room(call: Call[BookRoom]) -> Applied[RoomBooking] | Absent | Unknown:
-    """Ask the supplier for the booking with the call's key."""
-    found = await _SUPPLIER.of_key(call.key)
-    return Applied(result=_booking(call, found)) if found else Absent()
+    """Look up the booking by the call's idempotency key."""
+    booking = await _SUPPLIER.of_key(call.key)
+    return Applied(result=_booking(call, booking)) if booking else Absent()
 
 
 BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
     name="hotels.book",
-    description="Book a hotel room; the undo cancels it, for which the hotel may take a fee.",
+    description="Book a hotel room. The undo cancels the booking; the hotel may charge a fee.",
     forward=book_room,
     compensate=cancel_room,
     lookup=find_room,
@@ -74,21 +74,21 @@ BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
 
 @activity.defn
 async def book_room_blind(call: Call[BookRoom]) -> RoomBooking:
-    """Book the rooms at a supplier that books once more for each request, so this one is sent once."""
+    """Book the rooms with a supplier that does not deduplicate, so the request is sent only once."""
     return _booking(call, await _BLIND_SUPPLIER.book(call.request, None))
 
 
 @activity.defn
 async def cancel_room_blind(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
-    """Cancel the booking by the id that the supplier gave it; it can't be asked how the booking is now."""
+    """Cancel the booking by its reference. This supplier has no lookup, so later changes go undetected."""
     return await _BLIND_SUPPLIER.cancel_reference(receipt.result.booking)
 
 
 BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
     name="hotels.book_blind",
     description=(
-        "Book a hotel room at a supplier that can't say afterwards whether it did; the undo cancels it, for which "
-        "the hotel may take a fee."
+        "Book a hotel room with a supplier that cannot look up bookings. The undo cancels the booking; the hotel may "
+        "charge a fee."
     ),
     forward=book_room_blind,
     compensate=cancel_room_blind,
@@ -101,7 +101,7 @@ BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
 )
 
 
-def _booking(call: Call[BookRoom], booked: Booked) -> RoomBooking:
+def _booking(call: Call[BookRoom], booking: Booked) -> RoomBooking:
     return RoomBooking(
-        booking=booked.reference, hotel=call.request.hotel, price=booked.price, currency=booked.currency
+        booking=booking.reference, hotel=call.request.hotel, price=booking.price, currency=booking.currency
     )

@@ -1,4 +1,4 @@
-"""The tool that sends an e-mail; a mail can't be called back, and what can be done is decided in its request."""
+"""Tool that sends an email. An email cannot be recalled, so the request specifies what the undo does."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from rescind.evidence import NothingHappened, Refused, Unproven
 from rescind.evidence.smtp import proves
 
 _TIME = timedelta(minutes=11)
-"""Ten for the answer to the final dot, and one for all that comes before."""
+"""Ten minutes for the reply to the final dot, plus one for the rest of the SMTP session."""
 
 
 class SendEmail(Request):
-    """Send an e-mail in plain text to one address.
+    """Send a plain-text email to one recipient.
 
     Attributes:
-        to: The address.
-        subject: The subject.
-        text: The text.
-        on_undo: `correct` sends a correction after it; `leave` leaves it, and is the approval for that: where a later
-            step fails, a person is told that the mail stands.
-        correction: The correction's text; by default that the mail does not hold any more.
+        to: Recipient address.
+        subject: Subject line.
+        text: Message body.
+        on_undo: `correct` sends a follow-up correction. `leave` makes the step irreversible and counts as its approval:
+            if a later step fails, an operator is notified that the email was not undone.
+        correction: Body of the correction. The default states that the original email no longer applies.
     """
 
     to: Address
@@ -39,7 +39,7 @@ class SendEmail(Request):
 
 
 class Email(Result):
-    """A mail that the mail server has taken."""
+    """An email accepted by the mail server."""
 
     message_id: str
     to: str
@@ -47,55 +47,55 @@ class Email(Result):
 
 @activity.defn
 async def send_email(call: Call[SendEmail]) -> Email:
-    """Send the mail once; where its final dot is not answered it may have been sent."""
-    request, number = call.request, message_id(call.key)
+    """Send the email once. If the server does not reply to the final dot, the outcome is unknown."""
+    request, email_id = call.request, message_id(call.key)
     try:
         await send(written(call.key, request.to, request.subject, request.text))
     except aiosmtplib.SMTPException as error:
         raise SentUnproven(
-            f"the mail to {request.to} was handed over, and the mail server did not confirm it: {error}. It may arrive "
-            f"or not. Look for the Message-ID {number} in the mail server's log"
+            f"the email to {request.to} was transmitted, but the mail server did not confirm it: {error}. It may still "
+            f"be delivered. Search the mail server's log for the Message-ID {email_id}"
         ) from error
-    return Email(message_id=number, to=request.to)
+    return Email(message_id=email_id, to=request.to)
 
 
 @activity.defn
 async def correct_email(receipt: Receipt[SendEmail, Email]) -> Restoration:
-    """Send the correction.
+    """Send a correction in reply to the original email.
 
     Raises:
-        Unproven: It was handed over without being confirmed. It may arrive, so it is not sent again by itself.
+        Unproven: The server did not confirm the correction. It may be delivered, so it is not resent automatically.
     """
     request, sent = receipt.call.request, receipt.result
     text = request.correction or (
-        f"Our mail with the subject “{request.subject}” does not hold any more. We are sorry for the trouble."
+        f"Our email with the subject “{request.subject}” no longer applies. We apologize for the inconvenience."
     )
     subject = f"Correction: {request.subject}"[:200]
-    number = message_id(receipt.call.undo_key)
+    email_id = message_id(receipt.call.undo_key)
     try:
         await send(written(receipt.call.undo_key, sent.to, subject, text, answers=sent.message_id))
     except (Refused, NothingHappened) as error:
         raise type(error)(
-            f"the mail {sent.message_id} to {sent.to} was sent, and no correction after it: {error}"
+            f"the email {sent.message_id} to {sent.to} was sent, but its correction was not: {error}"
         ) from error
     except aiosmtplib.SMTPException as error:
         raise Unproven(
-            f"the mail {sent.message_id} to {sent.to} was sent. Its correction was handed over, and the mail server "
-            f"did not confirm it: {error}. It may arrive or not. Look for the Message-ID {number} in the mail server's "
-            "log; a retry sends it again"
+            f"the email {sent.message_id} to {sent.to} was sent. Its correction was transmitted, but the mail server "
+            f"did not confirm it: {error}. It may still be delivered. Search the mail server's log for the Message-ID "
+            f"{email_id}; a retry sends it again"
         ) from error
     return Restoration.residue(
-        f"the mail {sent.message_id} to {sent.to} was sent, and the correction {number} after it"
+        f"the email {sent.message_id} to {sent.to} was sent, followed by the correction {email_id}"
     )
 
 
 class SentUnproven(Exception):
-    """The mail was handed over without being confirmed; it may arrive or not."""
+    """The email was transmitted but not confirmed, so it may or may not be delivered."""
 
 
 SEND_EMAIL: Tool[SendEmail, Email] = Tool(
     name="email.send",
-    description="Send an e-mail; the undo sends a correction after it. With on_undo `leave` it can't be undone.",
+    description="Send an email. The undo sends a correction. With on_undo set to `leave`, it cannot be undone.",
     forward=send_email,
     compensate=correct_email,
     is_reversible=True,

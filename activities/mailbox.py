@@ -1,4 +1,4 @@
-"""Mail addresses: whether one can be sent to, and how it stands on the wire."""
+"""Email address validation and SMTP encoding."""
 
 from __future__ import annotations
 
@@ -12,33 +12,33 @@ from rescind import WhenNew
 
 _ATOM = r"[^\s()<>@,;:\\\".\[\]]+"
 _DOTTED = re.compile(rf"{_ATOM}(?:\.{_ATOM})*")
-"""RFC 5321's dot-string, with RFC 6531's letters; a quoted name or a comment would be read as another address."""
+"""An RFC 5321 dot-string with RFC 6531 characters. Quotes or comments would be parsed as a different address."""
 
 _LONGEST_NAME = 64
-"""Bytes before the '@' (RFC 5321, 4.5.3.1.1)."""
+"""From RFC 5321, 4.5.3.1.1."""
 
 
 def on_the_wire(address: str) -> str:
-    """The address as a mail server takes it: as it is, but for a domain with umlauts, which is written in ASCII.
+    """Validate the address and return it with an internationalized domain encoded as IDNA.
 
     Raises:
-        ValueError: It is not one address; the message says why, without the address.
+        ValueError: The value is not a single valid address. The message omits the address.
     """
-    name, _, domain = address.rpartition("@")
+    local_part, _, domain = address.rpartition("@")
     if not address.isprintable():
-        raise ValueError("it has a character that can't be seen")
-    if not _DOTTED.fullmatch(name):
+        raise ValueError("the address contains a non-printable character")
+    if not _DOTTED.fullmatch(local_part):
         raise ValueError(
-            "before the '@' stands something else than letters, digits, and single dots between them"
+            "the part before '@' must consist of letters and digits, optionally separated by single dots"
         )
-    if len(name.encode()) > _LONGEST_NAME:
-        raise ValueError(f"more than {_LONGEST_NAME} bytes stand before the '@'")
+    if len(local_part.encode()) > _LONGEST_NAME:
+        raise ValueError(f"the part before '@' is longer than {_LONGEST_NAME} bytes")
     if not _DOTTED.fullmatch(domain):
-        raise ValueError("behind the '@' stands no domain")
+        raise ValueError("the part after '@' is not a valid domain")
     try:
-        return f"{name}@{domain if domain.isascii() else idna.encode(domain, uts46=True).decode()}"
+        return f"{local_part}@{domain if domain.isascii() else idna.encode(domain, uts46=True).decode()}"
     except idna.IDNAError as error:
-        raise ValueError(f"its domain can't be written in ASCII: {error}") from None
+        raise ValueError(f"the domain cannot be encoded as IDNA: {error}") from None
 
 
 Address: TypeAlias = Annotated[
@@ -46,4 +46,4 @@ Address: TypeAlias = Annotated[
     Field(pattern=r"^[^\s@<>,;\"]+@[^\s@<>,;\"]+$", max_length=254, examples=["ada@example.com"]),
     WhenNew(on_the_wire),
 ]
-"""One mail address without a name; its length is RFC 5321's, 4.5.3.1.3."""
+"""A single email address without a display name. The length limit is from RFC 5321, 4.5.3.1.3."""

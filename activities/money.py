@@ -1,4 +1,4 @@
-"""Amounts of money as people write and read them; everywhere else they are whole numbers of the smallest unit."""
+"""Formatting and parsing of money. Elsewhere, amounts are integers in the currency's smallest unit."""
 
 import re
 from typing import Annotated, Any, TypeAlias, cast
@@ -10,89 +10,88 @@ from rescind import WhenNew
 from rescind.parsing import nearest
 
 _DECIMALS = {
-    each.code.lower(): each.exponent
-    for each in iso4217.Currency
-    if each.exponent is not None  # gold and the like have none
+    currency.code.lower(): currency.exponent
+    for currency in iso4217.Currency
+    if currency.exponent is not None  # precious metals, for example, have no minor unit
 }
-"""How many digits of an amount stand behind the point, by ISO 4217's codes."""
+"""Decimal places by lowercase ISO 4217 code."""
 
 _AT_STRIPE = {"isk": 2, "mga": 0, "ugx": 2}
-"""Where Stripe counts otherwise ("Supported currencies"): 5 ISK, which have no smaller unit any more, are 500 there."""
+"""Stripe's deviations from ISO 4217 ("Supported currencies"). For example, 5 ISK is sent as 500."""
 
 
 def decimals(currency: str, *, at_stripe: bool = False) -> int:
-    """How many digits of an amount stand behind the point; two where nobody knows the currency."""
-    behind = _DECIMALS.get(currency.lower(), 2)
-    return _AT_STRIPE.get(currency.lower(), behind) if at_stripe else behind
+    """Return the currency's number of decimal places, or 2 for an unknown currency."""
+    places = _DECIMALS.get(currency.lower(), 2)
+    return _AT_STRIPE.get(currency.lower(), places) if at_stripe else places
 
 
 def in_words(amount: int, currency: str, *, at_stripe: bool = False) -> str:
-    """An amount as people write it, such as 42.00 EUR, 4200 JPY or 4.200 KWD.
+    """Format an amount for display, such as 42.00 EUR, 4200 JPY or 4.200 KWD.
 
     Args:
-        amount: In the currency's smallest unit.
-        currency: Its code.
-        at_stripe: Whether that unit is the one of Stripe.
+        amount: Amount in the currency's smallest unit.
+        currency: ISO 4217 code.
+        at_stripe: Use Stripe's definition of the smallest unit.
     """
-    behind = decimals(currency, at_stripe=at_stripe)
-    whole, rest = divmod(abs(amount), 10**behind)
+    places = decimals(currency, at_stripe=at_stripe)
+    whole, fraction = divmod(abs(amount), 10**places)
     sign = "-" if amount < 0 else ""
-    point = f".{rest:0{behind}}" if behind else ""
-    return f"{sign}{whole}{point} {currency.upper()}"
+    suffix = f".{fraction:0{places}}" if places else ""
+    return f"{sign}{whole}{suffix} {currency.upper()}"
 
 
 _WITH_CURRENCY = re.compile(r"([0-9]+)(?:\.([0-9]+))? ?([A-Za-z]{3})")
 
 
 def with_currency(given: Any) -> Any:
-    """The fields of an input for Stripe, with an amount such as `42.00 EUR` as its number and its currency.
+    """Return the input with an `amount` such as `42.00 EUR` split into Stripe's `amount` and `currency` fields.
 
     Raises:
-        ValueError: The amount has other decimals than its currency, or the fields name another currency.
+        ValueError: The amount has the wrong number of decimals, or conflicts with the `currency` field.
     """
     if not isinstance(given, dict):
         return given
     fields = cast("dict[str, Any]", given)
-    words = fields.get("amount")
-    if not isinstance(words, str):
+    text = fields.get("amount")
+    if not isinstance(text, str):
         return fields
-    if re.fullmatch(r"[1-9][0-9]*", words):
-        return {**fields, "amount": int(words)}
-    if not (found := _WITH_CURRENCY.fullmatch(words)):
+    if re.fullmatch(r"[1-9][0-9]*", text):
+        return {**fields, "amount": int(text)}
+    if not (match := _WITH_CURRENCY.fullmatch(text)):
         return fields
-    whole, rest, currency = found[1], found[2] or "", found[3].lower()
+    whole, fraction, currency = match[1], match[2] or "", match[3].lower()
     digits = decimals(currency, at_stripe=True)
-    if rest and len(rest) != digits:
+    if fraction and len(fraction) != digits:
         raise ValueError(
-            f"amount: {words} has {len(rest)} decimals, and {currency.upper()} has {digits or 'none'}"
+            f"amount: {text} has {len(fraction)} decimals, but {currency.upper()} has {digits or 'none'}"
         )
     if fields.get("currency", currency) != currency:
         raise ValueError(
-            f"amount: {words} is in another currency than {fields['currency']}. Name one of them"
+            f"amount: {text} does not match the currency {fields['currency']}. Specify only one currency"
         )
-    return {**fields, "amount": int(whole + rest.ljust(digits, "0")), "currency": currency}
+    return {**fields, "amount": int(whole + fraction.ljust(digits, "0")), "currency": currency}
 
 
 def _is_one(currency: str) -> None:
     if currency not in _DECIMALS:
-        raise ValueError(f"{currency} is no currency that ISO 4217 has.{nearest(currency, _DECIMALS)}")
+        raise ValueError(f"{currency} is not an ISO 4217 currency code.{nearest(currency, _DECIMALS)}")
 
 
 Currency: TypeAlias = Annotated[str, Field(pattern=r"^[a-z]{3}$", examples=["eur"]), WhenNew(_is_one)]
-"""The code of a currency in small letters, as Stripe has it."""
+"""A lowercase ISO 4217 currency code, as used by Stripe."""
 
 
-def _whole(given: Any) -> None:
-    """Refuse what could be meant in two ways: 42.00 is 42 to a computer, which is 0.42 EUR."""
-    if isinstance(given, bool) or not isinstance(given, int):
+def _whole(value: Any) -> None:
+    """Reject non-integers, because 42.00 would be coerced to 42, which means 0.42 EUR."""
+    if isinstance(value, bool) or not isinstance(value, int):
         raise ValueError(
-            f"{given} leaves open what is meant. Write the whole number of the currency's smallest unit, such as "
-            "4200 for 42.00 EUR"
+            f"{value} is ambiguous. Use an integer in the currency's smallest unit, such as 4200 for 42.00 EUR"
         )
 
 
 WHOLE = WhenNew(_whole, first=True)
-"""The rule for a field with an amount in the currency's smallest unit."""
+"""Validator for a field that holds an amount in the currency's smallest unit."""
 
 Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), WHOLE]
-"""An amount that Stripe takes, in the currency's smallest unit."""
+"""An amount within Stripe's limits, in the currency's smallest unit."""

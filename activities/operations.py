@@ -1,4 +1,4 @@
-"""Tells operations: of a saga that has failed, and as long as one needs a person, by chat and by mail."""
+"""Chat and email notifications for operators: failure notices, and alerts about sagas that need attention."""
 
 from __future__ import annotations
 
@@ -15,27 +15,26 @@ from rescind import FailureNotice, Outcome, StepReport, visible
 from rescind.evidence import NothingHappened, Refused, Unproven
 from rescind.reconciliation import Alert, AlertChannel
 
-_POSTING = "posting"
+_POSTING = "posting"  # stored in heartbeat details
 _STEPS = 50
-"""Steps that are named at most."""
 
 _HEADLINES = {
     Outcome.UNDONE: "failed; every step that had taken effect was undone",
-    Outcome.INCOMPLETE: "failed, and is NOT clean: a person is needed",
+    Outcome.INCOMPLETE: "failed and was NOT fully undone: operator action required",
 }
 
 
 @activity.defn
 async def tell_operations_by_chat(notice: FailureNotice) -> None:
-    """Post the notice, unless an earlier attempt may have posted it; a worker without such a webhook posts nothing.
+    """Post the notice at most once. Do nothing if no operations webhook is configured.
 
-    A webhook can't be asked what it was sent, so that an attempt first leaves word that it is about to post.
+    A webhook has no lookup, so each attempt records a heartbeat before it posts.
     """
     webhook = settings().operations_webhook
     if webhook is None:
         return
     if _POSTING in activity.info().heartbeat_details:
-        raise _final("an earlier attempt may have posted it; it is not posted twice")
+        raise _final("an earlier attempt may have posted the notice, so it was not posted again")
     activity.heartbeat(_POSTING)
     try:
         await post_as_it_is(webhook, notice_in_words(notice))
@@ -48,89 +47,89 @@ async def tell_operations_by_chat(notice: FailureNotice) -> None:
 
 @activity.defn
 async def tell_operations_by_mail(notice: FailureNotice) -> None:
-    """Send the notice, unless an earlier attempt may have sent it; a worker without such an address sends nothing."""
+    """Email the notice, without retrying an unconfirmed send. Do nothing if no operations address is configured."""
     address = settings().operations_address
     if address is None:
         return
     headline = f"{notice.reference}: {_HEADLINES.get(notice.report.outcome, 'failed')}"
     try:
         await send(_mail(notice.key, address, headline, notice_in_words(notice)))
-    except (Refused, SMTPException) as error:  # the second: it may have been sent
+    except (Refused, SMTPException) as error:  # after an SMTPException the email may have been sent
         raise _final(str(error)) from error
 
 
 NOTICES = (tell_operations_by_chat, tell_operations_by_mail)
-"""What the workflows tell a failure by; the worker registers them."""
+"""The activities that workflows use to report a failure. The worker registers them."""
 
 
 class OperationsChat:
-    """Alerts by the same webhook. One whose answer was lost is posted again: better told twice than not at all."""
+    """Alert channel for the operations webhook. Unconfirmed alerts are reposted, so duplicates are possible."""
 
     name = "chat"
 
     async def send(self, alert: Alert) -> None:
-        """Post it; a worker without such a webhook posts nothing."""
+        """Post the alert if an operations webhook is configured."""
         webhook = settings().operations_webhook
         if webhook is not None:
             await post_as_it_is(webhook, alert.text)
 
 
 class OperationsMail:
-    """Alerts to the same address. One that may have been sent is not sent again: the next alert comes on its own."""
+    """Alert channel for the operations address. Unconfirmed alerts are not resent, because a reminder follows."""
 
     name = "mail"
 
     async def send(self, alert: Alert) -> None:
-        """Send it; a worker without such an address sends nothing."""
+        """Email the alert if an operations address is configured."""
         address = settings().operations_address
         if address is None:
             return
         try:
             await send(_mail(alert.key, address, alert.headline, alert.text))
         except SMTPException as error:
-            activity.logger.warning("the mail server has not confirmed the alert %s: %s", alert.key, error)
+            activity.logger.warning("the mail server did not confirm the alert %s: %s", alert.key, error)
 
 
 ALERTS: tuple[AlertChannel, ...] = (OperationsChat(), OperationsMail())
-"""How people can be told of what needs them."""
+"""All available alert channels."""
 
 
 def alerts() -> list[AlertChannel]:
-    """Those by which this worker reaches somebody; it passes them to the plugin."""
+    """Return the alert channels that are configured on this worker, for passing to the plugin."""
     chat, mail = ALERTS
-    now = settings()
-    return [*([chat] if now.operations_webhook else []), *([mail] if now.operations_address else [])]
+    config = settings()
+    return [*([chat] if config.operations_webhook else []), *([mail] if config.operations_address else [])]
 
 
 def notice_in_words(notice: FailureNotice) -> str:
-    """The case, the original error, the outcome of each step, and what a person has to see to."""
+    """Format a notice: its reference, the original error, each step's outcome and the unresolved steps."""
     report = notice.report
-    where = f"{report.failed_at} failed" if report.failed_at else "it failed"
+    failure = f"{report.failed_at} failed" if report.failed_at else "The saga failed"
     lines = [
         f"{notice.reference} {_HEADLINES.get(report.outcome, 'failed')}.",
-        f"{where}: {report.error}",
+        f"{failure}: {report.error}",
         "",
         *(_step(step) for step in report.steps[-_STEPS:]),
     ]
     if report.left:
-        lines += ["", "Left in the world, or nobody knows:"]
-        lines += [f"- {step.step}: {step.error or 'no reason known'}" for step in report.left]
+        lines += ["", "Still applied, or outcome unknown:"]
+        lines += [f"- {step.step}: {step.error or 'no reason recorded'}" for step in report.left]
     return "\n".join([*lines, "", f"Saga {report.saga}, notice {notice.key}"])
 
 
 def _step(step: StepReport) -> str:
-    words = f"- {step.step} ({step.summary}): {step.state.value.replace('_', ' ')}"
+    message = f"- {step.step} ({step.summary}): {step.state.value.replace('_', ' ')}"
     if step.restoration is None:
-        return words
-    return f"{words}, restored: {step.restoration.grade.value}" + (
+        return message
+    return f"{message}, restored: {step.restoration.grade.value}" + (
         f" ({step.restoration.detail})" if step.restoration.detail else ""
     )
 
 
 def _mail(key: str, address: str, headline: str, text: str) -> EmailMessage:
-    """A mail in which words of others stay words: its subject is one line, and nothing in it is hidden."""
+    """Build an email from untrusted text, with a single-line subject and invisible characters escaped."""
     return written(key, address, visible(" ".join(headline.split()))[:200], visible(text))
 
 
-def _final(words: str) -> ApplicationError:
-    return ApplicationError(words, type="NotTold", non_retryable=True)
+def _final(message: str) -> ApplicationError:
+    return ApplicationError(message, type="NotTold", non_retryable=True)

@@ -1,4 +1,4 @@
-"""The tool that transfers money; it can't be called back."""
+"""Irreversible tool that transfers money."""
 
 from datetime import timedelta
 from typing import Annotated
@@ -18,10 +18,10 @@ _BANK = "the bank"
 
 
 def _adds_up(account: str) -> None:
-    """Refuse a mistyped account by its two check digits (ISO 7064, MOD 97-10)."""
-    if int("".join(str(int(each, 36)) for each in account[4:] + account[:4])) % 97 != 1:
+    """Reject a mistyped IBAN by its check digits (ISO 7064, MOD 97-10)."""
+    if int("".join(str(int(char, 36)) for char in account[4:] + account[:4])) % 97 != 1:
         raise ValueError(
-            f"{account} is no IBAN: its check digits {account[2:4]} do not fit. Look for a typing error"
+            f"{account} is not a valid IBAN: its check digits {account[2:4]} do not match. Check for a typo"
         )
 
 
@@ -33,7 +33,7 @@ _Account = Annotated[
 
 
 class TransferMoney(Request):
-    """Transfer an amount, in the currency's smallest unit, from one account to another; both are IBANs."""
+    """Transfer money between two IBANs. The amount is in the currency's smallest unit."""
 
     source: _Account
     target: _Account
@@ -43,7 +43,7 @@ class TransferMoney(Request):
 
 
 class Transfer(Result):
-    """A transfer that the bank has made."""
+    """A completed bank transfer."""
 
     transfer: str
     amount: int
@@ -66,31 +66,33 @@ class _Funds(BaseModel):
 
 @activity.defn
 async def transfer_money(call: Call[TransferMoney]) -> Transfer:
-    """Transfer it; the bank transfers once for each key, however often it is asked."""
+    """Transfer the money. The bank deduplicates requests by idempotency key."""
     headers = {"Idempotency-Key": call.key}
-    answer = await ask(_BANK, "POST", _url(), json=call.request.model_dump(), headers=headers)
-    return _transfer(answer.read(_Made))
+    response = await ask(_BANK, "POST", _url(), json=call.request.model_dump(), headers=headers)
+    return _transfer(response.read(_Made))
 
 
 @activity.defn
 async def find_transfer(call: Call[TransferMoney]) -> Applied[Transfer] | Absent | Unknown:
-    """Ask the bank for the transfer with the call's key."""
-    answer = await read_fresh(_BANK, _url("by-key", call.key), expected=(200, 404))
-    return Applied(result=_transfer(answer.read(_Made))) if answer.status == 200 else Absent()
+    """Look up the transfer by the call's idempotency key."""
+    response = await read_fresh(_BANK, _url("by-key", call.key), expected=(200, 404))
+    return Applied(result=_transfer(response.read(_Made))) if response.status == 200 else Absent()
 
 
 @activity.defn
 async def funds_are_there(call: Call[TransferMoney]) -> None:
-    """Ask the bank whether the source has the amount now; people may have thought about it for a day."""
-    wanted = call.request
-    answer = await read_fresh(_BANK, _funds_url(wanted.source), params={"amount": str(wanted.amount)})
-    if not answer.read(_Funds).available:
-        raise Refused(f"{wanted.source} has less than {in_words(wanted.amount, wanted.currency)} by now")
+    """Check that the source account still has the funds, because approval can take a long time."""
+    request = call.request
+    response = await read_fresh(_BANK, _funds_url(request.source), params={"amount": str(request.amount)})
+    if not response.read(_Funds).available:
+        raise Refused(
+            f"insufficient funds: {request.source} now has less than {in_words(request.amount, request.currency)}"
+        )
 
 
 TRANSFER_MONEY: Tool[TransferMoney, Transfer] = Tool(
     name="payments.transfer",
-    description="Transfer money from one bank account to another. It can't be taken back.",
+    description="Transfer money from one bank account to another. This cannot be undone.",
     forward=transfer_money,
     lookup=find_transfer,
     check=funds_are_there,
@@ -114,5 +116,5 @@ def _base() -> str:
     return settings().required("payments_url").rstrip("/")
 
 
-def _transfer(made: _Made) -> Transfer:
-    return Transfer(transfer=made.id, amount=made.amount, currency=made.currency)
+def _transfer(response: _Made) -> Transfer:
+    return Transfer(transfer=response.id, amount=response.amount, currency=response.currency)

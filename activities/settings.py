@@ -1,4 +1,4 @@
-"""Addresses and secrets of the outside systems, read from the worker's environment and from nowhere else."""
+"""Endpoints and secrets of external systems, read only from the worker's environment."""
 
 import functools
 import json
@@ -27,10 +27,10 @@ _Mailbox: TypeAlias = Annotated[str, AfterValidator(on_the_wire)]
 
 
 class _Environment(EnvSettingsSource):
-    """The environment, in whose maps an alias that is there twice is refused."""
+    """Environment source that rejects duplicate aliases in JSON objects."""
 
     def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
-        """Read a variable with a map; its value, which may be a secret, gets into no message."""
+        """Parse a JSON variable, keeping its possibly secret value out of error messages."""
         json.loads(value)
         try:
             return document(value, is_json=True).plain
@@ -39,39 +39,40 @@ class _Environment(EnvSettingsSource):
 
 
 class Settings(BaseSettings):
-    """What the tools reach; every field is read from `RESCIND_` and its name in upper case.
+    """Tool configuration. Each field is read from the environment variable `RESCIND_<FIELD>`.
 
-    A request only ever names an alias, so that no address and no secret gets into a history.
+    Requests contain only aliases, which keeps endpoints and secrets out of workflow history. Mappings are given as JSON
+    objects.
 
     Attributes:
-        databases: PostgreSQL connection strings by alias; in the environment a JSON object.
-        git_remotes: Git URLs or paths by alias; a JSON object. For https a password belongs into the
-            worker's ~/.netrc or behind GIT_ASKPASS, for ssh the key into its agent.
-        chat_webhooks: Slack-compatible webhook URLs by alias; a JSON object. The URL is the secret.
-        s3_endpoint: The S3 endpoint; None is AWS.
-        ecs_endpoint: The ECS endpoint; None is AWS.
-        ec2_endpoint: The EC2 endpoint; None is AWS.
-        aws_shown_within: Seconds for which an answer of these three may still be as if a write had not been. None is
-            minutes for AWS, which promises no such time, and zero for an endpoint of one's own.
-        docker_host: The Docker Engine's address.
-        webhooks: URLs that other programs' events are posted to, by alias; a JSON object. The URL is the secret.
-        file_roots: Folders below which files may be written, by alias; a JSON object of absolute paths.
-        crm_url: Where the CRM's orders are.
-        flights_url: Where flights are booked.
-        hotels_url: Where hotel rooms are booked.
-        sms_url: Where text messages are sent.
-        payments_url: Where money is transferred.
-        http_seconds: How long one request to these, to Stripe or to the mail server may take.
-        mail_seconds: How long the mail server may take until it says that it has a mail; RFC 5321 gives it ten minutes.
-        stripe_api_base: Stripe's address; None is Stripe itself.
-        stripe_api_key: The secret key for it.
-        smtp: The mail server, as host:port.
-        smtp_tls: Whether it speaks TLS from the first byte on; where it offers STARTTLS that is used anyway.
-        smtp_username: Who logs in there; None is nobody. With a login TLS is insisted on.
-        smtp_password: With which password.
-        mail_sender: The address that mails come from; its domain is also that of their Message-IDs.
-        operations_webhook: The chat webhook, by its alias, that is told of sagas that failed; None is none.
-        operations_address: The mail address that is told of them; None is none.
+        databases: PostgreSQL connection strings by alias.
+        git_remotes: Git URLs or paths by alias. Supply HTTPS passwords through ~/.netrc or GIT_ASKPASS, and SSH keys
+            through the worker's SSH agent.
+        chat_webhooks: Slack-compatible webhook URLs by alias. The URLs are secrets.
+        s3_endpoint: S3 endpoint. Defaults to AWS.
+        ecs_endpoint: ECS endpoint. Defaults to AWS.
+        ec2_endpoint: EC2 endpoint. Defaults to AWS.
+        aws_shown_within: Seconds after a write during which these three may return stale reads. Defaults to minutes for
+            AWS, which guarantees no bound, and to zero for a custom endpoint.
+        docker_host: Docker Engine address.
+        webhooks: Event webhook URLs by alias. The URLs are secrets.
+        file_roots: Absolute paths of writable folders by alias.
+        crm_url: Base URL of the CRM.
+        flights_url: Base URL of the airline.
+        hotels_url: Base URL of the hotel supplier.
+        sms_url: Base URL of the SMS provider.
+        payments_url: Base URL of the bank.
+        http_seconds: Timeout for one request to these providers, Stripe or the mail server.
+        mail_seconds: Timeout for the mail server to confirm a message. RFC 5321 allows ten minutes.
+        stripe_api_base: Stripe API base URL. Defaults to the real service.
+        stripe_api_key: Stripe secret key.
+        smtp: Mail server, as host:port.
+        smtp_tls: Use implicit TLS. Otherwise STARTTLS is used if the server offers it.
+        smtp_username: SMTP login, if any. Setting it makes TLS mandatory.
+        smtp_password: SMTP password.
+        mail_sender: Sender address. Its domain is also used in Message-IDs.
+        operations_webhook: Alias of the chat webhook to notify about failed sagas, if any.
+        operations_address: Email address to notify about failed sagas, if any.
     """
 
     model_config = SettingsConfigDict(
@@ -114,105 +115,80 @@ class Settings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Take what a program gives, then the environment."""
+        """Use constructor arguments first, then the environment."""
         return init_settings, _Environment(settings_cls)
 
     def database(self, alias: str) -> str:
-        """The connection string of this database.
-
-        Raises:
-            Refused: This worker knows no such database.
-        """
+        """Return the database's connection string. Raise `Refused` if the alias is unknown."""
         return _named("database", "RESCIND_DATABASES", self.databases, alias).get_secret_value()
 
     def git_remote(self, alias: str) -> str:
-        """The URL or path of this git remote.
-
-        Raises:
-            Refused: This worker knows no such remote.
-        """
+        """Return the git remote's URL or path. Raise `Refused` if the alias is unknown."""
         return _named("git remote", "RESCIND_GIT_REMOTES", self.git_remotes, alias)
 
     def chat_webhook(self, alias: str) -> str:
-        """The URL of this webhook.
-
-        Raises:
-            Refused: This worker knows no such webhook.
-        """
+        """Return the chat webhook's URL. Raise `Refused` if the alias is unknown."""
         return _named("chat webhook", "RESCIND_CHAT_WEBHOOKS", self.chat_webhooks, alias).get_secret_value()
 
     def webhook(self, alias: str) -> str:
-        """The URL of this webhook.
-
-        Raises:
-            Refused: This worker knows no such webhook.
-        """
+        """Return the event webhook's URL. Raise `Refused` if the alias is unknown."""
         return _named("webhook", "RESCIND_WEBHOOKS", self.webhooks, alias).get_secret_value()
 
     def file_root(self, alias: str) -> str:
-        """The absolute path of this folder.
-
-        Raises:
-            Refused: This worker knows no such folder.
-        """
+        """Return the folder's absolute path. Raise `Refused` if the alias is unknown."""
         return _named("folder", "RESCIND_FILE_ROOTS", self.file_roots, alias)
 
     def required(self, field: str) -> str:
-        """A field that is not set for every worker, as text.
-
-        Raises:
-            Refused: It is not set for this one.
-        """
+        """Return an optional setting as a string. Raise `Refused` if it is not set."""
         value: str | SecretStr | None = getattr(self, field)
         if value is None:
             raise Refused(
-                f"this worker was not told RESCIND_{field.upper()}. Nothing was sent anywhere. Set it and restart "
-                "the worker"
+                f"RESCIND_{field.upper()} is not set on this worker. Nothing was sent. Set it and restart the worker"
             )
         return value.get_secret_value() if isinstance(value, SecretStr) else value
 
 
 def settings() -> Settings:
-    """The settings as the environment says at this moment.
+    """Return the settings for the current environment.
 
     Raises:
-        Refused: A variable does not have the form it has to have. Its value is not shown.
+        Refused: A variable is invalid. The message omits its value.
     """
     return _read(frozenset(os.environ.items()))
 
 
 @functools.lru_cache(maxsize=16)
 def _read(_: frozenset[tuple[str, str]]) -> Settings:
-    """Reading takes milliseconds of the event loop, and every request asks: they are kept while nothing changes."""
+    """Cache per environment, because every request needs the settings and parsing blocks for milliseconds."""
     try:
         return Settings()
     except ValidationError as error:
-        wrong = "; ".join(sorted({_told(each) for each in error.errors()}))
+        problem = "; ".join(sorted({_told(detail) for detail in error.errors()}))
     except SettingsError:
         maps = [_variable(name) for name in Settings.model_fields if _is_map(name)]
         broken = [name for name in maps if not _is_json(os.environ.get(name))]
-        wrong = f"{', '.join(broken) or 'a variable with a map'} is not JSON. {_MAP}"
-    raise _unusable(wrong)
+        problem = f"{', '.join(broken) or 'a mapping variable'} is not valid JSON. {_MAP}"
+    raise _unusable(problem)
 
 
-_MAP = 'Write a map of texts as JSON, such as {"app": "git@example.com:app.git"}'
+_MAP = 'Use a JSON object with string values, such as {"app": "git@example.com:app.git"}'
 
 
-def _unusable(wrong: str) -> Refused:
+def _unusable(problem: str) -> Refused:
     return Refused(
-        f"this worker's environment is not usable: {wrong}. Nothing was sent anywhere. Mend it, and restart the worker"
+        f"invalid worker environment: {problem}. Nothing was sent. Fix the variable and restart the worker"
     )
 
 
 def _told(error: ErrorDetails) -> str:
-    """What is wrong with a variable, without its value."""
+    """Describe a validation error without revealing the variable's value."""
     name = str(error["loc"][0])
     if _is_map(name):
-        return f"{_variable(name)} has another form. {_MAP}"
+        return f"{_variable(name)} is invalid. {_MAP}"
     limits = (
         error["msg"] if error["type"] in ("greater_than", "less_than_equal", "greater_than_equal") else ""
     )
-    return f"{_variable(name)} has another form. {said_of(Settings, error).remedy} {limits}".rstrip()
+    return f"{_variable(name)} is invalid. {said_of(Settings, error).remedy} {limits}".rstrip()
 
 
 def _variable(field: str) -> str:
@@ -230,11 +206,11 @@ def _is_json(value: str | None) -> bool:
         return value == ""
 
 
-def _named(kind: str, variable: str, known: Mapping[str, T], alias: str) -> T:
-    if alias in known:
-        return known[alias]
-    aliases = ", ".join(sorted(known)) or "none"
+def _named(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
+    if alias in configured:
+        return configured[alias]
+    aliases = ", ".join(sorted(configured)) or "none"
     raise Refused(
-        f"this worker knows no {kind} {alias!r} (known: {aliases}). Nothing was sent anywhere. "
-        f"Name a known one, or add it to {variable} and restart the worker"
+        f"no {kind} {alias!r} is configured on this worker (known: {aliases}). Nothing was sent. Use a known alias, or "
+        f"add this one to {variable} and restart the worker"
     )

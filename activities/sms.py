@@ -1,4 +1,4 @@
-"""The tool that sends a text message; it can't be called back."""
+"""Irreversible tool that sends a text message."""
 
 from datetime import timedelta
 from typing import Annotated
@@ -13,14 +13,14 @@ from rescind.evidence.http import proves
 
 
 class SendSms(Request):
-    """Send a text message to one number, written as +491701234567."""
+    """Send a text message to a number in E.164 format, such as +491701234567."""
 
     to: Annotated[str, Field(pattern=r"^\+[1-9][0-9]{6,14}$", examples=["+491701234567"])]
     text: Annotated[str, Field(min_length=1, max_length=1_000)]
 
 
 class Sms(Result):
-    """A text message that the provider has taken."""
+    """A text message accepted by the provider."""
 
     message: str
     to: str
@@ -34,16 +34,16 @@ class _Taken(BaseModel):
 
 @activity.defn
 async def send_sms(call: Call[SendSms]) -> Sms:
-    """Send it; the provider sends once for each key, however often it is asked."""
+    """Send the message. The provider deduplicates requests by idempotency key."""
     url = f"{settings().required('sms_url').rstrip('/')}/messages"
     headers = {"Idempotency-Key": call.key}
-    answer = await ask("the SMS provider", "POST", url, json=call.request.model_dump(), headers=headers)
-    return Sms(message=answer.read(_Taken).id, to=call.request.to)
+    response = await ask("the SMS provider", "POST", url, json=call.request.model_dump(), headers=headers)
+    return Sms(message=response.read(_Taken).id, to=call.request.to)
 
 
 SEND_SMS: Tool[SendSms, Sms] = Tool(
     name="sms.send",
-    description="Send a text message to a phone number. It can't be taken back.",
+    description="Send a text message to a phone number. This cannot be undone.",
     forward=send_sms,
     risk=Risk.CRITICAL,
     repeat=Repeat.DEDUPLICATED,

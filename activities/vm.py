@@ -1,4 +1,4 @@
-"""The tool that launches a virtual machine on Amazon EC2, by the call's key as client token and as tag."""
+"""Tool that launches an Amazon EC2 instance, using the call key as its client token and as a tag."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ KEY_TAG = "rescind-key"
 """The tag that holds the key of the call that launched the instance."""
 
 SHOWN_WITHIN = timedelta(minutes=5)
-"""After this long EC2 is taken to show what was launched, as the lookup's "absent" and the undo's "gone" need it.
+"""Time after a launch from which the lookup and the undo treat a missing instance as absent.
 
-EC2 promises no such time: its guide ("Eventual consistency in the Amazon EC2 API") says that an instance that was just
-launched may not be found although it is there, and to ask again with growing waits of up to five minutes. Who knows the
-own region better puts `LAUNCH_INSTANCE.model_copy(update={"late_for": ...})` into the catalogue.
+EC2 guarantees no bound. "Eventual consistency in the Amazon EC2 API" says that a new instance may not be found, and
+recommends backing off for up to five minutes. To use another value, register
+`LAUNCH_INSTANCE.model_copy(update={"late_for": ...})` in the catalogue.
 """
 
 _GONE = ("shutting-down", "terminated")
 _ENDED = ("IncorrectInstanceState", "IncorrectState", "InvalidInstanceID.NotFound")
-"""What EC2 answers to a change of an instance that has ended, or that it does not show yet."""
+"""Returned when modifying an instance that is terminated or not yet visible."""
 
 _POLL_SECONDS = 0.5
 
@@ -55,12 +55,12 @@ class LaunchInstance(Request):
     """Launch one instance.
 
     Attributes:
-        name: Its tag `Name`.
-        image: The AMI's id.
-        instance_type: Its type.
-        subnet: The subnet; None is the default one.
-        security_groups: The ids of its security groups; empty is the default one.
-        key_pair: The name of the key pair to log in with; None is none.
+        name: Value of the `Name` tag.
+        image: AMI ID.
+        instance_type: EC2 instance type.
+        subnet: Subnet ID. None uses the default subnet.
+        security_groups: Security group IDs. If empty, the default group is used.
+        key_pair: Name of the key pair for logging in, if any.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=200)]
@@ -74,11 +74,11 @@ class LaunchInstance(Request):
 
 
 class Instance(Result):
-    """An instance that runs; the address is the private one.
+    """A running instance and its private IP address.
 
     Attributes:
-        launched_at: When it was launched, as EC2 says; None in results of earlier versions.
-        disks: The volumes that were made with it; None in results of earlier versions.
+        launched_at: Launch time reported by EC2. None in results from earlier versions.
+        disks: IDs of the volumes created at launch. None in results from earlier versions.
     """
 
     instance: str
@@ -88,88 +88,89 @@ class Instance(Result):
 
 
 class StillStarting(Exception):
-    """The instance was launched and does not run yet; the next attempt goes on waiting for it."""
+    """The instance is still pending. The next attempt continues waiting."""
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def launch_instance(call: Call[LaunchInstance]) -> Instance:
-    """Launch the instance and wait until it runs; EC2 launches one for each client token, however often it is asked.
+    """Launch the instance and wait until it is running. EC2 deduplicates requests by client token.
 
     Raises:
-        Refused: It was launched and has ended since, by itself or by somebody's hand; EC2 says why. Nothing runs.
-        StillStarting: To be called again.
+        Refused: The instance was launched but has terminated. The message includes EC2's reason.
+        StillStarting: The instance is still pending. Retryable.
     """
     ec2 = ec2_client()
     enough_time()
     try:
         launched = _launch(ec2, call)
     except ClientError as error:
-        if code_of(error) != "IdempotentInstanceTerminated" or (ended := _of_call(ec2, call)) is None:
+        if code_of(error) != "IdempotentInstanceTerminated" or (terminated := _of_call(ec2, call)) is None:
             raise
-        launched = ended
+        launched = terminated
     return _running(ec2, launched)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoration:
-    """Terminate the instance, with the disks that it was launched with, if it is still as it was launched.
+    """Terminate the instance and delete the volumes created at launch.
 
     Raises:
-        Conflict: It was stopped, retyped, renamed or protected since, or is not ours. Nothing was terminated.
-        NothingHappened: EC2 does not show it, and was launched too short a time ago to believe that it is gone.
+        Conflict: The instance was stopped, resized, renamed or protected, or belongs to another call.
+        NothingHappened: The instance was not found, but it is too new to be considered gone.
     """
-    ec2, made = ec2_client(), receipt.result.instance
-    asked_at = datetime.now(UTC)
+    ec2, instance_id = ec2_client(), receipt.result.instance
+    queried_at = datetime.now(UTC)
     with before_writing(proves):
-        found = _of_id(ec2, made)
-        if found is None:
-            _require_shown(receipt.result, asked_at)
-        if found is None or _state(found) in _GONE:
-            return Restoration.nothing(f"the instance {made} is gone already")
-        _require_as_launched(found, receipt.call)
-    known, keeps = receipt.result.disks, _disks(found, outliving=True)
-    ours = {device: disk for device, disk in keeps.items() if disk in (known or ())}
-    left = sorted(keeps.values()) if known is None else []  # which of them are the step's own was not kept
-    left += [disk for device, disk in ours.items() if not _delete_with_it(ec2, made, device)]
+        instance = _of_id(ec2, instance_id)
+        if instance is None:
+            _require_shown(receipt.result, queried_at)
+        if instance is None or _state(instance) in _GONE:
+            return Restoration.nothing(f"the instance {instance_id} was already terminated")
+        _require_as_launched(instance, receipt.call)
+    launch_disks, retained = receipt.result.disks, _disks(instance, outliving=True)
+    own_disks = {device: disk for device, disk in retained.items() if disk in (launch_disks or ())}
+    # Older results do not list the step's volumes.
+    leftovers = sorted(retained.values()) if launch_disks is None else []
+    leftovers += [disk for device, disk in own_disks.items() if not _delete_with_it(ec2, instance_id, device)]
     enough_time()
     try:
-        ec2.terminate_instances(InstanceIds=[made])
+        ec2.terminate_instances(InstanceIds=[instance_id])
     except ClientError as error:
         if code_of(error) == "OperationNotPermitted":
-            for device in ours:
-                _delete_with_it(ec2, made, device, deleted=False)
+            for device in own_disks:
+                _delete_with_it(ec2, instance_id, device, deleted=False)
             raise Conflict(
-                f"the instance {made} was protected from termination since. Nothing was terminated. Lift the "
-                "protection, or keep it"
+                f"the instance {instance_id} now has termination protection. Nothing was terminated. Disable the "
+                "protection, or keep the instance"
             ) from error
         raise
-    if left:
+    if leftovers:
         return Restoration.residue(
-            f"{made} is terminated, and EC2 keeps its disks, which cost money: {', '.join(left)}. Delete them by "
-            "hand if nobody needs them"
+            f"{instance_id} was terminated, but these volumes remain and incur charges: {', '.join(leftovers)}. Delete "
+            "them manually if they are not needed"
         )
-    return Restoration.equivalent(f"EC2 lists {made} as terminated for about an hour")
+    return Restoration.equivalent(f"EC2 lists {instance_id} as terminated for about an hour")
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_instance(call: Call[LaunchInstance]) -> Applied[Instance] | Absent | Unknown:
-    """Ask EC2 for the instance by its client token, and by its tag; it is asked once what was launched is shown.
+    """Look up the instance by client token and by tag. Runs after the consistency delay has passed.
 
     Raises:
-        StillStarting: To be asked again.
+        StillStarting: The instance is still pending. Retryable.
     """
     ec2 = ec2_client()
-    found = _of_call(ec2, call)
-    if found is None or _state(found) in _GONE:
+    instance = _of_call(ec2, call)
+    if instance is None or _state(instance) in _GONE:
         return Absent()
-    return Applied(result=_running(ec2, found))
+    return Applied(result=_running(ec2, instance))
 
 
 LAUNCH_INSTANCE = Tool(
     name="vm.launch",
     description=(
-        "Launch a virtual machine on Amazon EC2 and wait until it runs; the undo terminates it with its disks, unless "
-        "it was changed since."
+        "Launch an Amazon EC2 instance and wait until it is running. The undo terminates the instance and deletes its "
+        "volumes unless it has been modified."
     ),
     forward=launch_instance,
     compensate=terminate_instance,
@@ -180,7 +181,7 @@ LAUNCH_INSTANCE = Tool(
     timeout=timedelta(seconds=30),
     retries=Retries(tries=8, longest_wait=timedelta(seconds=5)),
     undo_timeout=timedelta(seconds=30),
-    # Eleven tries take five minutes, within which an instance that EC2 does not show may still come to be shown.
+    # Eleven attempts span the five minutes that a new instance may need to become visible.
     undo_retries=Retries(tries=11, first_wait=timedelta(seconds=1), longest_wait=timedelta(seconds=60)),
     late_for=SHOWN_WITHIN,
     proves=proves,
@@ -188,16 +189,16 @@ LAUNCH_INSTANCE = Tool(
 
 
 def _launch(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef:
-    asked = call.request
+    request = call.request
     optional = {
-        "SubnetId": asked.subnet,
-        "KeyName": asked.key_pair,
-        "SecurityGroupIds": asked.security_groups,
+        "SubnetId": request.subnet,
+        "KeyName": request.key_pair,
+        "SecurityGroupIds": request.security_groups,
     }
-    tags = {"Name": asked.name, KEY_TAG: call.key}
-    answer = ec2.run_instances(
-        ImageId=asked.image,
-        InstanceType=asked.instance_type,  # type: ignore[arg-type]  # the stubs list today's types
+    tags = {"Name": request.name, KEY_TAG: call.key}
+    response = ec2.run_instances(
+        ImageId=request.image,
+        InstanceType=request.instance_type,  # type: ignore[arg-type]  # the stubs list only known types
         MinCount=1,
         MaxCount=1,
         ClientToken=call.key,
@@ -207,62 +208,64 @@ def _launch(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef:
                 "Tags": [{"Key": key, "Value": value} for key, value in tags.items()],
             }
         ],
-        **{name: value for name, value in optional.items() if value},  # type: ignore[arg-type]  # each of its type
+        **{name: value for name, value in optional.items() if value},  # type: ignore[arg-type]  # each value has the right type
     )
-    return answer["Instances"][0]
+    return response["Instances"][0]
 
 
-def _running(ec2: EC2Client, found: InstanceTypeDef) -> Instance:
-    """The instance once it runs, watched for as long as the attempt has time for one more request."""
-    name = found.get("InstanceId", "")
-    while _state(found) == "pending" and time_left() > REQUEST_SECONDS + _POLL_SECONDS:
+def _running(ec2: EC2Client, instance: InstanceTypeDef) -> Instance:
+    """Poll until the instance is running, while the attempt has time for another request."""
+    instance_id = instance.get("InstanceId", "")
+    while _state(instance) == "pending" and time_left() > REQUEST_SECONDS + _POLL_SECONDS:
         time.sleep(_POLL_SECONDS)
-        found = _of_id(ec2, name) or found
-    if _state(found) == "pending":
-        raise StillStarting(f"the instance {name} was launched and does not run yet")
-    if _state(found) in _GONE:
-        why = found.get("StateReason", {}).get("Message") or "EC2 does not say why"
+        instance = _of_id(ec2, instance_id) or instance
+    if _state(instance) == "pending":
+        raise StillStarting(f"the instance {instance_id} was launched but is not running yet")
+    if _state(instance) in _GONE:
+        reason = instance.get("StateReason", {}).get("Message") or "EC2 gave no reason"
         raise Refused(
-            f"the instance {name} was launched and has ended since: {why}. Nothing runs, and EC2 launches no other one "
-            "for this step. Begin anew, as another step, once the reason is gone"
+            f"the instance {instance_id} was launched but has terminated: {reason}. Nothing is running, and EC2 will "
+            "not launch another instance for this step. Fix the cause and run a new step"
         )
     return Instance(
-        instance=name,
-        address=found.get("PrivateIpAddress"),
-        launched_at=found.get("LaunchTime"),
-        disks=sorted(_disks(found).values()),
+        instance=instance_id,
+        address=instance.get("PrivateIpAddress"),
+        launched_at=instance.get("LaunchTime"),
+        disks=sorted(_disks(instance).values()),
     )
 
 
 def _of_call(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef | None:
-    """The call's instance, a living one first; without the tag the client token finds it."""
+    """Return the call's instance by client token or tag, preferring one that is not terminated."""
     listing = ec2.get_paginator("describe_instances")
-    found = [
+    instances = [
         instance
         for name in ("client-token", f"tag:{KEY_TAG}")
         for page in listing.paginate(
             Filters=[{"Name": name, "Values": [call.key]}], PaginationConfig={"PageSize": 1000}
         )
-        for each in page["Reservations"]
-        for instance in each.get("Instances", [])
+        for entry in page["Reservations"]
+        for instance in entry.get("Instances", [])
     ]
-    return min(found, key=lambda each: _state(each) in _GONE, default=None)
+    return min(instances, key=lambda entry: _state(entry) in _GONE, default=None)
 
 
-def _of_id(ec2: EC2Client, name: str) -> InstanceTypeDef | None:
+def _of_id(ec2: EC2Client, instance_id: str) -> InstanceTypeDef | None:
     try:
-        reservations = ec2.describe_instances(InstanceIds=[name])["Reservations"]
+        reservations = ec2.describe_instances(InstanceIds=[instance_id])["Reservations"]
     except ClientError as error:
         if code_of(error) == "InvalidInstanceID.NotFound":
             return None
         raise
-    return next((instance for each in reservations for instance in each.get("Instances", [])), None)
+    return next(
+        (instance for reservation in reservations for instance in reservation.get("Instances", [])), None
+    )
 
 
-def _disks(found: InstanceTypeDef, *, outliving: bool = False) -> dict[str, str]:
-    """The volumes that are attached, by their device names; all, or those that EC2 keeps when the instance ends."""
+def _disks(instance: InstanceTypeDef, *, outliving: bool = False) -> dict[str, str]:
+    """Return volume IDs by device name, optionally only for volumes that survive termination."""
     attached = {
-        each.get("DeviceName", ""): each.get("Ebs", {}) for each in found.get("BlockDeviceMappings", [])
+        entry.get("DeviceName", ""): entry.get("Ebs", {}) for entry in instance.get("BlockDeviceMappings", [])
     }
     return {
         device: disk.get("VolumeId", "")
@@ -271,21 +274,22 @@ def _disks(found: InstanceTypeDef, *, outliving: bool = False) -> dict[str, str]
     }
 
 
-def _delete_with_it(ec2: EC2Client, name: str, device: str, *, deleted: bool = True) -> bool:
-    """Let a disk be deleted with its instance, or not; False where EC2 does not let these credentials say so.
+def _delete_with_it(ec2: EC2Client, instance_id: str, device: str, *, deleted: bool = True) -> bool:
+    """Set a volume's DeleteOnTermination flag. Return False if the credentials lack permission.
 
     Raises:
-        NothingHappened: The instance is not as EC2 has just shown it.
+        NothingHappened: The preceding read of the instance was stale.
     """
     try:
         ec2.modify_instance_attribute(
-            InstanceId=name,
+            InstanceId=instance_id,
             BlockDeviceMappings=[{"DeviceName": device, "Ebs": {"DeleteOnTermination": deleted}}],
         )
     except ClientError as error:
         if code_of(error) in _ENDED:
             raise NothingHappened(
-                f"EC2 shows the instance {name}, which is not as shown. Nothing was changed; it is asked again",
+                f"EC2 returned a stale state for the instance {instance_id}. Nothing was changed; the next attempt "
+                "checks again",
                 retry_after=1,
             ) from error
         if code_of(error) not in ("UnauthorizedOperation", "AccessDenied"):
@@ -294,36 +298,36 @@ def _delete_with_it(ec2: EC2Client, name: str, device: str, *, deleted: bool = T
     return True
 
 
-def _require_shown(made: Instance, asked_at: datetime) -> None:
-    age = asked_at - made.launched_at if made.launched_at else SHOWN_WITHIN
+def _require_shown(result: Instance, queried_at: datetime) -> None:
+    age = queried_at - result.launched_at if result.launched_at else SHOWN_WITHIN
     if age < SHOWN_WITHIN:
         raise NothingHappened(
-            f"EC2 does not show the instance {made.instance}, launched {age.total_seconds():.0f} s ago: it may run all "
-            "the same. Nothing was terminated. EC2 is asked again"
+            f"the instance {result.instance}, launched {age.total_seconds():.0f} s ago, is not visible in EC2 but may "
+            "be running. Nothing was terminated; the next attempt checks again"
         )
 
 
-def _require_as_launched(found: InstanceTypeDef, call: Call[LaunchInstance]) -> None:
-    asked = call.request
-    tags = {tag.get("Key", ""): tag.get("Value", "") for tag in found.get("Tags", [])}
-    left = {"Name": asked.name, KEY_TAG: call.key}  # tags that somebody adds are no change of what it does
-    wanted = {
-        "its tags": ({name: tags.get(name) for name in left}, left),
-        "its type": (str(found.get("InstanceType")), asked.instance_type),
-        "its image": (found.get("ImageId"), asked.image),
-        "its state": (_state(found) if _state(found) != "pending" else "running", "running"),
+def _require_as_launched(instance: InstanceTypeDef, call: Call[LaunchInstance]) -> None:
+    request = call.request
+    tags = {tag.get("Key", ""): tag.get("Value", "") for tag in instance.get("Tags", [])}
+    expected_tags = {"Name": request.name, KEY_TAG: call.key}  # additional tags do not count as a change
+    comparisons = {
+        "its tags": ({name: tags.get(name) for name in expected_tags}, expected_tags),
+        "its type": (str(instance.get("InstanceType")), request.instance_type),
+        "its image": (instance.get("ImageId"), request.image),
+        "its state": (_state(instance) if _state(instance) != "pending" else "running", "running"),
     }
-    differs = [
-        f"{name} {'are' if name.endswith('s') else 'is'} {now}"
-        for name, (now, then) in wanted.items()
-        if now != then
+    differences = [
+        f"{name} {'are' if name.endswith('s') else 'is'} {actual}"
+        for name, (actual, expected) in comparisons.items()
+        if actual != expected
     ]
-    if differs:
+    if differences:
         raise Conflict(
-            f"the instance {found.get('InstanceId')} is not as this step launched it: {'; '.join(differs)}. Nothing "
-            "was terminated. Keep it, or terminate it by hand"
+            f"the instance {instance.get('InstanceId')} was modified after this step: {'; '.join(differences)}. "
+            "Nothing was terminated. Keep it, or terminate it manually"
         )
 
 
-def _state(found: InstanceTypeDef) -> str:
-    return str(found.get("State", {}).get("Name", "pending"))
+def _state(instance: InstanceTypeDef) -> str:
+    return str(instance.get("State", {}).get("Name", "pending"))

@@ -1,4 +1,4 @@
-"""The tool that posts an event to another program by a webhook; what was said can't be taken back."""
+"""Irreversible tool that posts an event to a webhook."""
 
 from datetime import timedelta
 from typing import Annotated
@@ -13,12 +13,12 @@ from rescind.evidence.http import proves
 
 
 class PostEvent(Request):
-    """Post an event by a webhook that the worker knows by this alias.
+    """Post an event to a webhook.
 
     Attributes:
-        webhook: The alias.
-        event: What has happened, as `order.shipped`.
-        data: What there is to say of it.
+        webhook: Alias of a webhook configured on the worker.
+        event: Event name, such as `order.shipped`.
+        data: Event payload.
     """
 
     webhook: str
@@ -29,7 +29,7 @@ class PostEvent(Request):
 
 
 class PostedEvent(Result):
-    """An event that the other program has accepted, with its answer's status."""
+    """An event accepted by the receiver, with the HTTP response status."""
 
     webhook: str
     status: int
@@ -37,25 +37,25 @@ class PostedEvent(Result):
 
 @activity.defn
 async def post_event(call: Call[PostEvent]) -> PostedEvent:
-    """Post the event once, with the call's key as its id; any answer from 200 to 299 is success."""
-    asked = call.request
+    """Post the event once, with the call key as its ID. Any 2xx response counts as success."""
+    request = call.request
     hook = Webhook(
-        url=settings().webhook(asked.webhook),
-        named=f"the webhook {asked.webhook!r}",
+        url=settings().webhook(request.webhook),
+        named=f"the webhook {request.webhook!r}",
         setting="RESCIND_WEBHOOKS",
-        look="ask its owner for the event by its id before it is sent again",
+        look="check whether the receiver has this event ID before resending it",
     )
-    body: dict[str, JsonValue] = {"id": call.key, "event": asked.event, "data": asked.data}
+    body: dict[str, JsonValue] = {"id": call.key, "event": request.event, "data": request.data}
     status = await hook.post(body, {"Idempotency-Key": call.key}, lambda status, _: 200 <= status < 300)
-    return PostedEvent(webhook=asked.webhook, status=status)
+    return PostedEvent(webhook=request.webhook, status=status)
 
 
 POST_EVENT: Tool[PostEvent, PostedEvent] = Tool(
     name="webhook.post",
-    description="Post an event to another program by a webhook. It can't be taken back.",
+    description="Post an event to another system's webhook. This cannot be undone.",
     forward=post_event,
     risk=Risk.HIGH,
-    repeat=Repeat.NEVER,  # nobody promises that the other program knows an id again
+    repeat=Repeat.NEVER,  # the receiver may not deduplicate by ID
     timeout=timedelta(seconds=8),
     proves=proves,
 )

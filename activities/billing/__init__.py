@@ -1,9 +1,9 @@
 """Stripe invoice tool."""
 
+from activities.billing._models import CreateInvoice
 from activities.billing.invoice import (
     CREATE_INVOICE,
     Begun,
-    CreateInvoice,
     Invoice,
     InvoiceUnfinished,
     cancel_invoice,

@@ -1,24 +1,25 @@
-"""Invoices at Stripe, request by request: begun, finished, found again by the key of their call, credited."""
+"""Stripe requests that create, finalize, find and refund invoices.
+
+Request bodies and idempotency key suffixes must stay stable: a retry after an upgrade has to send the same request.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Literal, cast
+from typing import Literal, cast
 
 import stripe
 from pydantic import BaseModel, ConfigDict
 
 from activities._stripe import KEY, is_old, with_key
+from activities.billing._models import CreateInvoice
 from rescind.evidence import Conflict
-
-if TYPE_CHECKING:
-    from activities.billing import CreateInvoice
 
 Status = Literal["draft", "open", "paid", "uncollectible", "void"]
 
 
 class Found(BaseModel):
-    """What is of interest of an invoice."""
+    """The invoice fields that the tool uses."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -33,14 +34,14 @@ class Found(BaseModel):
 
 
 async def draft(client: stripe.StripeClient, request: CreateInvoice, key: str) -> Found:
-    """The draft of this call as it is now; pending items of the customer stay off it.
+    """Create the call's draft, excluding the customer's pending items, and return its current state.
 
     Raises:
-        Conflict: It was made by an earlier attempt, and somebody has deleted it since.
+        Conflict: An earlier attempt created the draft, and it has since been deleted.
     """
 
-    async def make(with_this: str) -> Found:
-        made = await client.v1.invoices.create_async(
+    async def create(idempotency_key: str) -> Found:
+        created = await client.v1.invoices.create_async(
             {
                 "customer": request.customer,
                 "currency": request.currency,
@@ -51,55 +52,61 @@ async def draft(client: stripe.StripeClient, request: CreateInvoice, key: str) -
                 "description": request.description,
                 "metadata": {KEY: key, "order": request.order},
             },
-            {"idempotency_key": with_this},
+            {"idempotency_key": idempotency_key},
         )
-        found = await look(client, made.id) if is_old(made) else seen(made)
-        if found is None:
-            raise Conflict(f"the draft {made.id} of this step was deleted since. No other one was made")
-        return found
+        snapshot = await look(client, created.id) if is_old(created) else seen(created)
+        if snapshot is None:
+            raise Conflict(
+                f"this step's draft invoice {created.id} has been deleted. No replacement was created"
+            )
+        return snapshot
 
-    async def made_already() -> Found | None:
+    async def find_existing() -> Found | None:
         return next(iter(await search(client, request.customer, key)), None)
 
-    return await with_key(make, f"{key}-draft", made_already)
+    return await with_key(create, f"{key}-draft", find_existing)
 
 
-async def complete(client: stripe.StripeClient, found: Found, request: CreateInvoice, key: str) -> Found:
-    """Put the amount on the draft and finalize it; what an earlier attempt has done is not done again."""
+async def complete(client: stripe.StripeClient, snapshot: Found, request: CreateInvoice, key: str) -> Found:
+    """Add the line item and finalize the draft, skipping whatever an earlier attempt completed."""
 
-    async def put(with_this: str) -> Found:
+    async def add_item(idempotency_key: str) -> Found:
         await client.v1.invoice_items.create_async(
             {
                 "customer": request.customer,
-                "invoice": found.invoice,
+                "invoice": snapshot.invoice,
                 "amount": request.amount,
                 "currency": request.currency,
                 "description": request.description,
                 "metadata": {KEY: key},
             },
-            {"idempotency_key": with_this},
+            {"idempotency_key": idempotency_key},
         )
-        return found
+        return snapshot
 
-    async def finalize(with_this: str) -> Found:
-        options: stripe.RequestOptions = {"idempotency_key": with_this}
+    async def finalize(idempotency_key: str) -> Found:
+        options: stripe.RequestOptions = {"idempotency_key": idempotency_key}
         return seen(
-            await client.v1.invoices.finalize_invoice_async(found.invoice, {"auto_advance": False}, options)
+            await client.v1.invoices.finalize_invoice_async(
+                snapshot.invoice, {"auto_advance": False}, options
+            )
         )
 
-    async def now(done: Callable[[Found], bool]) -> Found | None:
-        seen_now = await look(client, found.invoice)
-        return seen_now if seen_now and done(seen_now) else None
+    async def fetch_if(predicate: Callable[[Found], bool]) -> Found | None:
+        current = await look(client, snapshot.invoice)
+        return current if current and predicate(current) else None
 
-    if not found.lines:
-        await with_key(put, f"{key}-item", lambda: now(lambda each: bool(each.lines)))
-    if found.status != "draft":
-        return found
-    return await with_key(finalize, f"{key}-final", lambda: now(lambda each: each.status != "draft"))
+    if not snapshot.lines:
+        await with_key(add_item, f"{key}-item", lambda: fetch_if(lambda invoice: bool(invoice.lines)))
+    if snapshot.status != "draft":
+        return snapshot
+    return await with_key(
+        finalize, f"{key}-final", lambda: fetch_if(lambda invoice: invoice.status != "draft")
+    )
 
 
 async def look(client: stripe.StripeClient, invoice: str) -> Found | None:
-    """The invoice as it is now; None if there is none, which is what a deleted draft becomes."""
+    """Return the invoice, or None if it does not exist (for example, a deleted draft)."""
     try:
         return seen(await client.v1.invoices.retrieve_async(invoice))
     except stripe.InvalidRequestError as error:
@@ -109,91 +116,92 @@ async def look(client: stripe.StripeClient, invoice: str) -> Found | None:
 
 
 async def search(client: stripe.StripeClient, customer: str, key: str) -> list[Found]:
-    """The customer's invoices with this key in their metadata, by listing them all: the newest first, void ones last.
+    """Return the customer's invoices that have this key in their metadata, newest first and void ones last.
 
-    There is one, unless Stripe had forgotten the key when it was used again.
+    There can be several only if the idempotency key was reused after it expired at Stripe.
     """
     try:
         page = await client.v1.invoices.list_async({"customer": customer, "limit": 100})
     except stripe.InvalidRequestError as error:
         if error.http_status == 404 or error.code == "resource_missing":
-            return []  # there is no such customer, so no invoice either
+            return []  # the customer does not exist
         raise
-    found = [seen(each) async for each in page.auto_paging_iter() if _key_of(each.metadata) == key]
-    return sorted(found, key=lambda each: each.status == "void")
+    invoices = [
+        seen(invoice) async for invoice in page.auto_paging_iter() if _key_of(invoice.metadata) == key
+    ]
+    return sorted(invoices, key=lambda invoice: invoice.status == "void")
 
 
-async def standing(client: stripe.StripeClient, found: list[Found], undo_key: str) -> Found | None:
-    """The newest of them that is neither void nor given back by the undo with this key."""
-    for each in found:
-        if each.status == "void":
+async def standing(client: stripe.StripeClient, invoices: list[Found], undo_key: str) -> Found | None:
+    """Return the newest invoice that is neither void nor refunded under `undo_key`."""
+    for invoice in invoices:
+        if invoice.status == "void":
             continue
-        if each.status != "paid" or undo_key not in await credit_notes(client, each.invoice):
-            return each
+        if invoice.status != "paid" or undo_key not in await credit_notes(client, invoice.invoice):
+            return invoice
     return None
 
 
-def only_ours(found: Found, request: CreateInvoice, key: str) -> None:
-    """Returns if the invoice is this call's and has nothing on it but this call's amount.
-
-    Raises:
-        Conflict: It is not so. Nothing was changed.
-    """
-    as_made = [[], [request.amount]] if found.status == "draft" else [[request.amount]]
-    paid_in_part = found.status == "open" and found.amount_paid > 0
-    if found.key != key or found.lines not in as_made or paid_in_part:
+def only_ours(snapshot: Found, request: CreateInvoice, key: str) -> None:
+    """Raise `Conflict` if the invoice belongs to another call, has different line items or is partly paid."""
+    expected_lines = [[], [request.amount]] if snapshot.status == "draft" else [[request.amount]]
+    is_partly_paid = snapshot.status == "open" and snapshot.amount_paid > 0
+    if snapshot.key != key or snapshot.lines not in expected_lines or is_partly_paid:
         raise Conflict(
-            f"the invoice {found.invoice} is not as this step made it: its key is {found.key!r}, its lines are "
-            f"{found.lines}, {found.amount_paid} of {found.total} are paid. Nothing was changed. Decide by hand"
+            f"the invoice {snapshot.invoice} was modified after this step: its key is {snapshot.key!r}, its lines are "
+            f"{snapshot.lines}, and {snapshot.amount_paid} of {snapshot.total} is paid. Nothing was changed. Review it "
+            "in Stripe"
         )
 
 
 async def credit_notes(client: stripe.StripeClient, invoice: str) -> dict[str | None, str]:
-    """The credit notes on an invoice, each by the key in its metadata."""
+    """Return the IDs of the invoice's credit notes, keyed by the call key in their metadata."""
     notes = await client.v1.credit_notes.list_async({"invoice": invoice, "limit": 100})
     return {_key_of(note.metadata): note.id for note in notes.data}
 
 
-async def credit(client: stripe.StripeClient, found: Found, undo_key: str) -> str:
-    """Refund a paid invoice by a credit note over all of it; returns the note's id.
+async def credit(client: stripe.StripeClient, snapshot: Found, undo_key: str) -> str:
+    """Refund a paid invoice in full with a credit note and return the note's ID.
 
     Raises:
-        Conflict: Another credit note is there, it was refunded in part or paid outside Stripe, or the endpoint has no
-            credit notes.
+        Conflict: The invoice has another credit note, was partly refunded or was paid outside Stripe, or the endpoint
+            does not support credit notes.
     """
 
-    async def give_back(with_this: str) -> str:
-        made = await client.v1.credit_notes.create_async(
+    async def create_note(idempotency_key: str) -> str:
+        created = await client.v1.credit_notes.create_async(
             {
-                "invoice": found.invoice,
-                "amount": found.total,
-                "refund_amount": found.total,
+                "invoice": snapshot.invoice,
+                "amount": snapshot.total,
+                "refund_amount": snapshot.total,
                 "metadata": {KEY: undo_key},
             },
-            {"idempotency_key": with_this},
+            {"idempotency_key": idempotency_key},
         )
-        return made.id
+        return created.id
 
-    async def given_back() -> str | None:
-        return (await credit_notes(client, found.invoice)).get(undo_key)
+    async def find_note() -> str | None:
+        return (await credit_notes(client, snapshot.invoice)).get(undo_key)
 
     try:
-        known = await credit_notes(client, found.invoice)
-        if undo_key in known:
-            return known[undo_key]
-        if known:
-            other = next(iter(known.values()))
-            raise Conflict(f"the invoice {found.invoice} is credited by {other}, which is not ours")
-        return await with_key(give_back, undo_key, given_back)
+        notes = await credit_notes(client, snapshot.invoice)
+        if undo_key in notes:
+            return notes[undo_key]
+        if notes:
+            other = next(iter(notes.values()))
+            raise Conflict(
+                f"the invoice {snapshot.invoice} already has the credit note {other}, which this step did not create"
+            )
+        return await with_key(create_note, undo_key, find_note)
     except stripe.InvalidRequestError as error:
         raise Conflict(
-            f"the invoice {found.invoice} was paid, and Stripe does not give it back by a credit note: "
-            f"{error.user_message}. Nothing was changed. Refund it by hand"
+            f"the invoice {snapshot.invoice} was paid, and Stripe rejected the credit note: {error.user_message}. "
+            "Nothing was changed. Refund it manually"
         ) from error
 
 
 def seen(invoice: stripe.Invoice) -> Found:
-    """An invoice of the client as what is of interest of it."""
+    """Convert a Stripe invoice to a snapshot."""
     return Found(
         invoice=str(invoice.id),
         number=getattr(invoice, "number", None),
@@ -207,5 +215,5 @@ def seen(invoice: stripe.Invoice) -> Found:
 
 
 def _key_of(metadata: object) -> str | None:
-    """The call's key in an object's metadata, which the client has as an object without fields of its own."""
+    """Return the call key from Stripe metadata, which the client exposes as dynamic attributes."""
     return getattr(metadata, KEY, None)

@@ -1,23 +1,22 @@
-"""The tool that makes out an invoice at Stripe; the undo goes by what the invoice is by then."""
+"""Tool that creates a Stripe invoice. The undo depends on the invoice's current status."""
 
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Annotated, Literal
+from typing import Literal
 
 import stripe
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict
 from temporalio import activity
 
 from activities._stripe import stripe_client
 from activities.billing._invoices import Found, complete, credit, draft, look, only_ours, search, standing
-from activities.money import Amount, Currency
+from activities.billing._models import CreateInvoice
 from rescind import (
     Absent,
     Applied,
     Call,
     Receipt,
-    Request,
     Restoration,
     Result,
     Tool,
@@ -29,28 +28,8 @@ from rescind.evidence import Conflict, Refused, Unproven, before_writing
 from rescind.evidence.stripe import proves
 
 
-class CreateInvoice(Request):
-    """Make out an invoice over one amount, to be paid within some days.
-
-    Attributes:
-        customer: Stripe's id of the customer.
-        order: The order that it is for; kept with the invoice.
-        amount: In the currency's smallest unit.
-        currency: Stripe's code, such as `eur`.
-        description: What it is for.
-        days_until_due: Days until it has to be paid.
-    """
-
-    customer: Annotated[str, Field(pattern=r"^cus_[A-Za-z0-9]+$", examples=["cus_1001"])]
-    order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
-    amount: Amount
-    currency: Currency
-    description: Annotated[str, Field(min_length=1, max_length=500)]
-    days_until_due: Annotated[int, Field(ge=1, le=365)] = 30
-
-
 class Invoice(Result):
-    """An invoice at Stripe, and what it was when it was last seen."""
+    """A Stripe invoice and its last observed status."""
 
     invoice: str
     number: str | None
@@ -58,7 +37,7 @@ class Invoice(Result):
 
 
 class Begun(BaseModel):
-    """What is remembered before the first request: from then on there may be an invoice with this key."""
+    """Marker recorded before the first request. Once it exists, an invoice with this key may exist too."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -66,21 +45,21 @@ class Begun(BaseModel):
 
 
 class InvoiceUnfinished(Exception):
-    """The invoice was begun and is not finished; a further attempt goes on where this one has stopped."""
+    """The invoice was created but not finalized. The next attempt resumes from there."""
 
 
 @activity.defn
 async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
-    """Make a draft, put the amount on it and finalize it: three requests, each with a key of its own.
+    """Create a draft, add the line item and finalize it, using a separate idempotency key for each request.
 
-    Stripe forgets a key after a day, so a further attempt looks for the invoice first.
+    Stripe's keys expire after a day, so a retry first searches for the invoice.
 
     Raises:
-        Refused: Stripe makes out none, and says why.
-        Conflict: An earlier attempt had made it, and somebody has voided or deleted it since.
-        stripe.StripeError: It is not known whether it was made, or it may be later.
-        InvoiceUnfinished: It was made, and what comes after it failed.
-        Unproven: It was made, and what comes after it was refused for good.
+        Refused: Stripe rejected the invoice.
+        Conflict: An earlier attempt created the invoice, and it has since been voided or deleted.
+        stripe.StripeError: The outcome is unknown, or the error is retryable.
+        InvoiceUnfinished: The draft was created and a later request failed.
+        Unproven: The draft was created and a later request was permanently rejected.
     """
     request = call.request
     is_first = remembered(Begun) is None
@@ -88,70 +67,72 @@ async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
         await remember(Begun(key=call.key))
     async with stripe_client() as client:
         with before_writing(proves):
-            found = [] if is_first else await search(client, request.customer, call.key)
-        made = found[0] if found else await _begun(client, call)
-        if made.status == "void":
+            existing = [] if is_first else await search(client, request.customer, call.key)
+        invoice = existing[0] if existing else await _begun(client, call)
+        if invoice.status == "void":
             raise Conflict(
-                f"the invoice {made.invoice} of this step was voided since. No other one was made out"
+                f"this step's invoice {invoice.invoice} has been voided. No replacement was created"
             )
         try:
-            return _invoice(await complete(client, made, request, call.key))
+            return _invoice(await complete(client, invoice, request, call.key))
         except stripe.StripeError as error:
-            words = f"the invoice {made.invoice} was begun and is not finished: {error.user_message}"
+            message = f"the invoice {invoice.invoice} was created but not finalized: {error.user_message}"
             evidence = proves(error)
             if evidence is not None and not evidence.try_again:
-                raise Unproven(words) from error
-            raise InvoiceUnfinished(words) from error
+                raise Unproven(message) from error
+            raise InvoiceUnfinished(message) from error
 
 
 @activity.defn
 async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoration:
-    """Delete the draft, void the open invoice, or credit the paid one.
+    """Delete a draft, void an open invoice, or refund a paid invoice with a credit note.
 
     Raises:
-        Conflict: It was changed, paid in part or given up since, or can't be credited. Nothing was changed.
+        Conflict: The invoice was modified, partly paid or marked uncollectible, or cannot be credited.
     """
     call, invoice = receipt.call, receipt.result.invoice
     async with stripe_client() as client:
-        found = await look(client, invoice)
-        if found is None:
+        snapshot = await look(client, invoice)
+        if snapshot is None:
             return await _gone(client, invoice)
-        only_ours(found, call.request, call.key)
-        match found.status:
+        only_ours(snapshot, call.request, call.key)
+        match snapshot.status:
             case "draft":
                 await client.v1.invoices.delete_async(invoice)
                 return Restoration.exact()
             case "open":
-                # Without our key: Stripe would answer the next try with an error that it has kept.
+                # No idempotency key: Stripe would replay a cached error to the next attempt.
                 await client.v1.invoices.void_invoice_async(invoice)
-                return Restoration.equivalent(f"the invoice {invoice} is kept as a void one")
+                return Restoration.equivalent(f"the invoice {invoice} remains in Stripe as void")
             case "void":
-                return Restoration.equivalent(f"the invoice {invoice} is kept as a void one")
+                return Restoration.equivalent(f"the invoice {invoice} remains in Stripe as void")
             case "paid":
-                note = await credit(client, found, call.undo_key)
+                note = await credit(client, snapshot, call.undo_key)
                 return Restoration.residue(
-                    f"the invoice {invoice} was paid; the credit note {note} gives it back"
+                    f"the invoice {invoice} was paid and has been refunded with the credit note {note}"
                 )
             case _:
                 raise Conflict(
-                    f"the invoice {invoice} was marked {found.status} since. Nothing was changed. Void it by hand"
+                    f"the invoice {invoice} has been marked {snapshot.status}. Nothing was changed. Void it manually"
                 )
 
 
 @activity.defn
 async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent | Unknown:
-    """Look through the customer's invoices for the one with the call's key; a listing shows what was just written.
+    """Find the call's invoice by listing the customer's invoices, which is read-after-write consistent.
 
-    One that is void, or given back by the undo of this call, does not stand.
+    An invoice that is void or was refunded by this call's undo counts as absent.
     """
     async with stripe_client() as client:
-        found = await standing(client, await search(client, call.request.customer, call.key), call.undo_key)
-    return Applied(result=_invoice(found), partial=found.status == "draft") if found else Absent()
+        snapshot = await standing(
+            client, await search(client, call.request.customer, call.key), call.undo_key
+        )
+    return Applied(result=_invoice(snapshot), partial=snapshot.status == "draft") if snapshot else Absent()
 
 
 CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
     name="billing.create_invoice",
-    description="Make out an invoice; the undo deletes, voids or credits it, by what it is by then.",
+    description="Create an invoice. The undo deletes, voids or refunds it, depending on its status.",
     forward=create_invoice,
     compensate=cancel_invoice,
     lookup=find_invoice,
@@ -170,20 +151,21 @@ async def _begun(client: stripe.StripeClient, call: Call[CreateInvoice]) -> Foun
         if (evidence := proves(error)) is None or evidence.try_again:
             raise
         raise Refused(
-            f"Stripe makes out no invoice for the customer {call.request.customer}: {error.user_message}. None was made"
+            f"Stripe rejected the invoice for the customer {call.request.customer}: {error.user_message}. No invoice "
+            "was created"
         ) from error
 
 
 async def _gone(client: stripe.StripeClient, invoice: str) -> Restoration:
-    """A read that finds no invoice may be an old one, so Stripe is asked to delete it: that it can't is believed."""
+    """Confirm with a delete request that the invoice is missing, because the read may have been stale."""
     try:
         await client.v1.invoices.delete_async(invoice)
     except stripe.InvalidRequestError as error:
         if error.http_status != 404:
-            raise  # it is there, and no draft: the next try sees what it is
-        return Restoration.nothing(f"the draft {invoice} is gone")
+            raise  # the invoice exists and is not a draft; the next attempt reads its status
+        return Restoration.nothing(f"the draft invoice {invoice} no longer exists")
     return Restoration.exact()
 
 
-def _invoice(found: Found) -> Invoice:
-    return Invoice(invoice=found.invoice, number=found.number, status=found.status)
+def _invoice(snapshot: Found) -> Invoice:
+    return Invoice(invoice=snapshot.invoice, number=snapshot.number, status=snapshot.status)

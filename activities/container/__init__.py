@@ -1,4 +1,4 @@
-"""The tool for a Docker engine: containers."""
+"""Docker container deployment tool."""
 
 from activities.container.service import (
     DEPLOY_CONTAINER,

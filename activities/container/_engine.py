@@ -1,4 +1,4 @@
-"""A Docker engine as the container tool sees it: the revisions of a service, told by their labels."""
+"""Docker Engine helpers. Labels identify the containers that are revisions of a service."""
 
 import os
 import socket
@@ -26,18 +26,18 @@ _FURNITURE = (
     *("Binds", "Mounts", "VolumesFrom", "PortBindings", "Devices", "ExtraHosts"),
     *("CapAdd", "CapDrop", "Privileged", "ReadonlyRootfs", "Memory", "NanoCpus"),
 )
-"""What somebody may have started a container with, as the engine calls it."""
+"""HostConfig options that a new revision would not inherit."""
 
 _NO_HEALTH_CHECK = (None, "", "none")
-"""The states of a container without one; Podman before 5.0 says so by an empty word."""
+"""Podman before 5.0 reports an empty status for a container without a health check."""
 
 
 @contextmanager
 def engine() -> Generator[docker.DockerClient]:
-    """A client of the engine of the settings; it never asks a registry and reads no context.
+    """Yield a client for the configured engine. It uses neither registries nor Docker contexts.
 
     Raises:
-        NothingHappened: Nobody listens on its socket.
+        NothingHappened: The engine's socket is unreachable.
     """
     host = settings().docker_host
     _knock(host)
@@ -49,174 +49,187 @@ def engine() -> Generator[docker.DockerClient]:
 
 
 def _knock(host: str) -> None:
-    """Fail with a plain word where no engine is; the SDK's own client would leave a socket open."""
+    """Fail early with a clear message, because the SDK client leaks a socket if it cannot connect."""
     if not host.startswith("unix://"):
         return
-    with socket.socket(socket.AF_UNIX) as asked:
-        if error := asked.connect_ex(host.removeprefix("unix://")):
+    with socket.socket(socket.AF_UNIX) as probe:
+        if error := probe.connect_ex(host.removeprefix("unix://")):
             raise NothingHappened(
-                f"no Docker engine answers on {host}: {os.strerror(error)}. Nothing was done; start it, or name "
-                "another one in RESCIND_DOCKER_HOST"
+                f"cannot connect to a Docker engine at {host}: {os.strerror(error)}. Nothing was changed. Start Docker "
+                "or set RESCIND_DOCKER_HOST"
             )
 
 
 def alive(client: docker.DockerClient, service: str) -> list[Container]:
-    """Every container of the service that has not ended."""
-    listed: list[Container] = client.containers.list(filters={"label": f"{SERVICE}={service}"}, all=True)
-    return [each for each in listed if each.status in _ALIVE]
+    """Return the service's running, restarting and paused containers."""
+    containers: list[Container] = client.containers.list(filters={"label": f"{SERVICE}={service}"}, all=True)
+    return [candidate for candidate in containers if candidate.status in _ALIVE]
 
 
 def container(client: docker.DockerClient, name_or_id: str) -> Container | None:
-    """The container of this name or id, running or not."""
+    """Return the container in any state, or None if it does not exist."""
     try:
-        found: Container = client.containers.get(name_or_id)
+        instance: Container = client.containers.get(name_or_id)
     except NotFound:
         return None
-    return found
+    return instance
 
 
-def label(found: Container, name: str) -> str | None:
-    """The value of a label, or None."""
-    labels: dict[str, str] = found.labels
+def label(instance: Container, name: str) -> str | None:
+    """Return the label's value, or None."""
+    labels: dict[str, str] = instance.labels
     return labels.get(name)
 
 
-def name_of(found: Container) -> str:
-    """The container's name."""
-    return str(found.name)
+def name_of(instance: Container) -> str:
+    """Return the container's name."""
+    return str(instance.name)
 
 
-def id_of(found: Container) -> str:
-    """The container's id, in full."""
-    return str(found.id)
+def id_of(instance: Container) -> str:
+    """Return the container's full ID."""
+    return str(instance.id)
 
 
 def image_id(client: docker.DockerClient, image: str) -> str:
-    """The id of an image that the engine has; Refused where it has none of this name."""
+    """Return the ID of a local image. Raise `Refused` if the engine does not have the image."""
     try:
         return str(client.images.get(image).id)
     except ImageNotFound:
         raise Refused(
-            f"the engine has no image {image!r}, and none is pulled. Nothing was done; load it first"
+            f"the Docker engine has no image {image!r}, and this tool does not pull images. Nothing was changed. Pull "
+            "or load the image first"
         ) from None
 
 
 def current(client: docker.DockerClient, service: str) -> Container | None:
-    """The one container that runs for the service, or None."""
-    found = alive(client, service)
-    if len(found) > 1:
-        raise Refused(f"more than one container runs for {service!r}: {', '.join(map(name_of, found))}")
-    if not found:
+    """Return the service's running container, if any. Raise `Refused` if it cannot be replaced safely."""
+    active = alive(client, service)
+    if len(active) > 1:
+        raise Refused(
+            f"more than one container is running for {service!r}: {', '.join(map(name_of, active))}"
+        )
+    if not active:
         return None
-    if found[0].status != "running":
-        raise Refused(f"the container {name_of(found[0])!r} of {service!r} is {found[0].status}, not running")
-    if found[0].attrs["HostConfig"]["AutoRemove"]:
+    if active[0].status != "running":
         raise Refused(
-            f"the container {name_of(found[0])!r} of {service!r} would be gone once it is stopped (--rm)"
+            f"the container {name_of(active[0])!r} of {service!r} is {active[0].status}, not running"
         )
-    if has := [name for name in _FURNITURE if found[0].attrs["HostConfig"].get(name)]:
+    if active[0].attrs["HostConfig"]["AutoRemove"]:
         raise Refused(
-            f"the container {name_of(found[0])!r} of {service!r} was started with more than the next one would get "
-            f"({', '.join(has)}). Nothing was done. Deploy it by hand"
+            f"the container {name_of(active[0])!r} of {service!r} is removed when it stops (--rm), so it could not be "
+            "restored"
         )
-    return found[0]
+    if options := [name for name in _FURNITURE if active[0].attrs["HostConfig"].get(name)]:
+        raise Refused(
+            f"the container {name_of(active[0])!r} of {service!r} has options that its replacement would lose "
+            f"({', '.join(options)}). Nothing was changed. Deploy it manually"
+        )
+    return active[0]
 
 
 def refuse_if_changed(
-    client: docker.DockerClient, service: str, ours: Container, made: str, previous: str | None
+    client: docker.DockerClient, service: str, deployed: Container, deployed_id: str, previous: str | None
 ) -> None:
-    """Raise Conflict unless the container of ours is the one that was made, and nobody deployed since.
+    """Raise `Conflict` if the step's container was replaced or superseded, or its predecessor was removed.
 
     Args:
-        client: The client.
-        service: The service.
-        ours: The container of the step's name.
-        made: The id of the container that the step made.
-        previous: The id of the container that ran before it, or None.
+        client: The Docker client.
+        service: The service name.
+        deployed: The container that now has the step's container name.
+        deployed_id: ID of the container that the step created.
+        previous: ID of the container that ran before the step, if any.
     """
-    if id_of(ours) != made:
-        raise Conflict(f"the container {ours.name!r} is not the one that was deployed; it was left as it is")
-    if theirs := [name_of(each) for each in alive(client, service) if id_of(each) not in (made, previous)]:
-        raise Conflict(f"{service!r} was deployed again since: {', '.join(theirs)} runs. It was left running")
+    if id_of(deployed) != deployed_id:
+        raise Conflict(
+            f"the container {deployed.name!r} is not the one that this step deployed. Nothing was changed"
+        )
+    if others := [
+        name_of(candidate)
+        for candidate in alive(client, service)
+        if id_of(candidate) not in (deployed_id, previous)
+    ]:
+        raise Conflict(
+            f"{service!r} has been redeployed and now runs {', '.join(others)}. Nothing was changed"
+        )
     if previous and container(client, previous) is None:
         raise Conflict(
-            f"the previous container of {service!r} was removed since, so that nothing could take the new one's "
-            "place; the new one was left running. Deploy what should run, then resolve this by hand"
+            f"the previous container of {service!r} has been removed and cannot be restored. The new one is still "
+            "running. Deploy the correct revision, then resolve this step manually"
         )
 
 
-def is_superseded(client: docker.DockerClient, service: str, made: str, previous: str | None) -> bool:
-    """Whether, with no container of the step's name, nothing could or should be started in its place.
+def is_superseded(client: docker.DockerClient, service: str, deployed_id: str, previous: str | None) -> bool:
+    """Return True if there is no previous container to restart, or another container has taken over.
+
+    Call this only if no container has the step's container name.
 
     Raises:
-        Conflict: The container that the step made has another name now.
+        Conflict: The step's container was renamed.
     """
-    if renamed := container(client, made):
+    if renamed := container(client, deployed_id):
         raise Conflict(
-            f"the container of {service!r} is called {name_of(renamed)!r} now; it was left as it is"
+            f"the container of {service!r} has been renamed to {name_of(renamed)!r}. Nothing was changed"
         )
     if previous is None or container(client, previous) is None:
         return True
-    return any(id_of(each) != previous for each in alive(client, service))
+    return any(id_of(candidate) != previous for candidate in alive(client, service))
 
 
-def wait_until_healthy(found: Container, *, within: float, stays_up: float) -> None:
-    """Return once the container is healthy by its health check, or, without one, has stayed up for so long.
-
-    Args:
-        found: The container.
-        within: The limit, in seconds from now.
-        stays_up: How long a container without a health check has to run, in seconds.
+def wait_until_healthy(instance: Container, *, within: float, stays_up: float) -> None:
+    """Wait until the health check passes or, without one, the container has run for `stays_up` seconds.
 
     Raises:
-        Unhealthy: It ended, was restarted, is unhealthy, or the limit is over.
+        Unhealthy: The container exited, restarted, failed its health check or was not ready in `within` seconds.
     """
-    limit = time.monotonic() + within
+    deadline = time.monotonic() + within
     while True:
-        was_last = time.monotonic() > limit  # an answer tells of when it was asked for, however late it comes
-        if _is_healthy(found, stays_up):
+        is_last_poll = time.monotonic() > deadline  # checked first, because the response may be slow
+        if _is_healthy(instance, stays_up):
             return
-        if was_last:
-            raise Unhealthy(f"it was not healthy within {within:g} s{_last_words(found)}")
+        if is_last_poll:
+            raise Unhealthy(f"the container was not healthy within {within:g} s{_last_words(instance)}")
         time.sleep(_POLL_SECONDS)
 
 
-def _is_healthy(found: Container, stays_up: float) -> bool:
-    asked_at = datetime.now(UTC)
-    found.reload()
-    state: dict[str, Any] = found.attrs["State"]
-    if not state["Running"] or found.attrs["RestartCount"]:
-        raise Unhealthy(f"it ended with exit code {_exit_code(found)}{_last_words(found)}")
+def _is_healthy(instance: Container, stays_up: float) -> bool:
+    queried_at = datetime.now(UTC)
+    instance.reload()
+    state: dict[str, Any] = instance.attrs["State"]
+    if not state["Running"] or instance.attrs["RestartCount"]:
+        raise Unhealthy(f"the container stopped with exit code {_exit_code(instance)}{_last_words(instance)}")
     health: dict[str, Any] = state.get("Health") or {}
     if health.get("Status") not in _NO_HEALTH_CHECK:
         if health["Status"] == "unhealthy":
-            raise Unhealthy(f"its health check failed{_last_words(found)}")
+            raise Unhealthy(f"the container's health check failed{_last_words(instance)}")
         return bool(health["Status"] == "healthy")
-    ran = asked_at - _moment(state["StartedAt"])
-    return ran.total_seconds() - 1 >= stays_up  # the part of a second that is cut off
+    uptime = queried_at - _moment(state["StartedAt"])
+    return uptime.total_seconds() - 1 >= stays_up  # allow for the truncated fraction of a second
 
 
-def _exit_code(found: Container) -> int:
-    """Its last exit code; once the engine has started it again, its state has none, but the engine's events do."""
-    state: dict[str, Any] = found.attrs["State"]
+def _exit_code(instance: Container) -> int:
+    """Return the last exit code. After a restart it is available only from the engine's events."""
+    state: dict[str, Any] = instance.attrs["State"]
     if state["ExitCode"] or not state["Running"]:
         return int(state["ExitCode"])
-    client: Any = found.client
-    made, again = (int(_moment(each).timestamp()) for each in (found.attrs["Created"], state["StartedAt"]))
-    died = {"container": found.id, "event": "die"}
-    events = list(client.api.events(since=made, until=again + 1, filters=died, decode=True))
+    client: Any = instance.client
+    created_at, restarted_at = (
+        int(_moment(timestamp).timestamp()) for timestamp in (instance.attrs["Created"], state["StartedAt"])
+    )
+    filters = {"container": instance.id, "event": "die"}
+    events = list(client.api.events(since=created_at, until=restarted_at + 1, filters=filters, decode=True))
     return int(events[-1]["Actor"]["Attributes"]["exitCode"]) if events else 0
 
 
-def _moment(written: str) -> datetime:
-    """A moment in the engine's notation, which has nine digits after the point, without them."""
-    return datetime.strptime(written[:19], "%Y-%m-%dT%H:%M:%S").replace(tzinfo=UTC)
+def _moment(timestamp: str) -> datetime:
+    """Parse a Docker timestamp, dropping the nanoseconds."""
+    return datetime.strptime(timestamp[:19], "%Y-%m-%dT%H:%M:%S").replace(tzinfo=UTC)
 
 
-def _last_words(found: Container) -> str:
-    """The end of its output, for a person; it can't be read from a container without a log."""
+def _last_words(instance: Container) -> str:
+    """Return the last log lines as an error message suffix, or an empty string if there is no log."""
     try:
-        said = found.logs(tail=5).decode(errors="replace").strip()
+        output = instance.logs(tail=5).decode(errors="replace").strip()
     except APIError:
         return ""
-    return f"; its last words: {said[-300:]}" if said else ""
+    return f"; last output: {output[-300:]}" if output else ""

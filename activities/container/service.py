@@ -1,4 +1,4 @@
-"""The tool that deploys a service as a container on a Docker engine."""
+"""Tool that deploys a service as a Docker container."""
 
 import hashlib
 from contextlib import suppress
@@ -44,23 +44,23 @@ from rescind import (
 )
 from rescind.evidence.docker import proves
 
-RESTART: Any = {"Name": "unless-stopped"}  # the SDK's stubs know two of the engine's four policies
+RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
 _STOP_SECONDS = 5
 _MARGIN_SECONDS = 12.0
-"""What is kept of an attempt for what comes after the waiting: to stop one container and to remove another."""
+"""Time reserved after the health wait for stopping one container and removing another."""
 
 
 class DeployContainer(Request):
-    """Run a service from an image that the engine has; a published port would clash with the previous revision's.
+    """Run a service from a local image. No ports are published, as they would clash with the previous revision.
 
     Attributes:
-        service: The name of the service; at most one of its revisions runs.
-        image: An image of the engine; it is never pulled.
-        command: The command, or None for the image's own.
-        environment: Variables for the process; no secrets, since requests are kept.
-        network: The engine's network, `host` or `none`.
-        healthy_within: Seconds in which the new revision has to become healthy.
-        stays_up: Seconds that an image without a HEALTHCHECK has to run to count as healthy.
+        service: Service name. At most one revision stays running.
+        image: An image already on the engine. It is never pulled.
+        command: Command to run. None uses the image's default.
+        environment: Environment variables. Do not include secrets, because requests are stored.
+        network: A Docker network name, `host` or `none`.
+        healthy_within: Seconds allowed for the new revision to become healthy.
+        stays_up: Seconds that an image without a HEALTHCHECK must run to count as healthy.
     """
 
     service: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9_.-]{0,60}$", examples=["shop"])]
@@ -73,7 +73,7 @@ class DeployContainer(Request):
 
 
 class DeployedContainer(Result):
-    """A running revision, and the id of the one that it replaced."""
+    """The deployed container and the ID of the container it replaced."""
 
     id: str
     name: str
@@ -82,13 +82,13 @@ class DeployedContainer(Result):
 
 @activity.defn(no_thread_cancel_exception=True)
 def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
-    """Start the new revision, wait until it is healthy, then stop the previous one; or leave all as it was."""
-    asked = call.request
+    """Start the new revision, wait until it is healthy, then stop the previous one. Roll back on failure."""
+    request = call.request
     with engine() as client:
-        revision = _revision(client, asked)
-        if done := _finished_or_removed(client, call, remembered(Before)):
-            return done
-        previous = current(client, asked.service)
+        revision = _revision(client, request)
+        if completed := _finished_or_removed(client, call, remembered(Before)):
+            return completed
+        previous = current(client, request.service)
         if previous and label(previous, REVISION) == revision and previous.status == "running":
             return DeployedContainer(id=id_of(previous), name=name_of(previous), previous=None, changed=False)
         before = remember_blocking(Before(previous=id_of(previous) if previous else None))
@@ -97,46 +97,45 @@ def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
 
 @activity.defn(no_thread_cancel_exception=True)
 def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> Restoration:
-    """Start the previous revision again and remove ours, unless somebody deployed another one since."""
-    call, made = receipt.call, receipt.result
-    if not made.changed:
-        return Restoration.nothing("the service ran as wanted before")
+    """Restart the previous revision and remove the new one, unless the service has been redeployed."""
+    call, result = receipt.call, receipt.result
+    if not result.changed:
+        return Restoration.nothing("the service was already running the requested revision")
     with engine() as client:
-        ours = container(client, _name_of(call))
-        if ours is not None:
-            refuse_if_changed(client, call.request.service, ours, made.id, made.previous)
-        elif is_superseded(client, call.request.service, made.id, made.previous):
-            return Restoration.nothing("the container is not there any more, and none is missing")
-        restarted = _take_back(client, call, made.previous)
-    if ours is None and not restarted:
-        return Restoration.nothing("the container is not there any more, and the one before it runs")
-    if made.previous is None:
+        deployed = container(client, _name_of(call))
+        if deployed is not None:
+            refuse_if_changed(client, call.request.service, deployed, result.id, result.previous)
+        elif is_superseded(client, call.request.service, result.id, result.previous):
+            return Restoration.nothing("the container no longer exists, and there is nothing to restart")
+        restarted = _take_back(client, call, result.previous)
+    if deployed is None and not restarted:
+        return Restoration.nothing("the container no longer exists, and the previous one is running")
+    if result.previous is None:
         return Restoration.exact()
-    return Restoration.equivalent("the previous container runs again, with its files, as a new process")
+    return Restoration.equivalent("the previous container was restarted with its files intact")
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | Absent | Unknown:
-    """Tell by the container that carries the call's key.
+    """Look up the deployment by the call key in the container name.
 
-    What an attempt left unfinished is taken back, since it is neither a deployment nor nothing: this is only
-    asked when no attempt works on it any more.
+    A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
     """
     before = remembered(Before)
     with engine() as client:
         if container(client, _name_of(call)) is None and before and before.previous:
             previous = container(client, before.previous)
             if previous is None or previous.status != "running":
-                return Unknown(why="neither the new container nor the one that ran before it is running")
-        done = _finished_or_removed(client, call, before)
-    return Absent() if done is None else Applied[DeployedContainer](result=done)
+                return Unknown(why="neither the new container nor the previous one is running")
+        completed = _finished_or_removed(client, call, before)
+    return Absent() if completed is None else Applied[DeployedContainer](result=completed)
 
 
 DEPLOY_CONTAINER = Tool(
     name="container.deploy",
     description=(
-        "Replace a service's container by one of another image or configuration, once that is healthy; the undo "
-        "starts the previous container again and removes the new one."
+        "Replace a service's container with a new image or configuration once the new container is healthy. The undo "
+        "restarts the previous container and removes the new one."
     ),
     forward=deploy_container,
     compensate=restore_container,
@@ -154,77 +153,88 @@ DEPLOY_CONTAINER = Tool(
 def _replace(
     client: docker.DockerClient, call: Call[DeployContainer], before: Before, revision: str
 ) -> DeployedContainer:
-    asked = call.request
+    request = call.request
     try:
-        ours = client.containers.create(
-            asked.image,
-            asked.command,
+        deployed = client.containers.create(
+            request.image,
+            request.command,
             name=_name_of(call),
-            environment=asked.environment,
-            labels={SERVICE: asked.service, REVISION: revision, KEY: call.key},
-            network_mode=asked.network,
+            environment=request.environment,
+            labels={SERVICE: request.service, REVISION: revision, KEY: call.key},
+            network_mode=request.network,
             restart_policy=RESTART,
             use_config_proxy=False,
         )
-        ours.start()
-        _wait(ours, asked)
+        deployed.start()
+        _wait(deployed, request)
         if before.previous:
             _stop(client, before.previous)
     except Exception as error:
-        shown = f"the deployment of {asked.service!r} from {asked.image!r}"
-        now = "The new container was removed, and what ran before runs"
+        subject = f"the deployment of {request.service!r} from {request.image!r}"
+        restored_message = "The new container was removed and the previous state was restored"
         raise failed(
-            shown, error, proves, lambda: _take_back(client, call, before.previous), now=now
+            subject,
+            error,
+            proves,
+            lambda: _take_back(client, call, before.previous),
+            restored_message=restored_message,
         ) from error
-    return DeployedContainer(id=id_of(ours), name=_name_of(call), previous=before.previous)
+    return DeployedContainer(id=id_of(deployed), name=_name_of(call), previous=before.previous)
 
 
 def _finished_or_removed(
     client: docker.DockerClient, call: Call[DeployContainer], before: Before | None
 ) -> DeployedContainer | None:
-    """The call's deployment if it is complete; else take back what is there of it, and answer None."""
-    ours = container(client, _name_of(call))
-    if ours is None:
+    """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None."""
+    deployed = container(client, _name_of(call))
+    if deployed is None:
         return None
     previous = before.previous if before else None
     with suppress(Unhealthy):
-        _wait(ours, call.request)
-        if [id_of(each) for each in alive(client, call.request.service)] == [id_of(ours)]:
-            return DeployedContainer(id=id_of(ours), name=_name_of(call), previous=previous)
+        _wait(deployed, call.request)
+        if [id_of(active) for active in alive(client, call.request.service)] == [id_of(deployed)]:
+            return DeployedContainer(id=id_of(deployed), name=_name_of(call), previous=previous)
     _take_back(client, call, previous)
     return None
 
 
 def _take_back(client: docker.DockerClient, call: Call[DeployContainer], previous: str | None) -> bool:
-    """Let the previous container run, then remove the call's own; whether anything had to be done for the first."""
+    """Start the previous container and remove the call's container. Return True if a restart was needed."""
     restarted = False
     if previous:
-        back = client.containers.get(previous)
-        if restarted := back.status != "running":
-            back.start()
-            _wait(back, call.request)
-    ours = container(client, _name_of(call))
-    if ours is not None and label(ours, KEY) == call.key:
-        ours.remove(force=True, v=True)
+        previous_container = client.containers.get(previous)
+        if restarted := previous_container.status != "running":
+            previous_container.start()
+            _wait(previous_container, call.request)
+    deployed = container(client, _name_of(call))
+    if deployed is not None and label(deployed, KEY) == call.key:
+        deployed.remove(force=True, v=True)
     return restarted
 
 
-def _revision(client: docker.DockerClient, asked: DeployContainer) -> str:
-    parts = (image_id(client, asked.image), asked.command, sorted(asked.environment.items()), asked.network)
+def _revision(client: docker.DockerClient, request: DeployContainer) -> str:
+    parts = (
+        image_id(client, request.image),
+        request.command,
+        sorted(request.environment.items()),
+        request.network,
+    )
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
-def _wait(found: Container, asked: DeployContainer) -> None:
-    within = min(asked.healthy_within, max(0.5, time_left() - _MARGIN_SECONDS))
-    wait_until_healthy(found, within=within, stays_up=asked.stays_up)
+def _wait(instance: Container, request: DeployContainer) -> None:
+    within = min(request.healthy_within, max(0.5, time_left() - _MARGIN_SECONDS))
+    wait_until_healthy(instance, within=within, stays_up=request.stays_up)
 
 
 def _stop(client: docker.DockerClient, previous: str) -> None:
     if time_left() < _STOP_SECONDS:
-        raise Unhealthy("the new container was healthy only when the attempt's time was over")
+        raise Unhealthy(
+            "the new container became healthy too late to stop the previous one before the timeout"
+        )
     client.containers.get(previous).stop(timeout=_STOP_SECONDS)
 
 
 def _name_of(call: Call[DeployContainer]) -> str:
-    """The name that the engine gives to no second container, so that a call is never carried out twice."""
+    """Include the call key in the name. Docker rejects duplicate names, so a call cannot be applied twice."""
     return f"{call.request.service}-{call.key}"

@@ -1,5 +1,6 @@
 """CRM tools: read an order and set its status."""
 
+from activities._http import Unreadable
 from activities.crm.find import FIND_ORDER, FindOrder, Order
 from activities.crm.status import (
     SET_STATUS,
@@ -19,6 +20,7 @@ __all__ = [
     "OrderStatus",
     "SetStatus",
     "StatusBefore",
+    "Unreadable",
     "find_status",
     "set_status",
     "set_status_back",

@@ -1,4 +1,4 @@
-"""The tool that reads an order in the CRM; it changes nothing."""
+"""Read-only tool that fetches an order from the CRM."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from rescind.evidence.http import proves
 
 
 class FindOrder(Request):
-    """Read an order by its number."""
+    """Read an order by its ID."""
 
     order: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["order-1001"])]
 
 
 class Order(Result):
-    """An order as it is now; the total is in the currency's smallest unit."""
+    """The current state of an order. The total is in the currency's smallest unit."""
 
     order: str
     status: str
@@ -45,22 +45,20 @@ class _Shown(BaseModel):
 
 @activity.defn
 async def read_order(call: Call[FindOrder]) -> Order:
-    """Ask the CRM, and no cache, for the order.
-
-    Raises:
-        Refused: There is no such order.
-    """
+    """Fetch the order, bypassing caches. Raise `Refused` if it does not exist."""
     name = call.request.order
     url = f"{settings().required('crm_url').rstrip('/')}/orders/{quote(name, safe='')}"
-    answer = await read_fresh("the CRM", url, expected=(200, 404))
-    if answer.status == 404:
-        raise Refused(f"the CRM has no order {name!r}. Name one that it has")
-    return Order(changed=False, order=name, **answer.read(_Shown).model_dump())
+    response = await read_fresh("the CRM", url, expected=(200, 404))
+    if response.status == 404:
+        raise Refused(f"the CRM has no order {name!r}. Check the order ID")
+    return Order(changed=False, order=name, **response.read(_Shown).model_dump())
 
 
 FIND_ORDER: Tool[FindOrder, Order] = Tool(
     name="crm.find",
-    description="Read an order in the CRM: status, customer, address, total. It fails if there is none.",
+    description=(
+        "Read an order's status, customer, email address and total from the CRM. Fails if the order does not exist."
+    ),
     forward=read_order,
     read_only=True,
     timeout=timedelta(seconds=8),

@@ -1,4 +1,4 @@
-"""The tool that sets an order's status in the CRM, and sets it back only if it is still the one that was set."""
+"""Tool that sets an order's status in the CRM. The undo applies only if the status has not changed again."""
 
 from __future__ import annotations
 
@@ -32,7 +32,6 @@ from rescind.evidence.http import proves
 _SYSTEM = "the CRM"
 _CHANGED = 412
 _NO_VERSION = '"no-version"'
-"""No order ever has it, so that a write on condition of it is refused."""
 
 
 class SetStatus(Request):
@@ -43,7 +42,7 @@ class SetStatus(Request):
 
 
 class OrderStatus(Result):
-    """An order's status that was set; `was` is the one before."""
+    """An order's new status. `was` is the previous status."""
 
     order: str
     status: str
@@ -51,7 +50,7 @@ class OrderStatus(Result):
 
 
 class StatusBefore(BaseModel):
-    """The before-image: what the order's status was, its reference, and the order's version."""
+    """Before-image: the order's status, reference and version."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -60,7 +59,7 @@ class StatusBefore(BaseModel):
     version: str
 
     def left_by(self, call: Call[SetStatus]) -> SetFields:
-        """The fields that the call sets, as they were and as it leaves them."""
+        """Return the values of the affected fields before and after the call."""
         return SetFields(
             was={"status": self.status, "reference": self.reference},
             left={"status": call.request.status, "reference": call.key},
@@ -77,44 +76,46 @@ class _Order(BaseModel):
 
 @activity.defn
 async def set_status(call: Call[SetStatus]) -> OrderStatus:
-    """Set the status, with our key as its reference, in one write that the CRM takes only at the version remembered.
+    """Set the status and store the call key as its reference, conditional on the before-image's version.
 
     Raises:
-        Refused: There is no such order.
-        NothingHappened: Somebody changed the order meanwhile; the next attempt looks again.
+        Refused: The order does not exist.
+        NothingHappened: The order was modified concurrently. The next attempt reads it again.
     """
     name, status = call.request.order, call.request.status
     with before_writing(proves):
         order = await _order(name)
         if order is None:
             raise Refused(f"the CRM has no order {name!r}. Nothing was changed")
-    own = order.reference == call.key
-    if order.status == status and not own:
+    is_applied = order.reference == call.key
+    if order.status == status and not is_applied:
         return OrderStatus(changed=False, order=name, status=status, was=status)
     before = await remember(StatusBefore(status=order.status, reference=order.reference, version=order.tag))
-    if not own:
+    if not is_applied:
         await _write(name, status, call.key, before.version)
     return OrderStatus(order=name, status=status, was=before.status)
 
 
 @activity.defn
 async def set_status_back(receipt: Receipt[SetStatus, OrderStatus]) -> Restoration:
-    """Set back what the status was before the call, if it is still the one that the call has set.
+    """Restore the previous status.
 
     Raises:
-        Conflict: Somebody has changed the status since. Nothing was changed.
+        Conflict: The status was modified after the step. Nothing was changed.
     """
     call, before = receipt.call, receipt.before_as(StatusBefore)
     order = await _order(call.request.order)
     if order is None:
         await _require_gone(call.request)
-        return Restoration.nothing(f"the order {call.request.order!r} is gone")
+        return Restoration.nothing(f"the order {call.request.order!r} no longer exists")
     if before is not None and order.tag == before.version:
         raise Unreadable(
-            f"the CRM shows the order {call.request.order!r} as it was before this step, which is not true any more"
+            f"the CRM returned a stale version of the order {call.request.order!r} from before this step"
         )
     if before is None:
-        raise Conflict(f"what order {call.request.order!r} was before is not known. Nothing was changed")
+        raise Conflict(
+            f"no before-image was recorded for the order {call.request.order!r}. Nothing was changed"
+        )
     if before.left_by(call).back(order):
         await _write(call.request.order, before.status, before.reference, order.tag)
     return Restoration.exact()
@@ -122,10 +123,10 @@ async def set_status_back(receipt: Receipt[SetStatus, OrderStatus]) -> Restorati
 
 @activity.defn
 async def find_status(call: Call[SetStatus]) -> Applied[OrderStatus] | Absent | Unknown:
-    """Ask the CRM whose reference the order carries."""
+    """Look up the outcome by comparing the order's reference with the call key."""
     before = remembered(StatusBefore)
     if before is None:
-        return Absent()  # nothing is written before that is remembered
+        return Absent()  # the before-image is recorded before any write
     order = await _order(call.request.order)
     if order is not None and order.reference == call.key:
         return Applied(
@@ -134,14 +135,16 @@ async def find_status(call: Call[SetStatus]) -> Applied[OrderStatus] | Absent | 
     if order is None or order.tag == before.version or order.reference == before.reference:
         return Absent()
     return Unknown(
-        why=f"the status of order {call.request.order!r} was set with the reference {order.reference!r} since, which "
-        f"hides whether {call.key!r} had set it before"
+        why=(
+            f"the status of the order {call.request.order!r} was overwritten with the reference {order.reference!r}, "
+            f"so it is unknown whether the call {call.key!r} set it first"
+        )
     )
 
 
 SET_STATUS: Tool[SetStatus, OrderStatus] = Tool(
     name="crm.set_status",
-    description="Set an order's status in the CRM; the undo sets the one before, unless it was changed since.",
+    description="Set an order's status in the CRM. The undo restores the previous status unless it has changed again.",
     forward=set_status,
     compensate=set_status_back,
     lookup=find_status,
@@ -161,37 +164,37 @@ def _url(order: str) -> str:
 
 
 async def _order(name: str) -> _Order | None:
-    answer = await read_fresh(_SYSTEM, _url(name), expected=(200, 404))
-    if answer.status != 200:
+    response = await read_fresh(_SYSTEM, _url(name), expected=(200, 404))
+    if response.status != 200:
         return None
-    version = answer.headers.get("etag")
+    version = response.headers.get("etag")
     if not version:
         raise Unreadable(
-            "the CRM answered without an ETag, so that nothing can be compared. Nothing was changed"
+            "the CRM response has no ETag, so a conditional update is impossible. Nothing was changed"
         )
-    return answer.read(_Order).model_copy(update={"tag": version})
+    return response.read(_Order).model_copy(update={"tag": version})
 
 
 async def _write(order: str, status: str, reference: str | None, version: str) -> None:
-    """Write if the order is still at this version; versions never come back, so a late write can't do harm."""
+    """Write if the order is still at `version`. Versions are never reused, so a delayed write is harmless."""
     body = {"status": status, "reference": reference}
     condition = {"If-Match": version}
-    answer = await ask(_SYSTEM, "PATCH", _url(order), expected=(200, _CHANGED), json=body, headers=condition)
-    if answer.status == _CHANGED:
-        raise NothingHappened(f"the order {order!r} was changed in the same moment. Nothing was written")
-    if answer.read(_Order).status != status:
-        raise Unreadable(f"the CRM took the status {status!r} of order {order!r} and shows another one")
+    response = await ask(
+        _SYSTEM, "PATCH", _url(order), expected=(200, _CHANGED), json=body, headers=condition
+    )
+    if response.status == _CHANGED:
+        raise NothingHappened(f"the order {order!r} was modified concurrently. Nothing was written")
+    if response.read(_Order).status != status:
+        raise Unreadable(
+            f"the CRM accepted the status {status!r} for the order {order!r} but returned a different one"
+        )
 
 
 async def _require_gone(request: SetStatus) -> None:
-    """A read that does not find the order may be an old one; a write that can't succeed is answered by what is true.
-
-    Raises:
-        Unreadable: The order is there.
-    """
+    """Raise `Unreadable` if the order exists. Reads may be stale, so probe with a write that cannot succeed."""
     body = {"status": request.status, "reference": None}
     condition = {"If-Match": _NO_VERSION}
     url = _url(request.order)
-    answer = await ask(_SYSTEM, "PATCH", url, expected=(404, _CHANGED), json=body, headers=condition)
-    if answer.status != 404:
-        raise Unreadable(f"the CRM did not show the order {request.order!r}, which is there")
+    response = await ask(_SYSTEM, "PATCH", url, expected=(404, _CHANGED), json=body, headers=condition)
+    if response.status != 404:
+        raise Unreadable(f"the CRM reported the order {request.order!r} as missing, but it exists")

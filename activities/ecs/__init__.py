@@ -1,9 +1,10 @@
-"""The tool for Amazon ECS: services."""
+"""Amazon ECS deployment tool."""
 
+from activities.ecs._models import DeployService
+from activities.ecs._read import StillRollingOut
 from activities.ecs.service import (
     DEPLOY_SERVICE,
     DeployedService,
-    DeployService,
     deploy_service,
     find_service,
     restore_service,
@@ -13,6 +14,7 @@ __all__ = [
     "DEPLOY_SERVICE",
     "DeployService",
     "DeployedService",
+    "StillRollingOut",
     "deploy_service",
     "find_service",
     "restore_service",

@@ -1,4 +1,4 @@
-"""ECS as the deployment tool sees it: a service, its deployments, and the task definition that carries a key."""
+"""ECS read requests: services, deployments, and task definitions tagged with a call key."""
 
 import time
 from collections.abc import Collection, Iterable
@@ -10,79 +10,80 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from activities._aws import ask_again, code_of, hidden_until, shown_within
 from activities._deployment import Unhealthy
-from rescind import time_left
+from activities.ecs._models import DeployService
+from rescind import Call, time_left
 from rescind.evidence import NothingHappened, Refused
 
 if TYPE_CHECKING:
     from mypy_boto3_ecs.client import ECSClient
     from mypy_boto3_ecs.type_defs import ServiceTypeDef, TagTypeDef, TaskDefinitionTypeDef
 
-    from activities.ecs.service import DeployService
-    from rescind import Call
 
 KEY = "rescind:key"
 ATTEMPT_SECONDS = 30
 _NEWEST = 20
-"""Task definitions of a family that are searched for a key; others may register some in the meantime."""
+"""More than one, because other clients may register revisions concurrently."""
 _POLL_SECONDS = 0.5
 _MARGIN_SECONDS = 7.0
-"""One request, which may take six seconds, is still answered within the attempt."""
+"""Leaves time for one more request, which can take six seconds."""
 
 
 class StillRollingOut(Exception):
-    """A deployment that is under way when the attempt's time is over; the next attempt goes on watching it."""
+    """The deployment was still in progress when the attempt ended. The next attempt continues waiting."""
 
 
 def living(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
-    """The service with its tags, or None; a deleted one stays in ECS's answers for a while and counts as None."""
-    found = client.describe_services(cluster=cluster, services=[service], include=["TAGS"])["services"]
-    return found[0] if found and found[0].get("status") != "INACTIVE" else None
+    """Return the service with its tags, or None. A deleted service, which ECS lists as INACTIVE, counts as None."""
+    services = client.describe_services(cluster=cluster, services=[service], include=["TAGS"])["services"]
+    return services[0] if services and services[0].get("status") != "INACTIVE" else None
 
 
 def current(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
-    """The service if it can be deployed to now, or None if it is to be made.
+    """Return the service if it can accept a deployment, or None if it must be created.
 
     Raises:
-        NothingHappened: It is being deleted, or another deployment is under way.
-        Refused: It is deployed by something other than ECS.
+        NothingHappened: The service is being deleted, or another deployment is in progress.
+        Refused: The service does not use the ECS deployment controller.
     """
-    found = living(client, cluster, service)
-    if found is None:
+    description = living(client, cluster, service)
+    if description is None:
         return None
-    shown = f"the service {service!r} of the cluster {cluster!r}"
-    if found.get("status") == "DRAINING":
-        raise NothingHappened(f"{shown} is being deleted. Nothing was done", retry_after=5)
-    if found.get("deploymentController", {"type": "ECS"})["type"] != "ECS":
-        raise Refused(f"{shown} is not deployed by ECS itself. Nothing was done")
-    if len(found.get("deployments", [])) > 1:
-        raise NothingHappened(f"another deployment of {shown} is under way. Nothing was done", retry_after=5)
-    return found
+    subject = f"the service {service!r} in the cluster {cluster!r}"
+    if description.get("status") == "DRAINING":
+        raise NothingHappened(f"{subject} is being deleted. Nothing was changed", retry_after=5)
+    if description.get("deploymentController", {"type": "ECS"})["type"] != "ECS":
+        raise Refused(f"{subject} does not use the ECS deployment controller. Nothing was changed")
+    if len(description.get("deployments", [])) > 1:
+        raise NothingHappened(
+            f"another deployment of {subject} is in progress. Nothing was changed", retry_after=5
+        )
+    return description
 
 
 def registered(client: "ECSClient", family: str, key: str) -> list[str]:
-    """The active task definitions among the newest of the family that carry this key as a tag.
+    """Return the ARNs of the family's recent active task definitions that are tagged with `key`.
 
-    The list may still have one that was retired a moment ago, which can't be deployed: each is asked for itself.
+    Each status is checked separately, because the listing may include a definition that was just deregistered.
     """
     pages = client.get_paginator("list_task_definitions").paginate(familyPrefix=family, status="ACTIVE")
     arns = [arn for page in pages for arn in page["taskDefinitionArns"] if family_of(arn) == family]
     newest = islice(sorted(arns, key=lambda arn: int(arn.rpartition(":")[2]), reverse=True), _NEWEST)
-    found = {arn: client.describe_task_definition(taskDefinition=arn, include=["TAGS"]) for arn in newest}
+    responses = {arn: client.describe_task_definition(taskDefinition=arn, include=["TAGS"]) for arn in newest}
     return [
         arn
-        for arn, each in found.items()
-        if _key_in(each.get("tags", [])) == key and each["taskDefinition"].get("status") == "ACTIVE"
+        for arn, response in responses.items()
+        if _key_in(response.get("tags", [])) == key and response["taskDefinition"].get("status") == "ACTIVE"
     ]
 
 
 def key_of_definition(client: "ECSClient", arn: str) -> str | None:
-    """The key that a task definition carries, or None."""
+    """Return the call key from the task definition's tags, or None."""
     return _key_in(client.describe_task_definition(taskDefinition=arn, include=["TAGS"]).get("tags", []))
 
 
-def key_of_service(found: "ServiceTypeDef") -> str | None:
-    """The key that a service carries, or None."""
-    return _key_in(found.get("tags", []))
+def key_of_service(service: "ServiceTypeDef") -> str | None:
+    """Return the call key from the service's tags, or None."""
+    return _key_in(service.get("tags", []))
 
 
 def _key_in(tags: "Iterable[TagTypeDef]") -> str | None:
@@ -90,7 +91,7 @@ def _key_in(tags: "Iterable[TagTypeDef]") -> str | None:
 
 
 def definition_of(client: "ECSClient", arn: str) -> "TaskDefinitionTypeDef | None":
-    """The task definition, or None where ECS can't describe one of this name, never or not any more."""
+    """Return the task definition, or None if it does not exist."""
     try:
         return client.describe_task_definition(taskDefinition=arn)["taskDefinition"]
     except ClientError as error:
@@ -100,104 +101,110 @@ def definition_of(client: "ECSClient", arn: str) -> "TaskDefinitionTypeDef | Non
 
 
 def is_active(client: "ECSClient", arn: str) -> bool:
-    """Whether a task definition can be deployed."""
-    found = definition_of(client, arn)
-    return found is not None and found.get("status") == "ACTIVE"
+    """Return True if the task definition can be deployed."""
+    definition = definition_of(client, arn)
+    return definition is not None and definition.get("status") == "ACTIVE"
 
 
-def seen(client: "ECSClient", call: "Call[DeployService]", since: datetime | None) -> "ServiceTypeDef | None":
-    """The service, asked for again for as long as ECS may show it as it was before this call deployed it.
+def seen(client: "ECSClient", call: Call[DeployService], since: datetime | None) -> "ServiceTypeDef | None":
+    """Poll the service until the call's deployment is visible or the consistency delay has passed.
 
-    Args:
-        client: The client.
-        call: The call.
-        since: When its first attempt was about to deploy; None is long ago.
+    `since` is when the first attempt was about to deploy. If it is None, the first read is returned.
 
     Raises:
-        NothingHappened: That takes longer than this attempt.
+        NothingHappened: The wait would outlast this attempt.
     """
-    asked, until = call.request, None
+    request, deadline = call.request, None
     while True:
-        asked_at = datetime.now(UTC)  # an answer tells of then, however late it comes
-        found = living(client, asked.cluster, asked.service)
-        runs = found.get("taskDefinition") if found else None
-        if found and call.key in (key_of_service(found), key_of_definition(client, runs) if runs else None):
-            return found
+        queried_at = datetime.now(UTC)  # taken first, because the response may be slow
+        service = living(client, request.cluster, request.service)
+        running_arn = service.get("taskDefinition") if service else None
+        if service and call.key in (
+            key_of_service(service),
+            key_of_definition(client, running_arn) if running_arn else None,
+        ):
+            return service
         if since is None or not shown_within("ecs"):
-            return found
-        until = until or hidden_until("ecs", asked_at, since, timedelta(seconds=ATTEMPT_SECONDS))
-        if asked_at >= until:
-            return found
-        ask_again(f"ECS may show the service {asked.service!r} as it was before it was deployed")
+            return service
+        deadline = deadline or hidden_until("ecs", queried_at, since, timedelta(seconds=ATTEMPT_SECONDS))
+        if queried_at >= deadline:
+            return service
+        ask_again(f"the deployment of the service {request.service!r} may not be visible in ECS yet")
 
 
 def family_of(arn: str) -> str:
-    """The family in a task definition's ARN."""
+    """Return the family name from a task definition ARN."""
     return arn.rpartition("/")[2].rpartition(":")[0]
 
 
 def wait_until_deployed(
     client: "ECSClient",
-    asked: "DeployService",
+    request: DeployService,
     definition: str,
     *,
-    instead: Collection[str | None],
+    stale_arns: Collection[str | None],
     since: float,
 ) -> None:
-    """Return once the service runs as many tasks of the definition as it should, and no others.
+    """Wait until the service runs the desired number of tasks, all from `definition`.
 
     Args:
-        client: The client.
-        asked: The request, which says for how long that may take from the moment at which ECS began with it.
-        definition: The task definition's ARN.
-        instead: What the service may have run before; None is no service. ECS may show that at first.
-        since: When ECS was asked to deploy it, in seconds since 1970.
+        client: The ECS client.
+        request: Provides `healthy_within`, measured from when ECS started the deployment.
+        definition: The task definition ARN.
+        stale_arns: Earlier task definitions that a stale read may return. None represents a missing service.
+        since: When the deployment was requested, as a Unix timestamp.
 
     Raises:
-        Unhealthy: The deployment failed, ECS rolled it back, or the limit is over.
-        StillRollingOut: The attempt's time is over, the limit is not; or ECS does not answer.
+        Unhealthy: The deployment failed, was rolled back by ECS or timed out.
+        StillRollingOut: The attempt ran out of time first, or ECS could not be read.
     """
-    shown, within = f"the service {asked.service!r}", asked.healthy_within
+    subject, timeout = f"the service {request.service!r}", request.healthy_within
     while True:
-        asked_at = time.time()
+        queried_at = time.time()
         try:
-            found = living(client, asked.cluster, asked.service)
-        except (BotoCoreError, ClientError) as error:  # which says nothing of the deployment
+            service = living(client, request.cluster, request.service)
+        except (BotoCoreError, ClientError) as error:  # a failed read does not mean a failed deployment
             raise StillRollingOut(
-                f"{shown} is being deployed, and ECS does not say how it is: {error}"
+                f"{subject} is being deployed, but its status could not be read: {error}"
             ) from error
-        runs = found.get("taskDefinition") if found else None
-        if found and runs == definition:
-            if _is_complete(found):
+        running_arn = service.get("taskDefinition") if service else None
+        if service and running_arn == definition:
+            if _is_complete(service):
                 return
-            if (age := asked_at - began(found)) > within:
-                raise Unhealthy(f"{shown} was not healthy after {age:.0f} s; the limit is {within:g} s")
-        elif runs not in instead or asked_at > since + shown_within("ecs"):
-            raise Unhealthy(f"{shown} does not run {definition} any more")
+            if (age := queried_at - began(service)) > timeout:
+                raise Unhealthy(f"{subject} was not healthy after {age:.0f} s; the limit is {timeout:g} s")
+        elif running_arn not in stale_arns or queried_at > since + shown_within("ecs"):
+            raise Unhealthy(f"{subject} no longer runs {definition}")
         if time_left() < _MARGIN_SECONDS:
-            raise StillRollingOut(f"the deployment of {asked.service!r} is not complete yet")
+            raise StillRollingOut(f"the deployment of {request.service!r} is not complete yet")
         time.sleep(_POLL_SECONDS)
 
 
 def wait_until_gone(client: "ECSClient", cluster: str, service: str) -> None:
-    """Return once a deleted service has no tasks any more; raises StillRollingOut at the attempt's end."""
+    """Wait until a deleted service has drained. Raise `StillRollingOut` if the attempt runs out of time."""
     while living(client, cluster, service) is not None:
         if time_left() < _MARGIN_SECONDS:
             raise StillRollingOut(f"the service {service!r} is being deleted and still has tasks")
         time.sleep(_POLL_SECONDS)
 
 
-def _is_complete(found: "ServiceTypeDef") -> bool:
-    """By the service's one deployment: ECS's answers name others as long as tasks of theirs run."""
-    deployments = found.get("deployments", [])
-    states = [each.get("rolloutState") for each in deployments]
+def _is_complete(service: "ServiceTypeDef") -> bool:
+    """Return True if only a completed deployment remains. ECS lists older ones while their tasks still run."""
+    deployments = service.get("deployments", [])
+    states = [deployment.get("rolloutState") for deployment in deployments]
     if "FAILED" in states[:1]:
-        raise Unhealthy(f"ECS says that the deployment failed: {deployments[0].get('rolloutStateReason')}")
-    # Behind a Classic Load Balancer a deployment has no state; then its tasks tell, as to the SDK's own waiter.
-    return states in (["COMPLETED"], [None]) and found.get("runningCount", 0) >= found.get("desiredCount", 0)
+        raise Unhealthy(f"ECS reports that the deployment failed: {deployments[0].get('rolloutStateReason')}")
+    # Behind a Classic Load Balancer there is no rollout state, so use task counts, as boto3's waiter does.
+    return states in (["COMPLETED"], [None]) and service.get("runningCount", 0) >= service.get(
+        "desiredCount", 0
+    )
 
 
-def began(found: "ServiceTypeDef") -> float:
-    """When ECS began with the newest deployment, in seconds since 1970; now, where it does not say so."""
-    times = [each["createdAt"].timestamp() for each in found.get("deployments", []) if "createdAt" in each]
+def began(service: "ServiceTypeDef") -> float:
+    """Return the Unix time at which the newest deployment started, or the current time if ECS omits it."""
+    times = [
+        deployment["createdAt"].timestamp()
+        for deployment in service.get("deployments", [])
+        if "createdAt" in deployment
+    ]
     return max(times, default=time.time())

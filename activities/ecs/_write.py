@@ -1,8 +1,9 @@
-"""The requests by which the deployment tool changes ECS, each sent only while there is time for its answer."""
+"""ECS write requests. Each is sent only if the attempt has time to receive the response."""
 
 from typing import TYPE_CHECKING, Any
 
 from activities._aws import enough_time
+from activities.ecs._models import DeployService
 from activities.ecs._read import KEY
 from rescind.evidence import Refused
 
@@ -14,107 +15,108 @@ if TYPE_CHECKING:
         TaskDefinitionTypeDef,
     )
 
-    from activities.ecs.service import DeployService
 
 _CPU, _MEMORY = 256, 512
 
 
 def register(
-    client: "ECSClient", asked: "DeployService", key: str, runs: "TaskDefinitionTypeDef | None"
+    client: "ECSClient", request: DeployService, key: str, current: "TaskDefinitionTypeDef | None"
 ) -> str:
-    """Register a task definition that carries the key, and give its ARN.
+    """Register a task definition tagged with the call key and return its ARN.
 
-    Args:
-        client: The client.
-        asked: What is to run.
-        key: The call's key.
-        runs: What the service runs now; all that is not asked for stays as it is there. None is a new service.
+    Settings that the request omits are inherited from `current`, which is None for a new service.
     """
-    definition: dict[str, Any] = _changed(client, asked, runs) if runs else _new(asked)
+    definition: dict[str, Any] = _changed(client, request, current) if current else _new(request)
     enough_time()
-    registered = client.register_task_definition(**definition, tags=[{"key": KEY, "value": key}])
-    return registered["taskDefinition"].get("taskDefinitionArn", "")
+    response = client.register_task_definition(**definition, tags=[{"key": KEY, "value": key}])
+    return response["taskDefinition"].get("taskDefinitionArn", "")
 
 
-def _new(asked: "DeployService") -> dict[str, Any]:
-    container = {"name": asked.service, "essential": True} | _container(asked, {})
+def _new(request: DeployService) -> dict[str, Any]:
+    container = {"name": request.service, "essential": True} | _container(request, {})
     return {
-        "family": asked.service,
+        "family": request.service,
         "containerDefinitions": [container],
-        "requiresCompatibilities": [asked.launch_type],
-        "networkMode": "awsvpc" if asked.launch_type == "FARGATE" else "bridge",
-        "cpu": str(asked.cpu or _CPU),
-        "memory": str(asked.memory or _MEMORY),
-        **({"executionRoleArn": asked.execution_role} if asked.execution_role else {}),
+        "requiresCompatibilities": [request.launch_type],
+        "networkMode": "awsvpc" if request.launch_type == "FARGATE" else "bridge",
+        "cpu": str(request.cpu or _CPU),
+        "memory": str(request.memory or _MEMORY),
+        **({"executionRoleArn": request.execution_role} if request.execution_role else {}),
     }
 
 
-def _changed(client: "ECSClient", asked: "DeployService", runs: "TaskDefinitionTypeDef") -> dict[str, Any]:
-    takes = client.meta.service_model.operation_model("RegisterTaskDefinition").input_shape
-    kept = {name: value for name, value in runs.items() if takes and name in takes.members}
-    named = main_container(asked.service, runs)
-    containers: list[dict[str, Any]] = [{**each} for each in runs.get("containerDefinitions", [])]
+def _changed(client: "ECSClient", request: DeployService, current: "TaskDefinitionTypeDef") -> dict[str, Any]:
+    input_shape = client.meta.service_model.operation_model("RegisterTaskDefinition").input_shape
+    inherited = {
+        name: value for name, value in current.items() if input_shape and name in input_shape.members
+    }
+    main_name = main_container(request.service, current)
+    containers: list[dict[str, Any]] = [
+        {**container} for container in current.get("containerDefinitions", [])
+    ]
     optional = {
-        "cpu": asked.cpu and str(asked.cpu),
-        "memory": asked.memory and str(asked.memory),
-        "executionRoleArn": asked.execution_role,
+        "cpu": request.cpu and str(request.cpu),
+        "memory": request.memory and str(request.memory),
+        "executionRoleArn": request.execution_role,
     }
     return {
-        **kept,
-        "family": asked.service,
+        **inherited,
+        "family": request.service,
         "containerDefinitions": [
-            each | _container(asked, each) if each.get("name") == named else each for each in containers
+            container | _container(request, container) if container.get("name") == main_name else container
+            for container in containers
         ],
         **{name: value for name, value in optional.items() if value},
     }
 
 
-def _container(asked: "DeployService", before: dict[str, Any]) -> dict[str, Any]:
-    """What the request says of the container; variables are set beside those that it has."""
-    variables = {each["name"]: each["value"] for each in before.get("environment", [])} | asked.environment
+def _container(request: DeployService, before: dict[str, Any]) -> dict[str, Any]:
+    """Return the requested container settings, merging environment variables into the existing ones."""
+    variables = {
+        variable["name"]: variable["value"] for variable in before.get("environment", [])
+    } | request.environment
     return {
-        "image": asked.image,
+        "image": request.image,
         "environment": [{"name": name, "value": value} for name, value in variables.items()],
-        **({"command": asked.command} if asked.command else {}),
+        **({"command": request.command} if request.command else {}),
     }
 
 
-def main_container(service: str, runs: "TaskDefinitionTypeDef") -> str:
-    """The name of the container that gets the image: the only one, or the one that is called like the service.
-
-    Raises:
-        Refused: There are several, and none is called so.
-    """
-    names = [each.get("name", "") for each in runs.get("containerDefinitions", [])]
+def main_container(service: str, current: "TaskDefinitionTypeDef") -> str:
+    """Return the name of the only container, or of the one named after the service. Otherwise raise `Refused`."""
+    names = [container.get("name", "") for container in current.get("containerDefinitions", [])]
     if len(names) == 1 or service in names:
         return service if service in names else names[0]
     raise Refused(
-        f"the service {service!r} runs the containers {', '.join(names)}, and none is called like it, so it is not "
-        "clear which one the image is for. Nothing was done. Deploy it by hand"
+        f"cannot choose a container to update: the service {service!r} runs the containers {', '.join(names)}, and "
+        "none is named after the service. Nothing was changed. Deploy it manually"
     )
 
 
-def create(client: "ECSClient", asked: "DeployService", key: str, definition: str) -> None:
-    """Make the service; ECS answers a second request with the same key by the first one's service."""
+def create(client: "ECSClient", request: DeployService, key: str, definition: str) -> None:
+    """Create the service, using the call key as the idempotency token."""
     service: CreateServiceRequestTypeDef = {
-        "cluster": asked.cluster,
-        "serviceName": asked.service,
+        "cluster": request.cluster,
+        "serviceName": request.service,
         "taskDefinition": definition,
-        "desiredCount": asked.tasks,
-        "launchType": asked.launch_type,
+        "desiredCount": request.tasks,
+        "launchType": request.launch_type,
         "clientToken": key,
-        # Without it a deployment whose tasks keep failing is tried for ever; the rollback is ours.
+        # Without the circuit breaker ECS retries failing tasks forever. The tool does its own rollback.
         "deploymentConfiguration": {"deploymentCircuitBreaker": {"enable": True, "rollback": False}},
         "tags": [{"key": KEY, "value": key}],
     }
-    if asked.subnets:
-        vpc: AwsVpcConfigurationTypeDef = {"subnets": asked.subnets, "securityGroups": asked.security_groups}
+    if request.subnets:
+        vpc: AwsVpcConfigurationTypeDef = {
+            "subnets": request.subnets,
+            "securityGroups": request.security_groups,
+        }
         service["networkConfiguration"] = {"awsvpcConfiguration": vpc}
     enough_time()
     client.create_service(**service)
 
 
-def update(client: "ECSClient", asked: "DeployService", definition: str) -> None:
-    """Let the service run the task definition; all else stays as it is."""
+def update(client: "ECSClient", request: DeployService, definition: str) -> None:
+    """Switch the service to the task definition, leaving other settings unchanged."""
     enough_time()
-    client.update_service(cluster=asked.cluster, service=asked.service, taskDefinition=definition)
+    client.update_service(cluster=request.cluster, service=request.service, taskDefinition=definition)

@@ -1,14 +1,14 @@
-"""The tool that deploys a service on Amazon ECS."""
+"""Tool that deploys a service on Amazon ECS."""
 
 import time
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING
 
-from pydantic import Field
 from temporalio import activity
 
 from activities._aws import ecs_client, enough_time
 from activities._deployment import Before, Unhealthy, failed
+from activities.ecs._models import DeployService
 from activities.ecs._read import (
     ATTEMPT_SECONDS,
     StillRollingOut,
@@ -29,7 +29,6 @@ from rescind import (
     Applied,
     Call,
     Receipt,
-    Request,
     Restoration,
     Result,
     Retries,
@@ -47,42 +46,8 @@ if TYPE_CHECKING:
     from mypy_boto3_ecs.type_defs import ServiceTypeDef, TaskDefinitionTypeDef
 
 
-class DeployService(Request):
-    """Run a service from an image; an existing service keeps all that is not asked for here.
-
-    Attributes:
-        cluster: A cluster that is there.
-        service: The name of the service, and of its family of task definitions.
-        image: The image.
-        command: The command; empty is what runs now, or the image's own.
-        environment: Variables for the container, beside those that it has; no secrets, since requests are kept.
-        cpu: CPU units of a task; None is what runs now, or 256.
-        memory: MiB of a task; None is what runs now, or 512.
-        tasks: How many tasks a service that is made anew runs.
-        launch_type: What a service that is made anew runs on.
-        subnets: Subnets for a service that is made anew; needed by FARGATE on AWS.
-        security_groups: The same for security groups.
-        execution_role: The ARN of the role that pulls the image, where one is needed.
-        healthy_within: Seconds in which the deployment has to be complete.
-    """
-
-    cluster: str = Field(min_length=1)
-    service: Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,200}$", examples=["shop"])]
-    image: str = Field(min_length=1)
-    command: list[str] = Field(default_factory=list)
-    environment: dict[str, str] = Field(default_factory=dict)
-    cpu: int | None = Field(default=None, gt=0)
-    memory: int | None = Field(default=None, gt=0)
-    tasks: int = Field(default=1, gt=0)
-    launch_type: Literal["FARGATE", "EC2"] = "FARGATE"
-    subnets: list[str] = Field(default_factory=list)
-    security_groups: list[str] = Field(default_factory=list)
-    execution_role: str | None = None
-    healthy_within: float = Field(default=240.0, gt=0, le=600)
-
-
 class DeployedService(Result):
-    """A deployed revision: its task definition, and the one that the service ran before, if it was there."""
+    """The deployed task definition and, for an existing service, the previous one."""
 
     service: str
     task_definition: str
@@ -91,96 +56,98 @@ class DeployedService(Result):
 
 @activity.defn(no_thread_cancel_exception=True)
 def deploy_service(call: Call[DeployService]) -> DeployedService:
-    """Register a revision, deploy it, and wait until it is complete; or put everything back.
+    """Register a revision, deploy it and wait for completion. Roll back on failure.
 
     Raises:
-        Refused: What the service runs could not be deployed again, so that the step could not be undone.
+        Refused: The current revision cannot be redeployed, so the step could not be undone.
     """
-    asked, client = call.request, ecs_client()
+    request, client = call.request, ecs_client()
     with before_writing(proves):
-        found = current(client, asked.cluster, asked.service)
-        ours = registered(client, asked.service, call.key)
-        runs = found.get("taskDefinition") if found else None
-        now = _restorable(client, asked, runs) if runs and runs not in ours else None
-    if runs in ours:
+        service = current(client, request.cluster, request.service)
+        own_arns = registered(client, request.service, call.key)
+        running_arn = service.get("taskDefinition") if service else None
+        base_definition = (
+            _restorable(client, request, running_arn) if running_arn and running_arn not in own_arns else None
+        )
+    if running_arn in own_arns:
         before = remembered(Before) or Before(previous=None)
     else:
-        before = remember_blocking(Before(previous=runs, at=datetime.now(UTC)))
-    definition, since = next(iter([runs] if runs in ours else ours), None), None
+        before = remember_blocking(Before(previous=running_arn, at=datetime.now(UTC)))
+    definition, since = next(iter([running_arn] if running_arn in own_arns else own_arns), None), None
     try:
-        definition = definition or register(client, asked, call.key, now)
-        if runs != definition:
-            update(client, asked, definition) if before.previous else create(
-                client, asked, call.key, definition
-            )
-        since = began(found) if found and runs == definition else time.time()
-        wait_until_deployed(client, asked, definition, instead=[before.previous], since=since)
+        definition = definition or register(client, request, call.key, base_definition)
+        if running_arn != definition:
+            if before.previous:
+                update(client, request, definition)
+            else:
+                create(client, request, call.key, definition)
+        since = began(service) if service and running_arn == definition else time.time()
+        wait_until_deployed(client, request, definition, stale_arns=[before.previous], since=since)
     except StillRollingOut:
         raise
     except Exception as error:
         raise _after(client, call, before, error, definition, asked_for=since is not None) from error
-    return DeployedService(service=asked.service, task_definition=definition, previous=before.previous)
+    return DeployedService(service=request.service, task_definition=definition, previous=before.previous)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def restore_service(receipt: Receipt[DeployService, DeployedService]) -> Restoration:
-    """Deploy the previous revision again, or delete the service that was made, unless somebody changed it since."""
-    call, made, client = receipt.call, receipt.result, ecs_client()
+    """Redeploy the previous revision or delete the new service, unless the service has been modified."""
+    call, result, client = receipt.call, receipt.result, ecs_client()
     before = receipt.before_as(Before)
     with before_writing(proves):
-        found = seen(client, call, before.at if before else None)
-        is_there = is_active(client, made.task_definition)
-    if not is_there and (found is None or found.get("taskDefinition") != made.task_definition):
-        return Restoration.nothing("the task definition of this step is retired, and no service runs it")
-    if found is not None:
-        _refuse_if_changed(client, found, call, made)
-    _take_back(client, call, found, made.previous, made.task_definition)
-    return Restoration.equivalent(f"{made.task_definition.rpartition('/')[2]} stays listed as INACTIVE")
+        service = seen(client, call, before.at if before else None)
+        is_registered = is_active(client, result.task_definition)
+    if not is_registered and (service is None or service.get("taskDefinition") != result.task_definition):
+        return Restoration.nothing("this step's task definition is already deregistered and not in use")
+    if service is not None:
+        _refuse_if_changed(client, service, call, result)
+    _take_back(client, call, service, result.previous, result.task_definition)
+    return Restoration.equivalent(f"{result.task_definition.rpartition('/')[2]} stays listed as INACTIVE")
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent | Unknown:
-    """Tell by the task definition that carries the call's key, and wait for a deployment that is under way.
+    """Look up the task definition tagged with the call key, waiting for a deployment in progress.
 
-    What an attempt left unfinished is taken back, since it is neither a deployment nor nothing: this is only
-    asked when no attempt works on it any more.
+    A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
 
     Raises:
-        StillRollingOut: To be asked again.
-        NothingHappened: The same.
-        Refused: The deployment failed; it was taken back.
+        StillRollingOut: The deployment is still in progress. Retryable.
+        NothingHappened: The deployment may not be visible yet. Retryable.
+        Refused: The deployment failed and was rolled back.
     """
-    asked, client, before = call.request, ecs_client(), remembered(Before)
+    request, client, before = call.request, ecs_client(), remembered(Before)
     if before is None:
-        return Absent()  # nothing is registered before that is remembered
-    found = seen(client, call, before.at)
-    runs = found.get("taskDefinition", "") if found else ""
-    ours = registered(client, asked.service, call.key)
-    if found and runs not in ours and key_of_definition(client, runs) == call.key:
-        ours = [runs, *ours]
-    if found and runs not in ours and key_of_service(found) == call.key:
+        return Absent()  # the before-image is recorded before any write
+    service = seen(client, call, before.at)
+    running_arn = service.get("taskDefinition", "") if service else ""
+    own_arns = registered(client, request.service, call.key)
+    if service and running_arn not in own_arns and key_of_definition(client, running_arn) == call.key:
+        own_arns = [running_arn, *own_arns]
+    if service and running_arn not in own_arns and key_of_service(service) == call.key:
         return Unknown(
-            why=f"the service {asked.service!r} was made by this call and deployed by somebody since"
+            why=f"the service {request.service!r} was created by this step but has been redeployed"
         )
-    if runs not in ours:
-        if ours:
-            _take_back(client, call, found, before.previous)
+    if running_arn not in own_arns:
+        if own_arns:
+            _take_back(client, call, service, before.previous)
         return Absent()
     try:
-        since = began(found) if found else time.time()
-        wait_until_deployed(client, asked, runs, instead=[before.previous], since=since)
+        since = began(service) if service else time.time()
+        wait_until_deployed(client, request, running_arn, stale_arns=[before.previous], since=since)
     except Unhealthy as error:
-        raise _after(client, call, before, error, runs) from error
+        raise _after(client, call, before, error, running_arn) from error
     return Applied(
-        result=DeployedService(service=asked.service, task_definition=runs, previous=before.previous)
+        result=DeployedService(service=request.service, task_definition=running_arn, previous=before.previous)
     )
 
 
 DEPLOY_SERVICE = Tool(
     name="ecs.deploy",
     description=(
-        "Deploy an image as a service on Amazon ECS and wait until it is healthy; the undo deploys what ran before, "
-        "or deletes the service if there was none."
+        "Deploy an image as an Amazon ECS service and wait until it is healthy. The undo redeploys the previous "
+        "revision, or deletes the service if it was new."
     ),
     forward=deploy_service,
     compensate=restore_service,
@@ -197,19 +164,15 @@ DEPLOY_SERVICE = Tool(
 )
 
 
-def _restorable(client: "ECSClient", asked: DeployService, runs: str) -> "TaskDefinitionTypeDef":
-    """What the service runs.
-
-    Raises:
-        Refused: It was retired, so that ECS would not deploy it again.
-    """
-    found = definition_of(client, runs)
-    if found is None or found.get("status") != "ACTIVE":
+def _restorable(client: "ECSClient", request: DeployService, running_arn: str) -> "TaskDefinitionTypeDef":
+    """Return the running task definition. Raise `Refused` if it is deregistered and cannot be redeployed."""
+    definition = definition_of(client, running_arn)
+    if definition is None or definition.get("status") != "ACTIVE":
         raise Refused(
-            f"the service {asked.service!r} runs {runs}, which was retired, so that it could not be deployed again and "
-            "the step could not be undone. Nothing was done. Deploy a revision that is ACTIVE by hand first"
+            f"the service {request.service!r} runs {running_arn}, which is deregistered, so an undo could not redeploy "
+            "it. Nothing was changed. Manually deploy an ACTIVE revision first"
         )
-    return found
+    return definition
 
 
 def _after(
@@ -221,70 +184,72 @@ def _after(
     *,
     asked_for: bool = True,
 ) -> Exception:
-    """The error to raise; what ECS was not asked to deploy, or refused to, is only retired."""
+    """Roll back and return the error to raise. If the rollout never started, only deregister the definition."""
 
-    def take_back() -> None:
+    def roll_back() -> None:
         if asked_for:
-            found = seen(client, call, before.at)  # which one answer may not show, although another has
-            _take_back(client, call, found, before.previous, definition)
+            service = seen(client, call, before.at)  # a read can be stale even after a fresh one
+            _take_back(client, call, service, before.previous, definition)
         else:
             _retire(client, call, definition)
 
-    now = "What ran before runs again" if asked_for else "What ran before runs"
-    return failed(f"the deployment of {call.request.service!r}", error, proves, take_back, now=now)
+    restored_message = "The previous state was restored" if asked_for else "The service is unchanged"
+    return failed(
+        f"the deployment of {call.request.service!r}",
+        error,
+        proves,
+        roll_back,
+        restored_message=restored_message,
+    )
 
 
 def _take_back(
     client: "ECSClient",
     call: Call[DeployService],
-    found: "ServiceTypeDef | None",
+    service: "ServiceTypeDef | None",
     previous: str | None,
     definition: str | None = None,
 ) -> None:
-    """Let the service be as it was, then retire our task definitions.
-
-    Args:
-        client: The client.
-        call: The call.
-        found: The service as `seen` has it.
-        previous: The task definition that it ran before; None is no service.
-        definition: The one that it was to run.
+    """Redeploy `previous`, or delete the service if the call created it, then deregister the call's definitions.
 
     Raises:
-        StillRollingOut: What was asked for is not complete yet; to be called again.
+        StillRollingOut: The rollback is still in progress. Retryable.
     """
-    asked = call.request
-    ours = {*registered(client, asked.service, call.key), *filter(None, [definition])}
-    runs = found.get("taskDefinition") if found else None
-    if previous and (runs in ours or runs == previous):
-        # Also where ECS shows it already: that may be what was there before the step.
-        update(client, asked, previous)
-        wait_until_deployed(client, asked, previous, instead=ours, since=time.time())
-    elif found and key_of_service(found) == call.key:
-        if found.get("status") == "ACTIVE":
+    request = call.request
+    own_arns = {*registered(client, request.service, call.key), *filter(None, [definition])}
+    running_arn = service.get("taskDefinition") if service else None
+    if previous and (running_arn in own_arns or running_arn == previous):
+        # Update even if ECS already reports `previous`, because that read may predate the step.
+        update(client, request, previous)
+        wait_until_deployed(client, request, previous, stale_arns=own_arns, since=time.time())
+    elif service and key_of_service(service) == call.key:
+        if service.get("status") == "ACTIVE":
             enough_time()
-            client.delete_service(cluster=asked.cluster, service=asked.service, force=True)
-        wait_until_gone(client, asked.cluster, asked.service)
+            client.delete_service(cluster=request.cluster, service=request.service, force=True)
+        wait_until_gone(client, request.cluster, request.service)
     _retire(client, call, definition)
 
 
 def _retire(client: "ECSClient", call: Call[DeployService], definition: str | None) -> None:
-    for each in {*registered(client, call.request.service, call.key), *filter(None, [definition])}:
+    for arn in {*registered(client, call.request.service, call.key), *filter(None, [definition])}:
         enough_time()
-        client.deregister_task_definition(taskDefinition=each)
+        client.deregister_task_definition(taskDefinition=arn)
 
 
 def _refuse_if_changed(
-    client: "ECSClient", found: "ServiceTypeDef", call: Call[DeployService], made: DeployedService
+    client: "ECSClient", service: "ServiceTypeDef", call: Call[DeployService], result: DeployedService
 ) -> None:
-    runs, shown = found.get("taskDefinition"), f"the service {made.service!r}"
-    if runs not in (made.task_definition, made.previous):
-        raise Conflict(f"{shown} was deployed by somebody since and runs {runs}; it was left running")
-    if made.previous and not is_active(client, made.previous):
+    running_arn, subject = service.get("taskDefinition"), f"the service {result.service!r}"
+    if running_arn not in (result.task_definition, result.previous):
+        raise Conflict(f"{subject} has been redeployed and now runs {running_arn}. Nothing was changed")
+    if result.previous and not is_active(client, result.previous):
         raise Conflict(
-            f"{made.previous}, which {shown} ran before, was retired since; the new one was left running"
+            f"{result.previous}, the previous revision of {subject}, has been deregistered. The new revision is still "
+            "running"
         )
-    if made.previous is None and key_of_service(found) != call.key:
-        raise Conflict(f"{shown} is not the one that this step made; it was left running")
-    if made.previous is None and found.get("desiredCount") not in (call.request.tasks, 0):
-        raise Conflict(f"{shown} was scaled to {found.get('desiredCount')} tasks since; it was left running")
+    if result.previous is None and key_of_service(service) != call.key:
+        raise Conflict(f"{subject} was not created by this step. Nothing was changed")
+    if result.previous is None and service.get("desiredCount") not in (call.request.tasks, 0):
+        raise Conflict(
+            f"{subject} has been scaled to {service.get('desiredCount')} tasks. Nothing was changed"
+        )

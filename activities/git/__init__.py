@@ -1,4 +1,4 @@
-"""The tools for git remotes: branches."""
+"""Tools for branches on git remotes."""
 
 from activities.git.branch import (
     CREATE_BRANCH,

@@ -1,4 +1,4 @@
-"""Runs git independently of its user's configuration, for a limited time, leaving no process behind."""
+"""Runs git with a timeout, isolated from user configuration, without leaving child processes behind."""
 
 import functools
 import os
@@ -15,71 +15,64 @@ from rescind.evidence import Refused
 
 _LEASH = Path(__file__).with_name("_watchdog.py")
 _BACKSTOP = 3.0
-"""Seconds after which a leash that did not end by itself is killed."""
+"""Extra time after the timeout before the watchdog itself is killed."""
 
 _KEPT = frozenset(
     {"GIT_SSH", "GIT_SSH_COMMAND", "GIT_SSH_VARIANT", "GIT_ASKPASS", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"}
 )
-"""What a real remote may need of git's environment: how to reach it, and who vouches for it.
-
-Beside these, ssh has its own files and agent, curl ~/.netrc and the proxies' variables, as always.
-"""
+"""Transport and TLS settings. SSH's files and agent, ~/.netrc and proxy variables also still apply."""
 
 _OLDEST = (2, 32)
-"""The first git that can be told to read no configuration of its user (GIT_CONFIG_GLOBAL)."""
+"""The first version that supports GIT_CONFIG_GLOBAL, which is used to ignore user configuration."""
 
 _PASSWORD = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 
 
 class GitFailed(Exception):
-    """Git ended with an error, or was ended because its time was up.
+    """Git failed or timed out.
 
     Args:
-        command: The git command.
-        code: Its exit code; negative when it was ended by a signal.
-        output: Its standard output.
-        said: What it wrote to standard error, without addresses and passwords.
+        command: The git subcommand.
+        code: Exit code, negative if git was killed by a signal.
+        output: Standard output.
+        stderr: Standard error, with URLs and passwords redacted.
     """
 
-    def __init__(self, command: str, code: int, output: str, said: str) -> None:
-        how = "was ended because its time was up" if code < 0 else f"failed with exit code {code}"
-        super().__init__(f"git {command} {how}: {said or 'it said nothing'}")
+    def __init__(self, command: str, code: int, output: str, stderr: str) -> None:
+        outcome = "timed out" if code < 0 else f"failed with exit code {code}"
+        super().__init__(f"git {command} {outcome}: {stderr or 'no error output'}")
         self.code = code
         self.output = output
-        self.said = said
+        self.said = stderr
 
 
 @dataclass(frozen=True, slots=True)
 class GitProcess:
-    """How git is run for one repository and one remote, called `origin`.
+    """Runs git for one repository with one remote, `origin`.
 
     Attributes:
-        directory: The bare repository; it need not exist for commands that only ask the remote.
+        directory: The bare repository. It need not exist for commands that only query the remote.
         url: The remote's URL or path.
-        alias: The name under which error messages speak of it.
+        alias: The remote's name in error messages.
     """
 
     directory: Path
     url: str
     alias: str
 
-    def run(self, *words: str, seconds: float) -> str:
-        """What git says on standard output.
-
-        Args:
-            words: The command and its arguments.
-            seconds: After these, and when this process dies, git and all its children are ended.
+    def run(self, *args: str, seconds: float) -> str:
+        """Run git and return its output. Git and its children are killed after `seconds` or if this process dies.
 
         Raises:
-            GitFailed: Git ended with an error, or was ended.
-            Refused: There is no git, or it is too old.
+            GitFailed: Git failed or timed out.
+            Refused: Git is missing or too old.
         """
-        command = [sys.executable, "-I", "-S", str(_LEASH), f"{seconds:.3f}", _program(), *words]
-        held, lifeline = os.pipe()
+        command = [sys.executable, "-I", "-S", str(_LEASH), f"{seconds:.3f}", _program(), *args]
+        read_fd, write_fd = os.pipe()
         try:
-            process = subprocess.Popen(  # noqa: S603  (git, with words that the tool has validated)
+            process = subprocess.Popen(  # noqa: S603  (the tool has validated the arguments)
                 command,
-                stdin=held,
+                stdin=read_fd,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 start_new_session=True,
@@ -87,22 +80,24 @@ class GitProcess:
                 text=True,
                 errors="replace",
             )
-            os.close(held)
-            output, said = _ended(process, seconds + _BACKSTOP)
+            os.close(read_fd)
+            output, stderr = _ended(process, seconds + _BACKSTOP)
         finally:
-            os.close(lifeline)
+            os.close(write_fd)
         if process.returncode:
-            raise GitFailed(words[0], process.returncode, output, self._without_address(said))
+            raise GitFailed(args[0], process.returncode, output, self._without_address(stderr))
         return output
 
     def _environment(self) -> dict[str, str]:
-        kept = {name: value for name, value in os.environ.items() if _is_harmless(name)}
+        inherited = {name: value for name, value in os.environ.items() if _is_harmless(name)}
         settings = {"remote.origin.url": self.url, "maintenance.auto": "false", "gc.auto": "0"}
         ssh = (
-            {} if kept.keys() & {"GIT_SSH", "GIT_SSH_COMMAND"} else {"GIT_SSH_COMMAND": "ssh -oBatchMode=yes"}
+            {}
+            if inherited.keys() & {"GIT_SSH", "GIT_SSH_COMMAND"}
+            else {"GIT_SSH_COMMAND": "ssh -oBatchMode=yes"}
         )
         return (
-            kept
+            inherited
             | ssh
             | {
                 "GIT_DIR": str(self.directory),
@@ -114,9 +109,9 @@ class GitProcess:
             | _as_variables(settings)
         )
 
-    def _without_address(self, said: str) -> str:
-        named = said.replace(self.url, self.alias)
-        return "; ".join(line.strip() for line in _PASSWORD.sub("***", named).splitlines() if line.strip())
+    def _without_address(self, stderr: str) -> str:
+        redacted = stderr.replace(self.url, self.alias)
+        return "; ".join(line.strip() for line in _PASSWORD.sub("***", redacted).splitlines() if line.strip())
 
 
 def _is_harmless(name: str) -> bool:
@@ -124,7 +119,7 @@ def _is_harmless(name: str) -> bool:
 
 
 def _as_variables(settings: Mapping[str, str]) -> dict[str, str]:
-    """The settings for this git alone: git takes them away from the servers and hooks that it starts."""
+    """Encode config as environment variables, which git does not pass on to the servers and hooks it starts."""
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (key, value) in enumerate(settings.items()):
         variables |= {f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value}
@@ -146,14 +141,14 @@ def _program() -> str:
 
 @functools.cache
 def _checked(program: str | None) -> str:
-    """The program if it is usable; the answer of one that is there is remembered."""
+    """Return `program` if it is a supported git version. Only success is cached."""
     if program is None:
         raise Refused("git is not installed on this worker. Nothing was sent. Install git 2.32 or newer")
-    told = subprocess.run([program, "version"], capture_output=True, text=True, check=True)  # noqa: S603  (found above)
-    version = re.search(r"(\d+)\.(\d+)", told.stdout)
+    result = subprocess.run([program, "version"], capture_output=True, text=True, check=True)  # noqa: S603  (git from PATH)
+    version = re.search(r"(\d+)\.(\d+)", result.stdout)
     if version is None or tuple(map(int, version.groups())) < _OLDEST:
         raise Refused(
-            f"this worker has {told.stdout.strip()}, which would read its user's configuration. Nothing was "
+            f"this worker has {result.stdout.strip()}, which cannot be isolated from user configuration. Nothing was "
             "sent. Install git 2.32 or newer"
         )
     return program

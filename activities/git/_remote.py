@@ -1,4 +1,4 @@
-"""A git remote as the branch tool sees it: refs to read, a commit to fetch, and updates that are all or nothing."""
+"""Git remote operations: read refs, fetch a commit and push atomically."""
 
 import hashlib
 import re
@@ -18,27 +18,26 @@ _FINAL = re.compile(
     r"|Authentication failed|[Pp]ermission denied|[Aa]ccess denied|could not read (Username|Password)"
     r"|returned error: 40[0134]|unsupported protocol|transport '.*' not allowed|Host key verification failed"
 )
-"""What a remote that will say the same the next time writes."""
 
 _NEVER_REACHED = re.compile(
     r"^(fatal: unable to (connect to|look up) |ssh: (connect to host|Could not resolve hostname) "
     r"|fatal: unable to access .*: (Failed to connect|Couldn't connect|Could not resolve))",
     re.MULTILINE,
 )
-"""Lines of git and ssh themselves, never of the remote, which are written before anything was sent to it."""
+"""Messages that git and ssh, never the remote, print before anything has been sent."""
 
 _MAY_PASS_LATER = re.compile(r"stale info|atomic|lock|failed to update ref|unpacker|already exists")
 _REPORT = re.compile(r"^([ +*=!-])\t[^\t]*:([^\t]+)\t(.*)$", re.MULTILINE)
 _RESERVE = 0.5
-"""Seconds of the attempt that are kept for what comes after git."""
+"""Time reserved for the rest of the attempt after git exits."""
 
 _SHORTEST_PUSH = 2.0
-"""A push that could not have this many seconds is not begun, since being cut off it would prove nothing."""
+"""A push starts only with this much time left, because an interrupted push has an unknown outcome."""
 
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """A ref, the object that it has to point at now, and the one it is to point at; None is no ref."""
+    """A compare-and-swap of one ref. None means that the ref does not exist."""
 
     ref: str
     old: str | None
@@ -46,93 +45,85 @@ class Update:
 
 
 class GitRemote:
-    """One remote, with a temporary repository of no content to work from; made by `git_remote`."""
+    """A remote and an empty temporary repository to work from. Created by `open_git_remote`."""
 
     def __init__(self, process: GitProcess) -> None:
         self._git = process
 
     def refs(self, *names: str) -> dict[str, str]:
-        """What these refs point at now, without those that do not exist; `name^{}` peels an annotated tag.
+        """Return the object IDs of the refs that exist. `name^{}` peels an annotated tag.
 
         Raises:
             GitFailed: The remote could not be read.
         """
-        listed = self._run("ls-remote", "--quiet", "origin", *names).splitlines()
-        found = {name: oid for oid, _, name in (line.partition("\t") for line in listed)}
-        return {name: found[name] for name in names if name in found}
+        lines = self._run("ls-remote", "--quiet", "origin", *names).splitlines()
+        oids = {name: oid for oid, _, name in (line.partition("\t") for line in lines)}
+        return {name: oids[name] for name in names if name in oids}
 
-    def fetch(self, ref: str, length: int) -> str:
-        """The commit that this ref leads to; nothing else of the history is fetched where the remote can do that.
+    def fetch(self, ref: str, oid_length: int) -> str:
+        """Fetch the ref's commit, without history if the remote supports that, and return its ID.
 
-        Args:
-            ref: The full name of the ref.
-            length: The length of the remote's object names, which tells how they are hashed.
+        `ref` is a full ref name. `oid_length`, the length of the remote's object IDs, selects the hash algorithm.
         """
-        self._begin(length)
+        self._begin(oid_length)
         options = ("--quiet", "--depth=1", "--filter=tree:0", "--no-tags", "--no-write-fetch-head")
         self._run("fetch", *options, "origin", f"+{ref}:refs/rescind/base")
         return self._run("rev-parse", "--verify", "refs/rescind/base^{commit}").strip()
 
     def write_tag(self, content: bytes) -> str:
-        """Write a tag object into the temporary repository and return its name."""
-        draft = self._git.directory / "tag"
-        draft.write_bytes(content)
-        return self._run("hash-object", "-t", "tag", "-w", str(draft)).strip()
+        """Write a tag object to the temporary repository and return its ID."""
+        tag_file = self._git.directory / "tag"
+        tag_file.write_bytes(content)
+        return self._run("hash-object", "-t", "tag", "-w", str(tag_file)).strip()
 
     def push(self, *updates: Update) -> frozenset[str]:
-        """Update all these refs or none, each only if it still is as it has to be.
+        """Update the refs atomically, provided that each still has its expected value.
 
         Returns:
-            The refs that were as wanted already, and which git therefore left out, unlooked-at by the remote.
+            The refs that were already up to date. Git omits them from the push, so the remote did not check them.
 
         Raises:
-            NothingHappened: No ref was updated; another attempt may succeed.
-            Refused: No ref was updated, and none will be.
-            GitFailed: It is not known whether they were updated.
+            NothingHappened: No ref was updated, and a retry may succeed.
+            Refused: No ref was updated, and the failure is permanent.
+            GitFailed: The outcome is unknown.
         """
         if time_left() < _SHORTEST_PUSH:
-            raise NothingHappened("reading the remote took all the time of this attempt. Nothing was pushed")
+            raise NothingHappened(
+                "too little of the attempt's time remained after reading the remote. Nothing was pushed"
+            )
         leases = [f"--force-with-lease={update.ref}:{update.old or ''}" for update in updates]
         specs = [f"{update.new or ''}:{update.ref}" for update in updates]
         self._begin(len(updates[0].new or updates[0].old or ""))
         try:
-            said = self._run("push", "--porcelain", "--no-verify", "--atomic", *leases, "origin", *specs)
+            output = self._run("push", "--porcelain", "--no-verify", "--atomic", *leases, "origin", *specs)
         except GitFailed as error:
             _raise_if_nothing_happened(error, {update.ref for update in updates})
             raise
-        return frozenset(ref for flag, ref, _ in _REPORT.findall(said) if flag == "=")
+        return frozenset(ref for flag, ref, _ in _REPORT.findall(output) if flag == "=")
 
     def withdraw(self, *updates: Update) -> None:
-        """Take a push back. When that fails, whatever the reason, the push stands, and the error says only that.
-
-        Raises:
-            Unproven: The push may still stand.
-        """
+        """Revert an earlier push. Any failure raises `Unproven`, because that push may still be in effect."""
         try:
             self.push(*updates)
         except (NothingHappened, Refused, GitFailed) as error:
             refs = ", ".join(update.ref for update in updates)
             raise Unproven(
-                f"{refs} was pushed and could not be taken back: {error}. Delete it by hand"
+                f"{refs} was pushed and could not be reverted: {error}. Delete it manually"
             ) from error
 
-    def _begin(self, length: int) -> None:
-        """Make the temporary repository, once, with object names of this length."""
+    def _begin(self, oid_length: int) -> None:
+        """Create the temporary repository, if needed, with the matching object format."""
         if not self._git.directory.exists():
-            hashing = "sha256" if length == hashlib.sha256().digest_size * 2 else "sha1"
-            self._run("init", "--quiet", "--bare", "--template=", f"--object-format={hashing}")
+            object_format = "sha256" if oid_length == hashlib.sha256().digest_size * 2 else "sha1"
+            self._run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
 
-    def _run(self, *words: str) -> str:
-        return self._git.run(*words, seconds=max(0.1, time_left() - _RESERVE))
+    def _run(self, *args: str) -> str:
+        return self._git.run(*args, seconds=max(0.1, time_left() - _RESERVE))
 
 
 @contextmanager
 def git_remote(alias: str) -> Generator[GitRemote, None, None]:
-    """The remote that the worker knows under this name.
-
-    Raises:
-        Refused: The worker knows no such remote, or has no usable git.
-    """
+    """Open the remote configured as `alias`. Raise `Refused` if it is unknown or git is unusable."""
     url = settings().git_remote(alias)
     with tempfile.TemporaryDirectory(prefix="rescind-git-") as directory:
         yield GitRemote(GitProcess(Path(directory) / "bare", url, f"the remote {alias!r}"))
@@ -140,7 +131,7 @@ def git_remote(alias: str) -> Generator[GitRemote, None, None]:
 
 @contextmanager
 def before_pushing() -> Generator[None, None, None]:
-    """While the remote is only read, no failure can have changed it."""
+    """Classify git failures in a read-only block as having had no effect."""
     try:
         yield
     except GitFailed as error:
@@ -148,24 +139,24 @@ def before_pushing() -> Generator[None, None, None]:
         raise (Refused if _FINAL.search(error.said) else NothingHappened)(message) from error
 
 
-def object_name(kind: str, content: bytes, length: int) -> str:
-    """The name that git gives an object of this kind and content, in hexadecimal digits of this number."""
+def object_name(kind: str, content: bytes, oid_length: int) -> str:
+    """Return the git object ID for the content, using the hash that has `oid_length` hex digits."""
     hashed = b"%s %d\0%s" % (kind.encode(), len(content), content)
-    algorithm = hashlib.sha256 if length == hashlib.sha256().digest_size * 2 else hashlib.sha1
+    algorithm = hashlib.sha256 if oid_length == hashlib.sha256().digest_size * 2 else hashlib.sha1
     return algorithm(hashed).hexdigest()
 
 
 def _raise_if_nothing_happened(error: GitFailed, refs: set[str]) -> None:
     if "does not support --atomic" in error.said:
         raise Refused(
-            "the remote can't update two refs at once (git push --atomic), so a branch on it could not be proven to "
-            "be ours. Nothing was pushed. Set receive.advertiseAtomic there, or use a remote that can"
+            "the remote does not support git push --atomic, which is needed to record which step created the branch. "
+            "Nothing was pushed. Enable receive.advertiseAtomic on the remote, or use another one"
         ) from error
     if _NEVER_REACHED.search(error.said):
         raise NothingHappened(f"{error}. Nothing was pushed") from error
     reports = {ref: reason for flag, ref, reason in _REPORT.findall(error.output) if flag == "!"}
     if set(reports) != refs or not all("rejected]" in reason for reason in reports.values()):
         return
-    final = [reason for reason in reports.values() if not _MAY_PASS_LATER.search(reason)]
+    permanent = [reason for reason in reports.values() if not _MAY_PASS_LATER.search(reason)]
     message = f"the remote rejected the push: {'; '.join(sorted({*reports.values()}))}. No ref was updated"
-    raise (Refused if final else NothingHappened)(f"{message} ({error.said})") from error
+    raise (Refused if permanent else NothingHappened)(f"{message} ({error.said})") from error

@@ -1,8 +1,7 @@
-"""Runs one program until it ends, its time is up, or whoever started it is gone; then ends its whole group.
+"""Runs a program and kills its process group on timeout or when the parent exits.
 
-A push that outlives its worker could land after everybody has concluded that it never will. This runs
-as a program of its own, leader of its process group, with a pipe as standard input that closes with
-the worker; it imports nothing that is slow.
+A push that outlives its worker could take effect after the step was recorded as not applied. This script leads its own
+process group, and its standard input is a pipe that closes when the worker dies. It avoids slow imports.
 """
 
 import os
@@ -13,20 +12,20 @@ import time
 from types import FrameType
 
 _GRACE = 1.0
-"""Seconds at most between SIGTERM, at which git removes its lock files, and SIGKILL."""
+"""Maximum delay between SIGTERM, on which git removes its lock files, and SIGKILL."""
 
 _TIDYING = 0.1
-"""Seconds that the program's children have after it has ended."""
+"""Time that the program's children get after it exits."""
 
 
 def main() -> None:
-    """Exits with the program's code, or is killed with its group; arguments: seconds, program, its arguments."""
-    ends = time.monotonic() + float(sys.argv[1])
+    """Run `SECONDS PROGRAM [ARG ...]` and exit with the program's code, unless the group is killed first."""
+    deadline = time.monotonic() + float(sys.argv[1])
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGCHLD, _woken)
-    woken, wake = os.pipe()
-    os.set_blocking(wake, False)
-    signal.set_wakeup_fd(wake)
+    wakeup_read, wakeup_write = os.pipe()
+    os.set_blocking(wakeup_write, False)
+    signal.set_wakeup_fd(wakeup_write)
     child = os.posix_spawnp(
         sys.argv[2],
         sys.argv[2:],
@@ -34,26 +33,26 @@ def main() -> None:
         file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)],
         setsigdef=[signal.SIGTERM],
     )
-    code = _code_of(child, ends, [0, woken])
+    code = _code_of(child, deadline, [0, wakeup_read])
     if code is None:
         os.killpg(0, signal.SIGTERM)
-        _code_of(child, time.monotonic() + _GRACE, [woken])
+        _code_of(child, time.monotonic() + _GRACE, [wakeup_read])
         time.sleep(_TIDYING)
         os.killpg(0, signal.SIGKILL)
     sys.exit(code)
 
 
 def _woken(_number: int, _frame: FrameType | None) -> None:
-    """Nothing; but without a handler SIGCHLD would not be written to the wakeup pipe."""
+    """Do nothing. SIGCHLD reaches the wakeup pipe only if it has a handler."""
 
 
-def _code_of(child: int, ends: float, watched: list[int]) -> int | None:
-    """The child's exit code; None when the time is up, or standard input has been closed."""
+def _code_of(child: int, deadline: float, watched_fds: list[int]) -> int | None:
+    """Return the child's exit code, or None if the deadline passes or standard input closes."""
     while True:
-        ended, status = os.waitpid(child, os.WNOHANG)
-        if ended:
+        exited_pid, status = os.waitpid(child, os.WNOHANG)
+        if exited_pid:
             return _exit_code(status)
-        ready, _, _ = select.select(watched, [], [], max(0.0, ends - time.monotonic()))
+        ready, _, _ = select.select(watched_fds, [], [], max(0.0, deadline - time.monotonic()))
         if not ready or 0 in ready:
             return None
         os.read(ready[0], 1024)

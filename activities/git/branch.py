@@ -1,4 +1,4 @@
-"""Git branches on any remote, through the git command line."""
+"""Tool that creates a branch on a git remote, using the git command line."""
 
 import re
 from datetime import timedelta
@@ -25,14 +25,14 @@ from rescind import (
 from rescind.evidence import Conflict, Refused, Unproven
 
 _IMPOSSIBLE = re.compile(r"[\x00-\x20\x7f~^:?*\[\\]|\.\.|@\{|//|^/|/$|\.$|(^|/)\.|\.lock(/|$)|^-|^HEAD$|^@$")
-"""What `git check-ref-format` and `git branch` refuse in the name of a branch."""
+"""Matches what `git check-ref-format` and `git branch` reject in a branch name."""
 
 
 def _ref_name(name: str) -> str:
-    found = _IMPOSSIBLE.search(name)
-    if found:
+    match = _IMPOSSIBLE.search(name)
+    if match:
         raise ValueError(
-            f"git allows no branch of the name {name!r}, because of {found.group() or 'its form'!r}"
+            f"{name!r} is not a valid git branch name because of {match.group() or 'its form'!r}"
         )
     return name
 
@@ -44,9 +44,9 @@ class CreateBranch(Request):
     """Create a branch.
 
     Attributes:
-        remote: The name under which the worker knows the remote.
-        branch: The branch's name; a branch that exists is never taken over.
-        from_ref: The branch, tag, or full name of a ref that it starts from.
+        remote: Alias of a remote configured on the worker.
+        branch: Branch name. The branch must not exist yet.
+        from_ref: Branch, tag or full ref name to start from.
     """
 
     remote: str
@@ -55,7 +55,7 @@ class CreateBranch(Request):
 
 
 class Branch(Result):
-    """A branch that was created, and the commit that it was created at."""
+    """The created branch and its initial commit."""
 
     remote: str
     branch: str
@@ -63,7 +63,7 @@ class Branch(Result):
 
 
 class NoBranch(BaseModel):
-    """The before-image: there was no such branch when this commit was about to become one."""
+    """Before-image: the branch did not exist. `commit` is its intended starting point."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -72,74 +72,76 @@ class NoBranch(BaseModel):
 
 @activity.defn(no_thread_cancel_exception=True)
 def create_branch(call: Call[CreateBranch]) -> Branch:
-    """Create the branch and, in the same atomic push, the marker that proves that this call did.
+    """Atomically push the branch and a marker ref that records which call created it.
 
     Raises:
-        Refused: There is such a branch, there is no such `from_ref`, or the remote does not want it.
-        NothingHappened: The remote could not be read, or a ref moved meanwhile.
-        GitFailed: It is not known whether the branch was created.
+        Refused: The branch exists, `from_ref` does not exist, or the remote rejected the push.
+        NothingHappened: The remote could not be read, or a ref moved concurrently.
+        GitFailed: The outcome is unknown.
     """
-    wanted, branch, marker = call.request, _branch_ref(call), _marker_ref(call)
-    with git_remote(wanted.remote) as remote:
+    request, branch, marker = call.request, _branch_ref(call), _marker_ref(call)
+    with git_remote(request.remote) as remote:
         with before_pushing():
-            refs = remote.refs(branch, marker, f"{marker}^{{}}", *_sources(wanted.from_ref))
-            made = _made(call, refs)
-            if made and branch in refs:
-                return made
+            refs = remote.refs(branch, marker, f"{marker}^{{}}", *_sources(request.from_ref))
+            result = _made(call, refs)
+            if result and branch in refs:
+                return result
             _refuse_unless_free(call, refs)
-            source = _source(wanted, refs)
+            source = _source(request, refs)
             commit = remote.fetch(source, len(refs[source]))
             tag = remote.write_tag(_marker(call, commit))
         remember_blocking(NoBranch(commit=commit))
-        # The marker goes first: a server that is killed between two refs then leaves no unmarked branch.
-        there = remote.push(Update(marker, None, tag), Update(branch, None, commit))
-        if branch in there and marker not in there:
+        # Push the marker first, so that a server crash between the refs cannot leave an unmarked branch.
+        up_to_date = remote.push(Update(marker, None, tag), Update(branch, None, commit))
+        if branch in up_to_date and marker not in up_to_date:
             remote.withdraw(Update(marker, tag, None))
-            raise Refused(f"{_named(call)} was created by someone else meanwhile. Nothing of ours is left")
-    return Branch(remote=wanted.remote, branch=wanted.branch, commit=commit)
+            raise Refused(
+                f"{_named(call)} was created concurrently by another client. This step left no changes"
+            )
+    return Branch(remote=request.remote, branch=request.branch, commit=commit)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def delete_branch(receipt: Receipt[CreateBranch, Branch]) -> Restoration:
-    """Delete the branch and its marker in one atomic push, if the branch is ours and still where it was created.
+    """Atomically delete the branch and its marker.
 
     Raises:
-        Conflict: The branch has moved, or is not proven to be ours. Nothing was deleted.
+        Conflict: The branch has moved, or its marker does not match this call. Nothing was deleted.
     """
-    call, made = receipt.call, receipt.result
+    call, result = receipt.call, receipt.result
     branch, marker = _branch_ref(call), _marker_ref(call)
-    tag = object_name("tag", _marker(call, made.commit), len(made.commit))
+    tag = object_name("tag", _marker(call, result.commit), len(result.commit))
     with git_remote(call.request.remote) as remote:
         refs = remote.refs(branch, marker)
         if branch not in refs and marker not in refs:
-            return Restoration.nothing(f"{_named(call)} and its marker are gone already")
+            return Restoration.nothing(f"{_named(call)} and its marker were already deleted")
         if refs.get(marker) != tag:
             raise Conflict(
-                f"{_named(call)} is not proven to be the one that this step created: its marker {marker} is "
-                f"{refs.get(marker, 'missing')}. Nothing was deleted. Delete the branch by hand if it is yours"
+                f"cannot verify that this step created {_named(call)}: its marker {marker} is "
+                f"{refs.get(marker, 'missing')}. Nothing was deleted. Delete the branch manually if it is yours"
             )
         if branch not in refs:
             remote.push(Update(marker, tag, None))
-            return Restoration.nothing(f"{_named(call)} had been deleted already; its marker is removed")
-        if refs[branch] != made.commit:
+            return Restoration.nothing(f"{_named(call)} was already deleted; its marker has been removed")
+        if refs[branch] != result.commit:
             raise Conflict(
-                f"{_named(call)} was created at {made.commit} and is at {refs[branch]} now: someone has pushed to "
-                "it. Nothing was deleted. Keep the branch, or delete it by hand"
+                f"{_named(call)} has moved from {result.commit} to {refs[branch]} since this step created it. Nothing "
+                "was deleted. Keep the branch or delete it manually"
             )
-        # The marker goes last, for the same reason.
+        # Delete the marker last, so that a server crash cannot leave an unmarked branch.
         try:
-            remote.push(Update(branch, made.commit, None), Update(marker, tag, None))
+            remote.push(Update(branch, result.commit, None), Update(marker, tag, None))
         except Refused as error:
             raise Refused(
-                f"{error}. Hosts can protect branches from being deleted by git: then delete {_named(call)} and its "
-                f"marker {marker} on the host's own pages"
+                f"{error}. If the branch is protected, delete {_named(call)} and its marker {marker} in the git host's "
+                "web interface"
             ) from error
     return Restoration.exact()
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
-    """Ask the remote whether this call created the branch; believed absent only with neither branch nor marker.
+    """Look up whether this call created the branch, using its marker ref.
 
     Raises:
         GitFailed: The remote could not be read.
@@ -147,17 +149,22 @@ def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
     branch, marker = _branch_ref(call), _marker_ref(call)
     with git_remote(call.request.remote) as remote:
         refs = remote.refs(branch, marker, f"{marker}^{{}}")
-    made = _made(call, refs)
-    if made and branch in refs:
-        return Applied(result=made)
+    result = _made(call, refs)
+    if result and branch in refs:
+        return Applied(result=result)
     if marker in refs:
         return Unknown(
-            why=f"{marker} says that {_named(call)} was created, and it does not fit what is there now"
+            why=(
+                f"the marker {marker} records that {_named(call)} was created, but it does not match the remote's "
+                "current refs"
+            )
         )
     if branch in refs and remembered(NoBranch):
         return Unknown(
-            why=f"{_named(call)} came into being during this step without our marker: it is another's, or its "
-            f"marker {marker} was deleted"
+            why=(
+                f"{_named(call)} appeared during this step without a marker: either another client created it or the "
+                f"marker {marker} was deleted"
+            )
         )
     return Absent()
 
@@ -165,8 +172,8 @@ def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
 CREATE_BRANCH = Tool(
     name="git.create_branch",
     description=(
-        "Create a branch on a git remote; the undo deletes it unless someone has pushed to it. Where the host protects "
-        "branches of that name from deletion, a person has to."
+        "Create a branch on a git remote. The undo deletes it unless it has new commits. An operator must delete it "
+        "if the host protects it from deletion."
     ),
     forward=create_branch,
     compensate=delete_branch,
@@ -176,8 +183,8 @@ CREATE_BRANCH = Tool(
     risk=Risk.LOW,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=10),
-    # GitHub Enterprise gives all pre-receive hooks of a push five seconds together, whether or not the client is
-    # still there (its page "About pre-receive hooks"); no other host was found to say how late a push may land.
+    # GitHub Enterprise allows a push's pre-receive hooks five seconds in total, even if the client disconnects ("About
+    # pre-receive hooks"). No documented limit was found for other hosts.
     late_for=timedelta(seconds=5),
 )
 
@@ -195,7 +202,7 @@ def _named(call: Call[CreateBranch]) -> str:
 
 
 def _marker(call: Call[CreateBranch], commit: str) -> bytes:
-    """A tag object that says which call made which branch at which commit; its name proves all three."""
+    """Return a tag object naming the call, branch and commit. Its hash is compared, so the text must not change."""
     return (
         f"object {commit}\ntype commit\ntag {call.key}\ntagger Rescind <rescind@localhost> 0 +0000\n\n"
         f"created {_branch_ref(call)}\n"
@@ -203,7 +210,7 @@ def _marker(call: Call[CreateBranch], commit: str) -> bytes:
 
 
 def _made(call: Call[CreateBranch], refs: dict[str, str]) -> Branch | None:
-    """The branch that the marker proves this call to have made; it may have moved since."""
+    """Return the branch as this call created it, or None without a valid marker. It may have moved since."""
     marker = _marker_ref(call)
     commit = refs.get(f"{marker}^{{}}")
     if commit is None or refs[marker] != object_name("tag", _marker(call, commit), len(commit)):
@@ -214,13 +221,13 @@ def _made(call: Call[CreateBranch], refs: dict[str, str]) -> Branch | None:
 def _refuse_unless_free(call: Call[CreateBranch], refs: dict[str, str]) -> None:
     if _marker_ref(call) in refs:
         raise Unproven(
-            f"{_marker_ref(call)} says that this step created {_named(call)}, and it does not fit what is there "
-            "now. This attempt changed nothing. Look at the remote, and delete the marker if it is of no use"
+            f"the marker {_marker_ref(call)} records that this step created {_named(call)}, but it does not match the "
+            "remote's current refs. This attempt changed nothing. Inspect the remote and delete the marker if it is "
+            "obsolete"
         )
     if _branch_ref(call) in refs:
         raise Refused(
-            f"{_named(call)} exists already, so it is not ours to create or to delete later. Nothing was changed. "
-            "Choose another name, or delete that branch first"
+            f"{_named(call)} already exists. Nothing was changed. Choose another name, or delete that branch first"
         )
 
 
@@ -230,11 +237,11 @@ def _sources(from_ref: str) -> list[str]:
     return [f"refs/heads/{from_ref}", f"refs/tags/{from_ref}"]
 
 
-def _source(wanted: CreateBranch, refs: dict[str, str]) -> str:
-    for ref in _sources(wanted.from_ref):
+def _source(request: CreateBranch, refs: dict[str, str]) -> str:
+    for ref in _sources(request.from_ref):
         if ref in refs:
             return ref
     raise Refused(
-        f"the remote {wanted.remote!r} has no branch or tag {wanted.from_ref!r} to start from. Nothing was changed. "
-        "Name one that it has"
+        f"the remote {request.remote!r} has no branch or tag {request.from_ref!r} to start from. Nothing was changed. "
+        "Set from_ref to an existing ref"
     )

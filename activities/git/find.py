@@ -1,4 +1,4 @@
-"""The tool that reads where a branch of a git remote is; it changes nothing."""
+"""Read-only tool that resolves a branch on a git remote."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rescind.evidence import Refused
 
 
 class FindBranch(Request):
-    """Read a branch of a remote that the worker knows by this alias."""
+    """Read a branch from the remote configured under the alias `remote`."""
 
     remote: str
     branch: RefName
@@ -29,24 +29,26 @@ class FoundBranch(Result):
 
 @activity.defn(no_thread_cancel_exception=True)
 def read_branch(call: Call[FindBranch]) -> FoundBranch:
-    """Ask the remote where the branch is.
+    """Return the branch's current commit.
 
     Raises:
-        Refused: There is no such branch, or the remote says for good that it can't be read.
-        NothingHappened: The remote could not be read now.
+        Refused: The branch does not exist, or the remote permanently rejected the read.
+        NothingHappened: The remote is temporarily unavailable.
     """
-    asked = call.request
-    ref = f"refs/heads/{asked.branch}"
-    with git_remote(asked.remote) as remote, before_pushing():
+    request = call.request
+    ref = f"refs/heads/{request.branch}"
+    with git_remote(request.remote) as remote, before_pushing():
         refs = remote.refs(ref)
     if ref not in refs:
-        raise Refused(f"the remote {asked.remote!r} has no branch {asked.branch!r}. Name one that it has")
-    return FoundBranch(changed=False, remote=asked.remote, branch=asked.branch, commit=refs[ref])
+        raise Refused(
+            f"the remote {request.remote!r} has no branch {request.branch!r}. Check the branch name"
+        )
+    return FoundBranch(changed=False, remote=request.remote, branch=request.branch, commit=refs[ref])
 
 
 FIND_BRANCH: Tool[FindBranch, FoundBranch] = Tool(
     name="git.find_branch",
-    description="Read which commit a branch of a git remote is at. It fails if there is no such branch.",
+    description="Read the current commit of a branch on a git remote. Fails if the branch does not exist.",
     forward=read_branch,
     read_only=True,
     timeout=timedelta(seconds=8),

@@ -1,4 +1,4 @@
-"""The tools for PostgreSQL: tables, columns and migrations."""
+"""PostgreSQL tools for tables, columns and migrations."""
 
 from activities.postgres.migration import MIGRATE, Migrate, Migration
 from activities.postgres.tables import (

@@ -1,4 +1,4 @@
-"""`down` of a migration, tried right after `up` and taken back again: what is different after both."""
+"""Runs a migration's `down` right after `up`, in a savepoint, to find what it fails to restore."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from activities.postgres._write_stats import Written, left, lost, uncompared, wr
 
 @dataclass(frozen=True, slots=True)
 class Before:
-    """A database before `up`: what is defined in it, what its tables hold, and the sequences that are set."""
+    """The schema objects, write statistics and sequence values before `up`."""
 
     things: dict[str, Thing]
     written: Written
@@ -26,14 +26,14 @@ class Before:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What `up` did to definitions, and in words what is not as before once `down` has run.
+    """The schema changes made by `up`, and descriptions of what `down` did not restore.
 
     Attributes:
-        changes: All that `up` made, changed or dropped, by what people call that.
-        lost: Data that is gone.
-        different: What is left, gone or another one.
-        uncompared: What was written over, and may be as before or not.
-        own: What `up` has put into tables that were there.
+        changes: Objects that `up` created, altered or dropped, by display name.
+        lost: Data that was lost.
+        different: Objects and rows that remain, are missing or differ.
+        uncompared: Overwritten data that may or may not have been restored.
+        own_writes: Data that `up` added to existing tables.
     """
 
     changes: dict[str, Change]
@@ -44,51 +44,55 @@ class Found:
 
 
 async def run(cursor: Cursor, text: str) -> None:
-    """Run all statements of a text: as bytes, in which psycopg looks for no placeholders."""
+    """Execute an SQL script. It is passed as bytes so that psycopg does not look for placeholders."""
     await cursor.execute(within_limits(text).encode())
 
 
 async def look(cursor: Cursor, up: str, down: str) -> Before:
-    """What is there before `up` is run; what both do to sequences can be taken back from now on."""
-    held = await hold_sequences(cursor, f"{up} {down}")
-    return Before(await things(cursor), await written(cursor), held)
+    """Capture the state before `up`, and make both scripts' sequence changes transactional."""
+    sequences = await hold_sequences(cursor, f"{up} {down}")
+    return Before(await things(cursor), await written(cursor), sequences)
 
 
 async def tried(cursor: Cursor, down: str, before: Before) -> Found:
-    """Run `down` after `up`, compare, and take it back.
-
-    Raises:
-        psycopg.Error: It fails.
-    """
-    made = changes(before.things, await things(cursor), await changed_here(cursor))
-    up = await written(cursor, before.written)
+    """Run `down`, compare the result with the baseline and roll back. Raise `psycopg.Error` if `down` fails."""
+    up_changes = changes(before.things, await things(cursor), await changed_here(cursor))
+    after_up = await written(cursor, before.written)
     try:
         async with cursor.connection.transaction(force_rollback=True):
             await hold_sequences(cursor, down)
             await run(cursor, down)
-            now, back = await things(cursor), await written(cursor, before.written)
-            both = changes(before.things, now, back.changed)
+            objects, after_down = await things(cursor), await written(cursor, before.written)
+            net_changes = changes(before.things, objects, after_down.changed)
             different = differences(
-                {name: each for name, each in both.items() if name in made or name.startswith("the table ")},
-                now,
+                {
+                    name: entry
+                    for name, entry in net_changes.items()
+                    if name in up_changes or name.startswith("the table ")
+                },
+                objects,
             )
-            at = await values(cursor, before.sequences)
+            positions = await values(cursor, before.sequences)
     except (errors.ObjectInUse, errors.UnsafeNewEnumValueUsage):
-        # PostgreSQL does not do that in the transaction of `up`, so nothing counts as brought back.
-        tables = [each.shown for each in before.written.tables.values() if each.holds]
+        # PostgreSQL cannot run this `down` in the same transaction as `up`, so nothing counts as restored.
+        tables = [entry.shown for entry in before.written.tables.values() if entry.has_old_rows]
         return Found(
-            made, lost(before.written, up, up), [], sorted(tables) or ["`down` was not tried"], Own()
+            up_changes,
+            lost(before.written, after_up, after_up),
+            [],
+            sorted(tables) or ["`down` was not tested"],
+            Own(),
         )
-    different += left(before.written, up, back)
+    different += left(before.written, after_up, after_down)
     different += [
-        f"the sequence {'.'.join(name)} went back to {last}"
-        for name, (last, given) in at.items()
-        if (last, given) < before.sequences[name]
+        f"the sequence {'.'.join(name)} was reset to {last}"
+        for name, (last, is_called) in positions.items()
+        if (last, is_called) < before.sequences[name]
     ]
     return Found(
-        made,
-        lost(before.written, up, back),
+        up_changes,
+        lost(before.written, after_up, after_down),
         different,
-        uncompared(before.written, up, back),
-        await own(cursor, before.written, up, back),
+        uncompared(before.written, after_up, after_down),
+        await own(cursor, before.written, after_up, after_down),
     )

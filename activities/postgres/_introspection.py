@@ -1,4 +1,4 @@
-"""What a table or a column is, read from PostgreSQL's catalogue, so that an undo can compare before it undoes."""
+"""Reads table and column definitions from the system catalogs, so that an undo can detect later changes."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -35,8 +35,8 @@ FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum
 WHERE a.attrelid = %s AND a.attname = %s AND NOT a.attisdropped
 """
 
-# The modes that a change of a definition takes, from VALIDATE CONSTRAINT to DROP ("Explicit Locking" in the manual).
-# A change of rights takes none, and is told by the transaction that has written it.
+# DDL, from VALIDATE CONSTRAINT to DROP, is detected by its lock mode ("Explicit Locking" in the manual). Privilege
+# changes take no lock and are detected by xmin.
 _CHANGED: LiteralString = """
 SELECT relation::bigint FROM pg_locks
 WHERE locktype = 'relation' AND pid = pg_backend_pid() AND granted
@@ -47,7 +47,7 @@ UNION SELECT attrelid::bigint FROM pg_attribute WHERE xmin::text::bigint = txid_
 """
 
 
-_IN_FULL = "full:"
+_IN_FULL = "full:"  # stored in results, as part of each digest
 
 
 class Definition(BaseModel):
@@ -62,12 +62,12 @@ class Definition(BaseModel):
 
     @property
     def name(self) -> str:
-        """The name as people write it."""
+        """The schema-qualified name."""
         return f"{self.schema_name}.{self.table}"
 
 
 class Column(BaseModel):
-    """A column: its number, which no later column of the table gets, and a hash of all that hangs on it."""
+    """A column's attribute number, which is never reused, and a hash of its definition and dependents."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -77,14 +77,14 @@ class Column(BaseModel):
 
 @asynccontextmanager
 async def named_in_full(cursor: Cursor, like: str = _IN_FULL) -> AsyncGenerator[str]:
-    """While it lasts, PostgreSQL names things with their schemas, whatever the session's `search_path` is.
+    """Make PostgreSQL print schema-qualified names within the block, regardless of `search_path`.
 
     Args:
         cursor: The cursor.
-        like: A hash that is to be compared with; those of earlier versions are of names as the session has them.
+        like: A stored digest whose format to match. Earlier versions hashed names under the session's `search_path`.
 
     Yields:
-        What the hashes that are made now begin with.
+        The prefix for digests computed within the block.
     """
     if not like.startswith(_IN_FULL):
         yield ""
@@ -96,32 +96,29 @@ async def named_in_full(cursor: Cursor, like: str = _IN_FULL) -> AsyncGenerator[
 
 
 async def definitions(cursor: Cursor, oid: int | None = None, like: str = _IN_FULL) -> dict[int, Definition]:
-    """Every table and view of the database by its oid, or the one of the given oid if it is there.
-
-    `like` is a hash that they are to be compared with.
-    """
-    async with named_in_full(cursor, like) as mark:
+    """Return all tables and views by OID, or only `oid`. Digests use the same format as the digest `like`."""
+    async with named_in_full(cursor, like) as prefix:
         await cursor.execute(_DEFINITIONS, {"oid": oid})
         return {
-            oid: Definition(schema_name=schema, table=table, digest=mark + digest, is_view=is_view)
+            oid: Definition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
             for oid, schema, table, is_view, digest in await cursor.fetchall()
         }
 
 
 async def changed_here(cursor: Cursor) -> set[int]:
-    """The oids of what this transaction may have made or changed; nobody else changes these until it ends."""
+    """Return the OIDs that this transaction may have created or altered. Others cannot alter them until it ends."""
     await cursor.execute(_CHANGED)
     return {oid for (oid,) in await cursor.fetchall()}
 
 
 async def table_oid(cursor: Cursor, schema: str, name: str) -> int | None:
-    """The oid of the ordinary or partitioned table of exactly this name, or None."""
-    found = await kind_and_oid(cursor, schema, name)
-    return found[1] if found and found[0] in ("r", "p") else None
+    """Return the OID of the ordinary or partitioned table with exactly this name, or None."""
+    relation = await kind_and_oid(cursor, schema, name)
+    return relation[1] if relation and relation[0] in ("r", "p") else None
 
 
 async def kind_and_oid(cursor: Cursor, schema: str, name: str) -> tuple[str, int] | None:
-    """The kind (as in pg_class.relkind) and the oid of whatever has this name among the tables, or None."""
+    """Return the `relkind` and OID of the relation with this name, or None."""
     await cursor.execute(
         "SELECT c.relkind::text, c.oid::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
         "WHERE n.nspname = %s AND c.relname = %s",
@@ -132,27 +129,27 @@ async def kind_and_oid(cursor: Cursor, schema: str, name: str) -> tuple[str, int
 
 
 async def column(cursor: Cursor, oid: int, name: str, like: str = _IN_FULL) -> Column | None:
-    """The column of this name, or None; `like` is a hash that it is to be compared with."""
-    async with named_in_full(cursor, like) as mark:
+    """Return the column's definition, or None. Its digest uses the same format as the digest `like`."""
+    async with named_in_full(cursor, like) as prefix:
         await cursor.execute(_COLUMN, (oid, name))
         row = await cursor.fetchone()
-    return None if row is None else Column(number=row[0], digest=mark + row[1])
+    return None if row is None else Column(number=row[0], digest=prefix + row[1])
 
 
 async def default_of(cursor: Cursor, oid: int, number: int) -> str:
-    """The column's default as an expression; NULL where it has none."""
-    of_column = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = %s AND adnum = %s"
-    await cursor.execute(of_column, (oid, number))
+    """Return the column's default expression, or "NULL" if it has none."""
+    query = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = %s AND adnum = %s"
+    await cursor.execute(query, (oid, number))
     row = await cursor.fetchone()
     return "NULL" if row is None else str(row[0])
 
 
 async def is_type(cursor: Cursor, name: str) -> bool:
-    """Whether the server knows a type of this name; a text that is no type raises its syntax error."""
+    """Return True if the server has this type. A malformed name raises the server's syntax error."""
     return (await one(cursor, "SELECT to_regtype(%s) IS NOT NULL", (name,)))[0] is True
 
 
 async def is_moment(cursor: Cursor, name: str) -> bool:
-    """Whether a type of this name is one of dates and times."""
+    """Return True if the type is in the date/time category."""
     query = "SELECT typcategory = 'D' FROM pg_type WHERE oid = to_regtype(%s)"
     return (await one(cursor, query, (name,)))[0] is True

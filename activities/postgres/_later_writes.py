@@ -1,4 +1,4 @@
-"""What others have put since into tables that a migration has changed, so that `down` does not delete it."""
+"""Detects data that other clients wrote after a migration, so that `down` does not delete it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from activities.postgres._transaction import Cursor, one
 from activities.postgres._write_stats import Table, Written, written
 
 _PLAIN = re.compile(r"(?:'(?:[^']|'')*'|-?[0-9.]+|true|false|NULL)(?:::[\w .\"\[\]]+(?:\([0-9, ]+\))?)?")
-"""A default that is the same in every row, unlike that of a time or of a sequence."""
+"""Matches a default that is the same for every row, unlike a timestamp or a sequence value."""
 
 _COLUMN: LiteralString = """
 SELECT attname, coalesce(pg_get_expr(d.adbin, d.adrelid), 'NULL'), to_jsonb(a)->>'attidentity' <> ''
@@ -22,11 +22,11 @@ WHERE (a.attrelid, a.attnum) = (%s, %s)
 
 
 class Own(BaseModel):
-    """What a migration has put into tables that were there before, and `down` deletes; by their oids.
+    """Data that a migration added to existing tables and that `down` may delete, by table OID.
 
     Attributes:
-        rows: How many rows.
-        values: How many values other than the default, by the number of each column that it has added.
+        rows: Number of added rows.
+        values: Number of non-default values in each added column, by attribute number.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -36,65 +36,72 @@ class Own(BaseModel):
 
 
 async def own(cursor: Cursor, before: Written, up: Written, down: Written) -> Own:
-    """The same of a migration that has run now; `down` was tried."""
-    both = {oid: (was, up.tables[oid]) for oid, was in before.tables.items() if oid in up.tables}
-    rows = {oid: now.inserted - now.deleted for oid, (_, now) in both.items() if now.inserted > now.deleted}
-    found = Own(rows=rows)
-    for oid, (was, now) in both.items():
-        stay = was.columns.keys() | (down.tables[oid].columns.keys() if oid in down.tables else set[str]())
-        for number in now.columns.keys() - stay:
-            wrote = now.inserted or now.updated or now.file != was.file
-            count = await _count(cursor, oid, now, number) if wrote else 0
-            found.values.setdefault(oid, {})[int(number)] = count
-    return found
+    """Count the migration's writes from the statistics before `up`, after `up` and after the dry run of `down`."""
+    surviving = {
+        oid: (original, up.tables[oid]) for oid, original in before.tables.items() if oid in up.tables
+    }
+    rows = {
+        oid: current.inserted - current.deleted
+        for oid, (_, current) in surviving.items()
+        if current.inserted > current.deleted
+    }
+    writes = Own(rows=rows)
+    for oid, (original, current) in surviving.items():
+        retained = original.columns.keys() | (
+            down.tables[oid].columns.keys() if oid in down.tables else set[str]()
+        )
+        for number in current.columns.keys() - retained:
+            wrote = current.inserted or current.updated or current.file != original.file
+            count = await _count(cursor, oid, current, number) if wrote else 0
+            writes.values.setdefault(oid, {})[int(number)] = count
+    return writes
 
 
-async def others(cursor: Cursor, then: Own, tables: Written) -> list[str]:
-    """Columns with more values in them than the migration had put there, in words; from now on nobody adds any."""
-    words: list[str] = []
-    for oid, columns in then.values.items():
+async def others(cursor: Cursor, writes: Own, tables: Written) -> list[str]:
+    """Lock the tables and describe the columns that hold more values than the migration wrote."""
+    findings: list[str] = []
+    for oid, columns in writes.values.items():
         if (table := tables.tables.get(oid)) is None:
             continue
         await cursor.execute(sql.SQL("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE").format(_named(table)))
-        for number, known in columns.items():
+        for number, expected in columns.items():
             if (
                 str(number) in table.columns
-                and await _count(cursor, oid, table, str(number), known + 1) > known
+                and await _count(cursor, oid, table, str(number), expected + 1) > expected
             ):
                 name = (await one(cursor, _COLUMN, (oid, number)))[0]
-                words.append(f"values in the column {name} of {table.shown}")
-    return words
+                findings.append(f"values in the column {name} of {table.shown}")
+    return findings
 
 
-async def deleted(cursor: Cursor, then: Own, first: Written, made: set[int]) -> list[str]:
-    """What `down` has deleted of tables that the migration had not made, beyond its own rows, in words."""
-    now, words = await written(cursor, first), list[str]()
-    for oid, was in first.tables.items():
-        after = now.tables.get(oid)
-        if oid in made or not was.holds:
+async def deleted(cursor: Cursor, writes: Own, baseline: Written, created_oids: set[int]) -> list[str]:
+    """Describe the rows that `down` deleted from existing tables, beyond those that the migration added."""
+    current, findings = await written(cursor, baseline), list[str]()
+    for oid, original in baseline.tables.items():
+        after = current.tables.get(oid)
+        if oid in created_oids or not original.has_old_rows:
             continue
-        if after is None or not (after.holds or after.inserted):
-            words += [f"the rows of {was.shown}"] * (
-                oid in now.changed
-            )  # else somebody else did that meanwhile
-        elif (more := after.deleted - after.inserted - then.rows.get(oid, 0)) > 0:
-            words.append(f"{more} rows of {was.shown}")
-    return words
+        if after is None or not (after.has_old_rows or after.inserted):
+            # Otherwise another transaction dropped or emptied the table.
+            findings += [f"the rows of {original.shown}"] * (oid in current.changed)
+        elif (excess := after.deleted - after.inserted - writes.rows.get(oid, 0)) > 0:
+            findings.append(f"{excess} rows of {original.shown}")
+    return findings
 
 
-async def _count(cursor: Cursor, oid: int, table: Table, number: str, most: int | None = None) -> int:
-    """How many values of a column are not its default; none where the server makes up each."""
+async def _count(cursor: Cursor, oid: int, table: Table, number: str, limit: int | None = None) -> int:
+    """Count the column's non-default values. Return 0 if the server generates a value for each row."""
     name, default, is_identity = await one(cursor, _COLUMN, (oid, int(number)))
     if is_identity or not _PLAIN.fullmatch(default):
         return 0
-    # Compared as text, since types such as json have no equality. The default is the server's own expression.
+    # Compare as text, because types such as json have no equality. The default expression comes from the server.
     query = sql.SQL(
         "SELECT count(*) FROM (SELECT FROM {} WHERE {}::text IS DISTINCT FROM ({})::text LIMIT {}) AS first"
     )
-    counted = await one(
-        cursor, query.format(_named(table), sql.Identifier(name), sql.SQL(default), sql.Literal(most))
+    row = await one(
+        cursor, query.format(_named(table), sql.Identifier(name), sql.SQL(default), sql.Literal(limit))
     )
-    return int(counted[0])
+    return int(row[0])
 
 
 def _named(table: Table) -> sql.Identifier:

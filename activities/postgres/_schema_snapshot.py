@@ -1,4 +1,7 @@
-"""All that a migration can define, so that what `down` restores is compared and not believed."""
+"""Snapshots the schema objects that a migration can define, to verify what `down` restores.
+
+Display names such as "the table public.orders" are stored as keys in results and matched by prefix. Do not reword them.
+"""
 
 from __future__ import annotations
 
@@ -71,14 +74,14 @@ SELECT name, oid, md5(definition) FROM (
 
 @dataclass(frozen=True, slots=True)
 class Thing:
-    """A hash of a definition, and the oid where it is a table or view."""
+    """The hash of an object's definition, and its OID if it is a table or view."""
 
     digest: str
     oid: int | None
 
 
 class Change(BaseModel):
-    """What a migration did to one thing: hashes of its definition before and after; None is none."""
+    """Hashes of an object's definition before and after a migration. None means that it did not exist."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -87,29 +90,35 @@ class Change(BaseModel):
 
 
 async def things(cursor: Cursor) -> dict[str, Thing]:
-    """Everything that is defined in the database, by what people call it."""
+    """Return all schema objects in the database, by display name."""
     async with named_in_full(cursor):
         await cursor.execute(_THINGS)
         return {name: Thing(digest, oid) for name, oid, digest in await cursor.fetchall()}
 
 
-def changes(before: dict[str, Thing], after: dict[str, Thing], ours: set[int]) -> dict[str, Change]:
-    """What differs; tables and views only where they are among `ours`, since others change theirs meanwhile."""
-    found: dict[str, Change] = {}
+def changes(before: dict[str, Thing], after: dict[str, Thing], changed_oids: set[int]) -> dict[str, Change]:
+    """Return the changed objects. Tables and views outside `changed_oids` are ignored as concurrent changes."""
+    diff: dict[str, Change] = {}
     for name in before.keys() | after.keys():
-        then, now = before.get(name), after.get(name)
-        oids = {each.oid for each in (then, now) if each}
-        if then != now and (oids == {None} or oids & ours):
-            found[name] = Change(before=then and then.digest, after=now and now.digest)
-    return found
+        old, current = before.get(name), after.get(name)
+        oids = {version.oid for version in (old, current) if version}
+        if old != current and (oids == {None} or oids & changed_oids):
+            diff[name] = Change(before=old and old.digest, after=current and current.digest)
+    return diff
 
 
-def differences(made: dict[str, Change], now: dict[str, Thing]) -> list[str]:
-    """What of these is not as it was before, in words."""
-    words: list[str] = []
-    for name, change in sorted(made.items()):
-        is_now = now[name].digest if name in now else None
-        if is_now != change.before:
-            how = "is left" if change.before is None else "is gone" if is_now is None else "is not as it was"
-            words.append(f"{name} {how}")
-    return words
+def differences(schema_changes: dict[str, Change], current: dict[str, Thing]) -> list[str]:
+    """Describe the objects that differ from their state before the migration."""
+    findings: list[str] = []
+    for name, change in sorted(schema_changes.items()):
+        digest = current[name].digest if name in current else None
+        if digest != change.before:
+            state = (
+                "still exists"
+                if change.before is None
+                else "is missing"
+                if digest is None
+                else "was not restored"
+            )
+            findings.append(f"{name} {state}")
+    return findings

@@ -1,4 +1,4 @@
-"""Sequences that a migration sets: `setval` stays when its transaction is taken back, unless that has remade them."""
+"""Makes `setval` in a migration transactional. It survives a rollback unless the sequence was rewritten first."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from activities.postgres._introspection import kind_and_oid
 from activities.postgres._transaction import Cursor, one
 
 Values: TypeAlias = dict[tuple[str, str], tuple[int, bool]]
-"""The last value of each sequence, by its schema and name, and whether it was given out."""
+"""Maps (schema, name) to (last_value, is_called)."""
 
 _SETS = re.compile(r"\bsetval\b", re.IGNORECASE)
 
@@ -24,31 +24,31 @@ LEFT JOIN pg_class t ON t.oid = d.refobjid
 WHERE pg_has_role(c.relowner, 'USAGE') AND (strpos(%(text)s, c.relname) > 0 OR strpos(%(text)s, t.relname) > 0)
 ORDER BY 1, 2
 """
-"""Sequences whose own name, or whose table's, is in a text."""
+"""Selects the sequences whose name, or whose owning table's name, appears in a script."""
 
 
 async def hold_sequences(cursor: Cursor, text: str) -> Values:
-    """Let what `setval` does in this text be taken back with the transaction, or to the savepoint, that it is run in.
+    """Make the script's `setval` calls roll back with the current transaction or savepoint.
 
-    Until then nobody else gets a number of these sequences.
+    Until then, `nextval` on these sequences blocks in other sessions.
     """
     if not _SETS.search(text):
         return {}
     await cursor.execute(_NAMED, {"text": text})
     sequences = await cursor.fetchall()
-    for schema, name, step in sequences:
-        # Any such change lets PostgreSQL go on in a new file, which goes when the change does.
+    for schema, name, increment in sequences:
+        # Even a no-op ALTER moves the sequence to a new file, which a rollback discards.
         change = sql.SQL("ALTER SEQUENCE {} INCREMENT BY {}")
-        await cursor.execute(change.format(sql.Identifier(schema, name), sql.Literal(step)))
+        await cursor.execute(change.format(sql.Identifier(schema, name), sql.Literal(increment)))
     return await values(cursor, [(schema, name) for schema, name, _ in sequences])
 
 
 async def values(cursor: Cursor, sequences: Iterable[tuple[str, str]]) -> Values:
-    """What those of the sequences are at that are still there."""
-    found: Values = {}
+    """Return the current values of the sequences that still exist."""
+    positions: Values = {}
     for schema, name in sequences:
         if await kind_and_oid(cursor, schema, name):
             query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(schema, name))
-            last, given = await one(cursor, query)
-            found[schema, name] = last, given
-    return found
+            last, is_called = await one(cursor, query)
+            positions[schema, name] = last, is_called
+    return positions

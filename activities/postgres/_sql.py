@@ -1,4 +1,4 @@
-"""Finds the statements of an SQL text, and those among them that can't be part of a transaction."""
+"""Splits an SQL script into statements and detects those that cannot run in a transaction."""
 
 import re
 from collections.abc import Iterator
@@ -33,61 +33,61 @@ _LIMITS = re.compile(
 
 
 def outside_transactions(text: str) -> list[str]:
-    """The beginnings of all statements that can't be part of a transaction, or would end it."""
-    return [" ".join(words.split()[:4]) for words, _, _ in _statements(text) if _OUTSIDE.match(words)]
+    """Return the first tokens of each statement that cannot run in a transaction or would end it."""
+    return [" ".join(lexemes.split()[:4]) for lexemes, _, _ in _statements(text) if _OUTSIDE.match(lexemes)]
 
 
 def within_limits(text: str) -> str:
-    """The text without the statements that set time-outs, as files of pg_dump begin with: an attempt has its own."""
-    for words, begins, ends in reversed(list(_statements(text))):
-        if _LIMITS.match(words):
-            text = text[:begins] + text[ends:]
+    """Remove statements that set timeouts, as pg_dump output does, because the attempt sets its own."""
+    for lexemes, start, end in reversed(list(_statements(text))):
+        if _LIMITS.match(lexemes):
+            text = text[:start] + text[end:]
     return text
 
 
 def _statements(text: str) -> Iterator[tuple[str, int, int]]:
-    """The statements as their bare words in upper case, without strings and comments, and where they are."""
-    words: list[str] = []
-    depth = begins = 0
-    for word, at in _words(text):
-        depth = _depth(depth, words, word)
-        if word != ";":
-            begins = begins if words else at
-            words.append(word)
+    """Yield each statement as uppercase tokens, without strings or comments, with its start and end offsets."""
+    lexemes: list[str] = []
+    depth = start = 0
+    for lexeme, offset in _words(text):
+        depth = _depth(depth, lexemes, lexeme)
+        if lexeme != ";":
+            start = start if lexemes else offset
+            lexemes.append(lexeme)
         elif depth == 0:
-            yield " ".join(words), begins, at
-            words = []
-    yield " ".join(words), begins, len(text)
+            yield " ".join(lexemes), start, offset
+            lexemes = []
+    yield " ".join(lexemes), start, len(text)
 
 
-def _depth(depth: int, before: list[str], word: str) -> int:
-    """How deep a word leaves us in the BEGIN ATOMIC ... END of a function, whose semicolons end no statement."""
-    if word == "ATOMIC" and before[:1] == ["CREATE"] and before[-1] == "BEGIN":
+def _depth(depth: int, before: list[str], lexeme: str) -> int:
+    """Return the BEGIN ATOMIC ... END nesting depth after a token. Semicolons inside do not end the statement."""
+    if lexeme == "ATOMIC" and before[:1] == ["CREATE"] and before[-1] == "BEGIN":
         return depth + 1
-    if depth and word == "CASE":
+    if depth and lexeme == "CASE":
         return depth + 1
-    return depth - 1 if depth and word == "END" else depth
+    return depth - 1 if depth and lexeme == "END" else depth
 
 
 def _words(text: str) -> Iterator[tuple[str, int]]:
-    at = 0
-    while found := _TOKEN.match(text, at):
-        at = found.end()
-        if found["comment"]:
-            at = _comment_end(text, at)
-        elif found["word"]:
-            yield found["word"].upper(), found.start()
-        elif found["end"]:
-            yield ";", found.start()
-        elif found["quoted"]:
-            yield "?", found.start()
+    offset = 0
+    while match := _TOKEN.match(text, offset):
+        offset = match.end()
+        if match["comment"]:
+            offset = _comment_end(text, offset)
+        elif match["word"]:
+            yield match["word"].upper(), match.start()
+        elif match["end"]:
+            yield ";", match.start()
+        elif match["quoted"]:
+            yield "?", match.start()
 
 
-def _comment_end(text: str, at: int) -> int:
-    """Where a comment ends whose opening is just before; PostgreSQL's comments nest."""
+def _comment_end(text: str, offset: int) -> int:
+    """Return the end of the block comment that opened just before `offset`. PostgreSQL comments nest."""
     depth = 1
-    for found in re.finditer(r"/\*|\*/", text[at:]):
-        depth += 1 if found[0] == "/*" else -1
+    for match in re.finditer(r"/\*|\*/", text[offset:]):
+        depth += 1 if match[0] == "/*" else -1
         if depth == 0:
-            return at + found.end()
+            return offset + match.end()
     return len(text)

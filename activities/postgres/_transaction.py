@@ -1,11 +1,12 @@
-"""A change of a database and the mark that proves it, in one transaction that has a deadline on the server.
+"""Applies a database change and its marker in one transaction with a server-side deadline.
 
-The mark is a view under the call's key with what was changed as its comment. It lives in the catalogue, so that no
-publication has it: a table, in one FOR ALL TABLES, would stop a subscriber that has no such table. Whoever reads or
-writes it holds an advisory lock on the key, so that "no mark" is only seen when no attempt's transaction is open any
-more. Their schema is made by the first call and dropped with the last mark, so that an undo leaves no trace. A table
-of marks that somebody made beforehand, for a role that may not create a schema, is used and left alone; one that an
-earlier version made is read, and dropped when it is empty.
+The marker is a view named after the call key, with the result as its comment. A table would join a FOR ALL TABLES
+publication and break subscribers that lack it. Readers and writers hold an advisory lock on the key, so a missing
+marker is observed only when no attempt's transaction is open.
+
+The first call creates the marker schema, and removing the last marker drops it, so an undo leaves no trace. A marker
+table created in advance, for a role that cannot create schemas, is used and never dropped. A table created by an
+earlier version is read, and dropped once it is empty.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -26,18 +27,19 @@ Cursor: TypeAlias = psycopg.AsyncCursor[TupleRow]
 Connection: TypeAlias = psycopg.AsyncConnection[TupleRow]
 Made = TypeVar("Made", bound=Result)
 
+# Stored and compared.
 ON_DEMAND: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
-_CREATION, _MARKS = 7_235_129_006, 7_235_129_007  # any numbers that no other program locks
+_CREATION, _MARKS = 7_235_129_006, 7_235_129_007  # arbitrary, but must be unused by others
 _TIDYING_SECONDS = 2.0
 _LOCK_SECONDS = 1.0
-"""For how long a change waits for its table: whoever comes after it waits as long, readers too."""
+"""Kept short because all later queries on the table, including reads, queue behind the lock request."""
 
 PATIENCE = Retries(tries=8, longest_wait=timedelta(seconds=4))
-"""Many short tries for a table that somebody reads: between them nobody waits."""
+"""Many short attempts to lock a busy table, so that other queries can run in between."""
 _REPORTING_SECONDS = 2.0
-"""What is left of an attempt when the server ends its transaction: a client that waits for that can still report."""
+"""The server ends the transaction this long before the attempt's timeout, so that the failure can be reported."""
 
-# Queries of the catalogue, since to_regclass answers from a cache that waiting for an advisory lock does not renew.
+# Query the catalogs directly: to_regclass uses a cache that is not refreshed after waiting for an advisory lock.
 _TABLE: LiteralString = """
 SELECT obj_description(c.oid, 'pg_class') IS NOT DISTINCT FROM %s
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -64,7 +66,7 @@ WHERE name IN (SELECT name FROM pg_settings)
 """
 
 
-# Who has the second one sees the table of marks, or its absence, for as long as the transaction lasts.
+# The shared lock prevents the marker table from being dropped during the transaction.
 _LOCKS: LiteralString = """
 SELECT pg_advisory_xact_lock(hashtextextended(%s, 0)), pg_advisory_xact_lock_shared(%s)
 """
@@ -73,62 +75,62 @@ SELECT pg_advisory_xact_lock(hashtextextended(%s, 0)), pg_advisory_xact_lock_sha
 async def once(
     database: str, key: str, tool: str, model: type[Made], change: Callable[[Cursor], Awaitable[Made]]
 ) -> Made:
-    """Make the change and its mark in one transaction, or return what an earlier attempt of the key made.
+    """Apply the change and write its marker in one transaction, or return the result of an earlier attempt.
 
     Raises:
         Refused, NothingHappened: The transaction was rolled back.
-        psycopg.Error: The commit's outcome is not known.
+        psycopg.Error: The outcome of the commit is unknown.
     """
     async with _transaction(database, key) as cursor:
-        if made := await _mark(cursor, key, model):
-            return made
-        made = await change(cursor)
-        if made.changed:
-            await _put_mark(cursor, key, tool, made)
-        return made
+        if result := await _mark(cursor, key, model):
+            return result
+        result = await change(cursor)
+        if result.changed:
+            await _put_mark(cursor, key, tool, result)
+        return result
 
 
 async def undone(
     database: str, key: str, model: type[Made], undo: Callable[[Cursor, Made], Awaitable[Restoration]]
 ) -> Restoration:
-    """Undo the change and remove its mark in one transaction; nothing is done where there is no mark.
+    """Undo the change and remove its marker in one transaction. Skip the undo if there is no marker.
 
     Raises:
-        Conflict: The world is not as the step left it. Nothing was changed.
+        Conflict: The affected objects were modified after the step. Nothing was changed.
     """
     async with _transaction(database, key) as cursor:
-        made = await _mark(cursor, key, model)
-        restoration = Restoration.nothing("the database has no mark of this call")
-        if made is not None:
-            restoration = await undo(cursor, made)
+        result = await _mark(cursor, key, model)
+        restoration = Restoration.nothing("the database has no marker for this call")
+        if result is not None:
+            restoration = await undo(cursor, result)
             await _remove_mark(cursor, key)
-    left = await _drop_marks_if_empty(database)
-    return Restoration.equivalent(left) if left and made is not None else restoration
+    leftover = await _drop_marks_if_empty(database)
+    return Restoration.equivalent(leftover) if leftover and result is not None else restoration
 
 
 async def found(database: str, key: str, model: type[Made]) -> Applied[Made] | Absent | Unknown:
-    """Tell by the mark whether the call took effect, once no attempt's transaction is open any more."""
+    """Wait for any attempt's open transaction, then report from the marker whether the call was applied."""
     async with _transaction(database, key) as cursor:
         if (await one(cursor, "SELECT pg_is_in_recovery()"))[0]:
-            return Unknown(why=f"the database {database!r} answered from a standby, which may lag behind")
-        made = await _mark(cursor, key, model)
-        return Absent() if made is None else Applied[model](result=made)  # type: ignore[valid-type]
+            return Unknown(why=f"the database {database!r} is a standby and may be out of date")
+        result = await _mark(cursor, key, model)
+        return Absent() if result is None else Applied[model](result=result)  # type: ignore[valid-type]
 
 
 async def one(cursor: Cursor, query: LiteralString | sql.Composed, values: tuple[Any, ...] = ()) -> TupleRow:
-    """The single row of a query that always has one."""
+    """Return the row of a query that always returns one."""
     await cursor.execute(query, values or None)
     row = await cursor.fetchone()
     if row is None:
-        raise LookupError(f"no row from: {query}")
+        raise LookupError(f"query returned no rows: {query}")
     return row
 
 
 @asynccontextmanager
 async def _transaction(database: str, key: str) -> AsyncGenerator[Cursor]:
-    """A transaction that holds the key's lock; committed at the end of the block, else rolled back.
+    """Open a transaction that holds the key's advisory lock. Commit on success and roll back on error.
 
-    It is READ COMMITTED whatever the role's default: in others, who has waited for the lock does not see the mark.
+    READ COMMITTED is forced, because stricter levels would hide a marker committed while waiting for the lock.
     """
     connection = await _connect(database)
     async with _closing(connection), connection.cursor() as cursor:
@@ -153,9 +155,10 @@ async def _connect(database: str) -> Connection:
             dsn, connect_timeout=max(2, int(time_left())), prepare_threshold=None
         )
     except psycopg.ProgrammingError:
-        # Without the cause, which shows the address and with it the password.
+        # Suppress the cause, which contains the connection string and its password.
         raise Refused(
-            f"the address of the database {database!r} is not usable; mend it and restart"
+            f"the connection string of the database {database!r} is invalid; fix it in RESCIND_DATABASES and restart "
+            "the worker"
         ) from None
     except psycopg.Error as error:
         raise _rolled_back(database, error) from error
@@ -172,32 +175,37 @@ async def _closing(connection: Connection) -> AsyncGenerator[None]:
 
 
 async def _limit(cursor: Cursor, seconds: float, lock_seconds: float | None = None) -> None:
-    """Let the server end this transaction after so many seconds, even if this process is stopped by then.
+    """Make the server end the transaction after `seconds`, even if this process is suspended.
 
-    Before PostgreSQL 17, which can limit a whole transaction, that is so many seconds for each statement and pause.
+    Before PostgreSQL 17 there is no transaction timeout, so the limit applies to each statement and idle period.
     """
-    ends, lock = int(seconds * 1000), int((lock_seconds or seconds * 0.8) * 1000)
-    await cursor.execute(_LIMITS, {"ms": f"{ends}ms", "lock": f"{lock}ms"})
+    timeout_ms, lock_ms = int(seconds * 1000), int((lock_seconds or seconds * 0.8) * 1000)
+    await cursor.execute(_LIMITS, {"ms": f"{timeout_ms}ms", "lock": f"{lock_ms}ms"})
 
 
 def _rolled_back(database: str, error: psycopg.Error) -> Exception:
     evidence = proves_uncommitted(error)
-    said = error.diag.message_primary or str(error).strip()
-    message = f"the database {database!r} said: {said} (SQLSTATE {error.sqlstate}); it was left as it was"
+    detail = error.diag.message_primary or str(error).strip()
+    message = (
+        f"error from the database {database!r}: {detail} (SQLSTATE {error.sqlstate}). Nothing was changed"
+    )
     if isinstance(error, psycopg.errors.QueryCanceled | psycopg.errors.TransactionTimeout):
         return Refused(
-            f"{message}. It takes longer than this step may. Give the step a longer `timeout`, or do it by hand"
+            f"{message}. The change exceeded the step's timeout. Increase the step's `timeout`, or make the change "
+            "manually"
         )
     if isinstance(error, psycopg.errors.LockNotAvailable):
-        return NothingHappened(f"{message}. Somebody else uses the table; the lock is tried for again")
+        return NothingHappened(
+            f"{message}. Another session is using the table; the next attempt requests the lock again"
+        )
     if isinstance(error, psycopg.errors.DependentObjectsStillExist):
-        return Conflict(f"{message}. Something was built on what this step made")
+        return Conflict(f"{message}. Other objects depend on what this step created")
     return NothingHappened(message) if evidence.try_again else Refused(message)
 
 
 async def _mark(cursor: Cursor, key: str, model: type[Made]) -> Made | None:
-    if (seen := await _first(cursor, _VIEW, key)) is not None:
-        return model.model_validate_json(seen[0])
+    if (view := await _first(cursor, _VIEW, key)) is not None:
+        return model.model_validate_json(view[0])
     if await _first(cursor, _TABLE, ON_DEMAND) is None:
         return None
     row = await _first(cursor, "SELECT effect::text FROM rescind_marks.rescind_effects WHERE key = %s", key)
@@ -209,9 +217,9 @@ async def _first(cursor: Cursor, query: LiteralString, value: str) -> TupleRow |
     return await cursor.fetchone()
 
 
-async def _put_mark(cursor: Cursor, key: str, tool: str, made: Result) -> None:
-    effect, table = made.model_dump_json(), await _first(cursor, _TABLE, ON_DEMAND)
-    if table is not None and not table[0]:  # somebody made it beforehand
+async def _put_mark(cursor: Cursor, key: str, tool: str, result: Result) -> None:
+    effect, table = result.model_dump_json(), await _first(cursor, _TABLE, ON_DEMAND)
+    if table is not None and not table[0]:  # created in advance by an administrator
         row = (key, tool, effect)
         await cursor.execute(
             "INSERT INTO rescind_marks.rescind_effects (key, tool, effect) VALUES (%s, %s, %s)", row
@@ -224,16 +232,16 @@ async def _put_mark(cursor: Cursor, key: str, tool: str, made: Result) -> None:
             await cursor.execute("CREATE SCHEMA rescind_marks")
             comment = sql.SQL("COMMENT ON SCHEMA rescind_marks IS {}")
             await cursor.execute(comment.format(sql.Literal(ON_DEMAND)))
-        mark = sql.Identifier("rescind_marks", key)
+        marker = sql.Identifier("rescind_marks", key)
         await cursor.execute(
-            sql.SQL("CREATE VIEW {} AS SELECT {}::text AS tool").format(mark, sql.Literal(tool))
+            sql.SQL("CREATE VIEW {} AS SELECT {}::text AS tool").format(marker, sql.Literal(tool))
         )
-        await cursor.execute(sql.SQL("COMMENT ON VIEW {} IS {}").format(mark, sql.Literal(effect)))
+        await cursor.execute(sql.SQL("COMMENT ON VIEW {} IS {}").format(marker, sql.Literal(effect)))
     except psycopg.errors.InsufficientPrivilege as error:
         raise Refused(
-            "this role may not keep the mark by which the change is known again: it has no right to create the schema "
-            "rescind_marks, or views in it. Nothing was changed. Let an administrator run CREATE SCHEMA rescind_marks "
-            "AUTHORIZATION followed by the role's name, once"
+            "cannot record the marker for this change: the role lacks permission to create the schema rescind_marks "
+            "or views in it. Nothing was changed. Ask an administrator to run CREATE SCHEMA rescind_marks "
+            "AUTHORIZATION <role> once"
         ) from error
 
 
@@ -245,23 +253,25 @@ async def _remove_mark(cursor: Cursor, key: str) -> None:
 
 
 async def _drop_marks_if_empty(database: str) -> str | None:
-    """Drop what was made for marks on demand, if no mark is left; else say what is left of it."""
+    """Drop the automatically created marker schema if it is empty. If that fails, describe what remains."""
     connection = await _connect(database)
     async with _closing(connection), connection.cursor() as cursor:
         try:
             await _limit(cursor, time_left(), min(_TIDYING_SECONDS, time_left() / 2))
             await cursor.execute("SELECT pg_advisory_xact_lock(%s)", (_MARKS,))
-            old = await _first(cursor, _TABLE, ON_DEMAND)
-            if old is not None and old[0]:
+            legacy_table = await _first(cursor, _TABLE, ON_DEMAND)
+            if legacy_table is not None and legacy_table[0]:
                 await cursor.execute("LOCK TABLE rescind_marks.rescind_effects IN ACCESS EXCLUSIVE MODE")
                 if (await one(cursor, "SELECT EXISTS (SELECT FROM rescind_marks.rescind_effects)"))[0]:
                     return None
                 await cursor.execute("DROP TABLE rescind_marks.rescind_effects")
             schema = await _first(cursor, _SCHEMA, ON_DEMAND)
-            on_demand, has_marks = schema or (False, False)
-            if not has_marks and (on_demand or (old is not None and old[0])):
+            is_auto_created, has_markers = schema or (False, False)
+            if not has_markers and (is_auto_created or (legacy_table is not None and legacy_table[0])):
                 await cursor.execute("DROP SCHEMA rescind_marks")
             await connection.commit()
         except psycopg.Error:
-            return "the schema rescind_marks, which another call is using and drops when it is undone"
+            return (
+                "the schema rescind_marks remains because another call is using it; that call's undo drops it"
+            )
     return None

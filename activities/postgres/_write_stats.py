@@ -1,4 +1,4 @@
-"""What a transaction has written so far, by PostgreSQL's own count, and what of that `down` does not take back."""
+"""Uses PostgreSQL's per-transaction write counters to find the data that `down` does not restore."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from psycopg import sql
 from activities.postgres._introspection import changed_here, named_in_full
 from activities.postgres._transaction import Cursor, one
 
-# The size of a table that somebody else locks is only told when he is done; it counts as one that holds something.
+# pg_relation_size blocks on a table that another session has locked, so such a table is assumed to have rows.
 _TABLES: LiteralString = """
 WITH busy AS (
   SELECT relation FROM pg_locks
@@ -46,7 +46,7 @@ _ELSEWHERE = [
     *("pg_aggregate", "pg_namespace", "pg_extension"),
     *("pg_depend", "pg_shdepend", "pg_statistic", "pg_statistic_ext_data", "pg_init_privs"),
 ]
-"""Catalogues of definitions that are compared one by one, and those that PostgreSQL keeps for the others."""
+"""Catalogs that the schema snapshot covers, and catalogs that PostgreSQL derives from the others."""
 
 
 _NOTHING = (0, 0, 0)
@@ -54,24 +54,19 @@ _NOTHING = (0, 0, 0)
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table, and how many of its rows the transaction has written.
+    """A table and the number of its rows that the transaction inserted, updated and deleted.
 
     Attributes:
-        schema: Its schema.
-        name: Its name.
-        shown: Both, as people write them.
-        holds: Whether it holds a row that was there before the transaction.
-        file: Where PostgreSQL keeps it; another one once it was emptied, or written anew as a whole.
-        columns: The types of its columns, by their numbers.
-        inserted: How many rows were inserted.
-        updated: How many were updated.
-        deleted: How many were deleted.
+        display_name: The schema-qualified name.
+        has_old_rows: Whether the table has rows from before the transaction.
+        filenode: Changes when the table is truncated or rewritten.
+        columns: Column types by attribute number.
     """
 
     schema: str
     name: str
     shown: str
-    holds: bool
+    has_old_rows: bool
     file: int | None
     columns: dict[str, str]
     inserted: int
@@ -81,10 +76,11 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """What a transaction has written: in tables by their oids, and in catalogues that are not compared otherwise.
+    """A transaction's write counts for tables, by OID, and for catalogs that the schema snapshot does not cover.
 
     Attributes:
-        changed: The tables that it may have made, changed, emptied or dropped; others do so meanwhile, too.
+        changed: Tables that this transaction, rather than a concurrent one, may have created, altered, truncated or
+            dropped.
     """
 
     changed: set[int]
@@ -93,21 +89,28 @@ class Written:
 
 
 async def written(cursor: Cursor, since: Written | None = None) -> Written:
-    """What was written until now; `since` is the same of an earlier moment of the transaction."""
+    """Return the transaction's writes so far. `since` is an earlier reading from the same transaction."""
     async with named_in_full(cursor):
         await cursor.execute(_TABLES)
         tables = {row[0]: Table(*row[1:]) for row in await cursor.fetchall()}
         await cursor.execute(_CATALOGUES, (_ELSEWHERE,))
-        catalogues = {name: (made, changed, gone) for name, made, changed, gone in await cursor.fetchall()}
-    for oid, then in (since.tables if since else {}).items():
-        now = tables.get(oid)
-        if now and now.file != then.file and now.holds and await _has_only_new_rows(cursor, now):
-            tables[oid] = replace(now, holds=False)
+        catalogues = {
+            name: (inserted, updated, deleted) for name, inserted, updated, deleted in await cursor.fetchall()
+        }
+    for oid, earlier in (since.tables if since else {}).items():
+        current = tables.get(oid)
+        if (
+            current
+            and current.file != earlier.file
+            and current.has_old_rows
+            and await _has_only_new_rows(cursor, current)
+        ):
+            tables[oid] = replace(current, has_old_rows=False)
     return Written(await changed_here(cursor), tables, catalogues)
 
 
 async def _has_only_new_rows(cursor: Cursor, table: Table) -> bool:
-    """Whether a table was emptied and filled again: it has no more rows than were inserted."""
+    """Return True if the table has no more rows than were inserted, meaning it was emptied and refilled."""
     count = sql.SQL("SELECT count(*) FROM (SELECT FROM {} LIMIT {}) AS first").format(
         sql.Identifier(table.schema, table.name), sql.Literal(table.inserted + 1)
     )
@@ -115,78 +118,90 @@ async def _has_only_new_rows(cursor: Cursor, table: Table) -> bool:
 
 
 def lost(before: Written, up: Written, down: Written) -> list[str]:
-    """What of the data that was there is gone, in words.
-
-    Args:
-        before: What the transaction had written before `up`.
-        up: The same after it.
-        down: The same after `down`.
-    """
-    found = ((was.shown, _lost_of(oid, was, up, down)) for oid, was in before.tables.items() if was.holds)
-    return [f"{what} of {table}" for table, what in found if what]
+    """Describe the existing data that was lost, given readings before `up`, after `up` and after `down`."""
+    losses = (
+        (original.shown, _lost_of(oid, original, up, down))
+        for oid, original in before.tables.items()
+        if original.has_old_rows
+    )
+    return [f"{loss} of {table}" for table, loss in losses if loss]
 
 
-def _lost_of(oid: int, was: Table, up: Written, down: Written) -> str | None:
-    now, back = up.tables.get(oid), down.tables.get(oid)
-    if now is None or back is None or not (now.holds and back.holds):
-        is_own = oid in up.changed | down.changed  # else somebody else has dropped or emptied it meanwhile
-        return "the rows" if is_own and not _came_back(was, now, back, down) else None
-    again = back.inserted - now.inserted
-    rows = max(0, now.deleted - again) + max(0, back.deleted - now.deleted - now.inserted)
+def _lost_of(oid: int, original: Table, up: Written, down: Written) -> str | None:
+    after_up, after_down = up.tables.get(oid), down.tables.get(oid)
+    if after_up is None or after_down is None or not (after_up.has_old_rows and after_down.has_old_rows):
+        # Otherwise another transaction dropped or emptied the table.
+        is_own = oid in up.changed | down.changed
+        return "the rows" if is_own and not _came_back(original, after_up, after_down, down) else None
+    reinserted = after_down.inserted - after_up.inserted
+    rows = max(0, after_up.deleted - reinserted) + max(
+        0, after_down.deleted - after_up.deleted - after_up.inserted
+    )
     if rows:
         return f"{rows} rows"
-    if again or back.updated > now.updated:
-        return None  # `down` writes values, and nobody can tell whether they are the old ones
-    if was.columns.keys() - now.columns.keys():
+    if reinserted or after_down.updated > after_up.updated:
+        return None  # `down` writes values, and it is unknown whether they are the original ones
+    if original.columns.keys() - after_up.columns.keys():
         return "the values of a column"
-    return "values" if now.updated and not now.columns.keys() - was.columns.keys() else None
+    return "values" if after_up.updated and not after_up.columns.keys() - original.columns.keys() else None
 
 
-def _came_back(was: Table, now: Table | None, back: Table | None, down: Written) -> bool:
-    """Whether a table that was dropped or emptied by `up` has rows again."""
-    if now is None or back is None:
-        named = (each for each in down.tables.values() if (each.schema, each.name) == (was.schema, was.name))
-        return any(each.holds for each in named)
-    return back.inserted > now.inserted and not now.holds
+def _came_back(original: Table, after_up: Table | None, after_down: Table | None, down: Written) -> bool:
+    """Return True if a table that `up` dropped or emptied has rows again."""
+    if after_up is None or after_down is None:
+        same_name = (
+            table
+            for table in down.tables.values()
+            if (table.schema, table.name) == (original.schema, original.name)
+        )
+        return any(table.has_old_rows for table in same_name)
+    return after_down.inserted > after_up.inserted and not after_up.has_old_rows
 
 
 def left(before: Written, up: Written, down: Written) -> list[str]:
-    """What was added and is still there, and what was changed in catalogues and not changed back, in words."""
-    words: list[str] = []
+    """Describe the added rows and catalog changes that remain after `down`."""
+    findings: list[str] = []
     for oid in before.tables.keys() & up.tables.keys() & down.tables.keys():
-        now, back = up.tables[oid], down.tables[oid]
-        again, gone = back.inserted - now.inserted, back.deleted - now.deleted
-        if rows := max(0, now.inserted - gone) + max(0, again - now.deleted) * now.holds:
-            words.append(f"{rows} rows in {back.shown} are left")
-    for name, (made, changed, deleted) in down.catalogues.items():
-        if made != deleted or (changed and (made, changed, deleted) == up.catalogues.get(name)):
-            words.append(f"PostgreSQL's catalogue {name} is not as it was")
-    return sorted(words)
+        after_up, after_down = up.tables[oid], down.tables[oid]
+        reinserted, removed = after_down.inserted - after_up.inserted, after_down.deleted - after_up.deleted
+        if (
+            rows := max(0, after_up.inserted - removed)
+            + max(0, reinserted - after_up.deleted) * after_up.has_old_rows
+        ):
+            findings.append(f"{rows} rows remain in {after_down.shown}")
+    for name, (inserted, updated, deleted) in down.catalogues.items():
+        if inserted != deleted or (updated and (inserted, updated, deleted) == up.catalogues.get(name)):
+            findings.append(f"the system catalog {name} was not restored")
+    return sorted(findings)
 
 
 def uncompared(before: Written, up: Written, down: Written) -> list[str]:
-    """What was written over and may be as before or not: tables, and PostgreSQL's catalogues."""
+    """Return the tables and system catalogs that were overwritten and may or may not have been restored."""
     tables = [
-        was.shown
-        for oid, was in before.tables.items()
-        if was.holds and (_is_updated(down.tables.get(oid)) or _is_converted(was, up.tables.get(oid)))
+        original.shown
+        for oid, original in before.tables.items()
+        if original.has_old_rows
+        and (_is_updated(down.tables.get(oid)) or _is_converted(original, up.tables.get(oid)))
     ]
     names = [
-        f"PostgreSQL's catalogue {name}"
-        for name, (_, changed, _gone) in down.catalogues.items()
-        if changed or up.catalogues.get(name, _NOTHING)[2]
+        f"the system catalog {name}"
+        for name, (_, updated, _deleted) in down.catalogues.items()
+        if updated or up.catalogues.get(name, _NOTHING)[2]
     ]
     return sorted(tables) + sorted(names)
 
 
-def _is_updated(now: Table | None) -> bool:
-    return now is not None and now.updated > 0
+def _is_updated(table: Table | None) -> bool:
+    return table is not None and table.updated > 0
 
 
-def _is_converted(was: Table, now: Table | None) -> bool:
-    """Whether the values of a column were written anew as another type."""
+def _is_converted(original: Table, after_up: Table | None) -> bool:
+    """Return True if the table was rewritten to change a column's type."""
     return (
-        now is not None
-        and now.file != was.file
-        and any(now.columns.get(number, kind) != kind for number, kind in was.columns.items())
+        after_up is not None
+        and after_up.file != original.file
+        and any(
+            after_up.columns.get(number, type_name) != type_name
+            for number, type_name in original.columns.items()
+        )
     )

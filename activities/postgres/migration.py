@@ -1,4 +1,4 @@
-"""A tool that runs a migration of a PostgreSQL database, with the SQL that takes it back given beforehand."""
+"""Tool that runs a PostgreSQL migration, given both its `up` and its `down` SQL."""
 
 import time
 from datetime import timedelta
@@ -21,20 +21,20 @@ from rescind.evidence import Conflict, Refused
 from rescind.evidence.postgres import proves
 
 _UNDO_SECONDS = 60
-"""What `down` may take; the `timeout` of a step is for `up`."""
+"""Time limit for `down`. The step's `timeout` applies to `up`."""
 
 
 class Migrate(Request):
-    """Run SQL against a database that the worker knows by this alias.
+    """Run an SQL migration.
 
     Attributes:
-        database: The alias.
-        name: What people call the migration; it is not what tells whether it ran.
-        up: The statements of the change, all run in one transaction.
-        down: The statements that take it back.
-        restores: How well `down` restores: `exact`, `equivalent`, or `residue`. It is tried before `up` is committed;
-            data may only be lost for good where this says `residue`, and a person is asked before that.
-        difference: What differs or is left after `down`, unless it is exact.
+        database: Alias of a database configured on the worker.
+        name: Display name. It is not used to decide whether the migration already ran.
+        up: Statements that apply the change, run in one transaction.
+        down: Statements that undo the change. They are tested before `up` is committed.
+        restores: How completely `down` restores the database: `exact`, `equivalent` or `residue`. Permanent data loss
+            is allowed only with `residue`, which requires approval.
+        difference: What differs or remains after `down`, unless `restores` is `exact`.
     """
 
     database: str
@@ -42,16 +42,17 @@ class Migrate(Request):
     up: str = Field(min_length=1)
     down: str = Field(min_length=1)
     restores: Literal["exact", "equivalent", "residue"] = "equivalent"
+    # Hashed with the request: do not reword.
     difference: str = "what the migration's own down leaves different"
 
 
 class Touched(BaseModel):
-    """A table or view that the migration made or changed, as it left it.
+    """The state of a table or view after the migration created or altered it.
 
     Attributes:
-        made: Whether the migration made it. Only then its rows are compared before they are dropped.
-        definition: Its name and a hash of its columns, constraints, indexes and triggers.
-        rows: Their number and a hash of them.
+        made: Whether the migration created the table. Only then are its rows compared before the undo.
+        definition: The name and a hash of the columns, constraints, indexes and triggers.
+        rows: The row count and a hash of the rows.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -62,16 +63,16 @@ class Touched(BaseModel):
 
 
 class Migration(Result):
-    """A migration that ran, by what its undo compares before and after it runs `down`.
+    """An applied migration, with the state that the undo checks before and after running `down`.
 
     Attributes:
-        name: What people call it.
-        touched: The tables and views that it made or changed.
-        changes: All that it made, changed or dropped, by what people call that; None in results of earlier versions.
-        lost: What it took of the data for good, as was declared.
-        different: What beside `changes` was not as before when `down` was tried.
-        overwritten: What was written over, of which nobody knows whether `down` puts it back.
-        own: What it has put into tables that were there; None where that is not known.
+        name: Display name.
+        touched: Tables and views that were created or altered, by OID.
+        changes: All objects created, altered or dropped, by display name. None in results from earlier versions.
+        lost: Data that was permanently lost, as declared.
+        different: Differences outside `changes` found by the dry run of `down`.
+        overwritten: Overwritten data that `down` may or may not restore.
+        own: Data that the migration added to existing tables. None if unknown.
     """
 
     name: str
@@ -85,85 +86,87 @@ class Migration(Result):
 
 @activity.defn
 async def migrate(call: Call[Migrate]) -> Migration:
-    """Run `up`, all or nothing, and try `down` before it is committed, which takes the time of both.
+    """Run `up` atomically, with a dry run of `down` before the commit. The timeout must cover both.
 
     Raises:
-        Refused: They can't be part of a transaction, `down` fails, or it restores less than was declared. Nothing was
-            changed.
+        Refused: A statement cannot run in a transaction, or `down` fails or restores less than declared.
     """
-    asked = call.request
-    for direction, text in (("up", asked.up), ("down", asked.down)):
-        if outside := outside_transactions(text):
+    request = call.request
+    for direction, text in (("up", request.up), ("down", request.down)):
+        if rejected := outside_transactions(text):
             raise Refused(
-                f"{direction} of the migration {asked.name!r} holds what can't be part of a transaction, or would "
-                f"end it: {'; '.join(outside)}. Nothing was sent to {asked.database!r}; leave it out, or run it by hand"
+                f"`{direction}` of the migration {request.name!r} has statements that cannot run in a transaction or "
+                f"would end it: {'; '.join(rejected)}. Nothing was sent to {request.database!r}. Remove them or run "
+                "them manually"
             )
 
     async def change(cursor: Cursor) -> Migration:
-        before, at_first = await definitions(cursor), await look(cursor, asked.up, asked.down)
-        await run(cursor, asked.up)
-        await cursor.execute(
-            "SET CONSTRAINTS ALL IMMEDIATE"
-        )  # what waits for the commit stands in the way of `down`
-        ours = await changed_here(cursor)  # others make and change tables meanwhile, too
+        before, baseline = await definitions(cursor), await look(cursor, request.up, request.down)
+        await run(cursor, request.up)
+        # Pending deferred constraints would block `down`.
+        await cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
+        changed_oids = await changed_here(cursor)  # excludes concurrent DDL from other sessions
         touched = {
             oid: Touched(
-                made=oid not in before, definition=now, rows=await _rows(cursor, now, made=oid not in before)
+                made=oid not in before,
+                definition=current,
+                rows=await _rows(cursor, current, made=oid not in before),
             )
-            for oid, now in (await definitions(cursor)).items()
-            if oid in ours and before.get(oid) != now
+            for oid, current in (await definitions(cursor)).items()
+            if oid in changed_oids and before.get(oid) != current
         }
-        found = await _tried(cursor, asked, at_first)
+        dry_run = await _tried(cursor, request, baseline)
         return Migration(
-            name=asked.name,
+            name=request.name,
             touched=touched,
-            changes=found.changes,
-            lost=found.lost,
-            different=[each for each in found.different if not each.startswith(tuple(found.changes))],
-            overwritten=found.uncompared,
-            own=found.own,
+            changes=dry_run.changes,
+            lost=dry_run.lost,
+            different=[entry for entry in dry_run.different if not entry.startswith(tuple(dry_run.changes))],
+            overwritten=dry_run.uncompared,
+            own=dry_run.own,
         )
 
-    return await once(asked.database, call.key, "postgres.migrate", Migration, change)
+    return await once(request.database, call.key, "postgres.migrate", Migration, change)
 
 
 @activity.defn
 async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
-    """Run `down`, if every table that `up` touched is as it left it, and those it made hold the same rows.
+    """Run `down` if the tables that `up` touched are unaltered and those it created still hold the same rows.
 
-    Rows of tables that were there before `up` are not compared: they are the application's, and change.
+    Rows of existing tables are not compared, because the application is expected to change them.
     """
-    asked = receipt.call.request
+    request = receipt.call.request
 
-    async def undo(cursor: Cursor, made: Migration) -> Restoration:
-        for oid, then in made.touched.items():
-            await _refuse_if_changed(cursor, oid, then, asked)
-        at_first = await things(cursor)
-        known = {
-            name: each
-            for name, each in (made.changes or {}).items()
-            if _is_as_left(name, each, at_first, asked)
+    async def undo(cursor: Cursor, migration: Migration) -> Restoration:
+        for oid, recorded in migration.touched.items():
+            await _refuse_if_changed(cursor, oid, recorded, request)
+        baseline = await things(cursor)
+        unchanged = {
+            name: entry
+            for name, entry in (migration.changes or {}).items()
+            if _is_as_left(name, entry, baseline, request)
         }
-        await _down(cursor, asked, made)
-        now = await things(cursor)
-        different = differences(known, now) + await _forgotten(cursor, made) + made.different
-        return _compared(asked, made, different)
+        await _down(cursor, request, migration)
+        current = await things(cursor)
+        different = (
+            differences(unchanged, current) + await _forgotten(cursor, migration) + migration.different
+        )
+        return _compared(request, migration, different)
 
-    return await undone(asked.database, receipt.call.key, Migration, undo)
+    return await undone(request.database, receipt.call.key, Migration, undo)
 
 
 @activity.defn
 async def find_migration(call: Call[Migrate]) -> Applied[Migration] | Absent | Unknown:
-    """Tell by the mark, which is of the same transaction as the migration."""
+    """Look up the marker that was committed with the migration."""
     return await found(call.request.database, call.key, Migration)
 
 
 MIGRATE = Tool(
     name="postgres.migrate",
     description=(
-        "Run the SQL `up` in one transaction, in which `down` is tried too; the undo runs `down`, unless what `up` "
-        "made or changed is not as it left it, and says what is left or lost. With `restores: residue` a person "
-        "is asked first."
+        "Run the SQL `up` in one transaction, with a dry run of `down`. The undo runs `down` unless the affected "
+        "objects have changed, and reports anything left over or lost. `restores: residue` requires approval."
     ),
     forward=migrate,
     compensate=migrate_back,
@@ -179,123 +182,122 @@ MIGRATE = Tool(
 )
 
 
-async def _down(cursor: Cursor, asked: Migrate, made: Migration) -> None:
-    """Run `down`.
-
-    Raises:
-        Conflict: It deletes what others have put into the database since. Nothing was changed.
-    """
-    first, mine = await written(cursor), made.own if asked.restores != "residue" else None
-    theirs = await others(cursor, mine, first) if mine else []
-    await hold_sequences(cursor, asked.down)
-    await run(cursor, asked.down)
-    if mine:
-        theirs += await deleted(cursor, mine, first, {oid for oid, each in made.touched.items() if each.made})
-    if theirs:
+async def _down(cursor: Cursor, request: Migrate, migration: Migration) -> None:
+    """Run `down`. Raise `Conflict`, which rolls it back, if it deletes data written after the migration."""
+    baseline, own_writes = await written(cursor), migration.own if request.restores != "residue" else None
+    conflicts = await others(cursor, own_writes, baseline) if own_writes else []
+    await hold_sequences(cursor, request.down)
+    await run(cursor, request.down)
+    if own_writes:
+        conflicts += await deleted(
+            cursor, own_writes, baseline, {oid for oid, entry in migration.touched.items() if entry.made}
+        )
+    if conflicts:
         raise Conflict(
-            f"`down` of the migration {asked.name!r} would delete what others have put into {asked.database!r} since: "
-            f"{', '.join(theirs)}. Nothing was changed. Decide by hand what becomes of it"
+            f"`down` of the migration {request.name!r} would delete data written to {request.database!r} after the "
+            f"migration: {', '.join(conflicts)}. Nothing was changed. Decide manually what to do with that data"
         )
 
 
-async def _refuse_if_changed(cursor: Cursor, oid: int, then: Touched, asked: Migrate) -> None:
-    like = then.definition.digest
-    now = (await definitions(cursor, oid, like)).get(oid)
-    about = f"{then.definition.name} in {asked.database!r}, which the migration {asked.name!r} "
-    about += "made" if then.made else "changed"
-    if now is not None and then.rows is not None:
-        await cursor.execute(_named("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE", now))
-        now = (await definitions(cursor, oid, like)).get(oid)
-    if now is None:
-        raise Conflict(f"{about}, is gone; `down` was not run")
-    if now != then.definition:
-        raise Conflict(f"{about}, is not as it was left; `down` was not run")
-    if await _rows(cursor, now, made=then.rows is not None) != then.rows:
-        raise Conflict(f"{about}, has other rows in it since; they were kept and `down` was not run")
+async def _refuse_if_changed(cursor: Cursor, oid: int, recorded: Touched, request: Migrate) -> None:
+    digest = recorded.definition.digest
+    current = (await definitions(cursor, oid, digest)).get(oid)
+    subject = f"{recorded.definition.name} in {request.database!r}, which the migration {request.name!r} "
+    subject += "created" if recorded.made else "changed"
+    if current is not None and recorded.rows is not None:
+        await cursor.execute(_named("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE", current))
+        current = (await definitions(cursor, oid, digest)).get(oid)
+    if current is None:
+        raise Conflict(f"{subject}, no longer exists; `down` was not run")
+    if current != recorded.definition:
+        raise Conflict(f"{subject}, has been altered; `down` was not run")
+    if await _rows(cursor, current, made=recorded.rows is not None) != recorded.rows:
+        raise Conflict(f"{subject}, now has different rows; they were kept and `down` was not run")
 
 
 async def _rows(cursor: Cursor, table: Definition, *, made: bool) -> str | None:
-    """The number of rows and a hash of them, whatever their order; None for what the migration did not make."""
+    """Return the row count and an order-independent hash, or None for views and existing tables."""
     if not made or table.is_view:
         return None
     await cursor.execute("SELECT set_config('row_security', 'off', true)")
     query = "SELECT concat_ws(' ', count(*), sum(hashtextextended(t::text, 0))) FROM {} AS t"
-    counted: Any = (await one(cursor, _named(query, table)))[0]
-    return str(counted)
+    digest: Any = (await one(cursor, _named(query, table)))[0]
+    return str(digest)
 
 
-def _named(words: Any, table: Definition) -> sql.Composed:
-    return sql.SQL(words).format(sql.Identifier(table.schema_name, table.table))
+def _named(template: Any, table: Definition) -> sql.Composed:
+    return sql.SQL(template).format(sql.Identifier(table.schema_name, table.table))
 
 
-async def _tried(cursor: Cursor, asked: Migrate, before: Before) -> Found:
-    """What is different after `up` and `down`.
-
-    Raises:
-        Refused: `down` fails, takes longer than an undo may, or does not restore what was declared.
-    """
-    began, which = time.monotonic(), f"`down` of the migration {asked.name!r}"
+async def _tried(cursor: Cursor, request: Migrate, before: Before) -> Found:
+    """Dry-run `down`. Raise `Refused` if it fails, is too slow for an undo, or restores less than declared."""
+    started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
     try:
-        found = await tried(cursor, asked.down, before)
+        dry_run = await tried(cursor, request.down, before)
     except (errors.ProgrammingError, errors.DataError, errors.IntegrityError) as error:
-        raise Refused(f"{which} fails: {error.diag.message_primary}. Nothing was changed. Mend it") from error
-    if (seconds := time.monotonic() - began) > _UNDO_SECONDS / 2:
         raise Refused(
-            f"{which} took {seconds:.0f} s, and an undo has {_UNDO_SECONDS}. Nothing was changed. Run it by hand"
-        )
-    if found.lost and asked.restores != "residue":
+            f"{subject} fails: {error.diag.message_primary}. Nothing was changed. Fix the SQL"
+        ) from error
+    if (seconds := time.monotonic() - started_at) > _UNDO_SECONDS / 2:
         raise Refused(
-            f"the migration {asked.name!r} would lose {', '.join(found.lost)}, which `down` does not bring back. "
-            "Nothing was changed. Keep the data, in another table for instance, or declare `restores: residue` and "
-            "what is lost, which a person then approves"
+            f"{subject} took {seconds:.0f} s, more than half of the {_UNDO_SECONDS} s undo timeout. Nothing was "
+            "changed. Run the migration manually"
         )
-    if found.different and asked.restores == "exact":
+    if dry_run.lost and request.restores != "residue":
         raise Refused(
-            f"{which} does not restore exactly: {', '.join(found.different)}. Nothing was changed. Mend it, or declare "
-            "what it does"
+            f"the migration {request.name!r} would lose {', '.join(dry_run.lost)}, which `down` does not restore. "
+            "Nothing was changed. Preserve the data, for example in another table, or declare `restores: residue` and "
+            "describe the loss, which requires approval"
         )
-    return found
+    if dry_run.different and request.restores == "exact":
+        raise Refused(
+            f"{subject} does not restore exactly: {', '.join(dry_run.different)}. Nothing was changed. Fix `down`, or "
+            "change `restores` to match"
+        )
+    return dry_run
 
 
-def _is_as_left(name: str, change: Change, now: dict[str, Thing], asked: Migrate) -> bool:
-    """Whether a thing is as `up` left it; of tables only rights and comments can differ here, which are kept.
+def _is_as_left(name: str, change: Change, current: dict[str, Thing], request: Migrate) -> bool:
+    """Return True if the object is as `up` left it. Tables can differ here only in privileges and comments.
 
     Raises:
-        Conflict: It is something else than a table, and `down` could destroy what somebody made of it.
+        Conflict: An object other than a table has changed, and `down` could destroy that change.
     """
-    is_now = now[name].digest if name in now else None
-    if is_now != change.after and not name.startswith("the table "):
+    digest = current[name].digest if name in current else None
+    if digest != change.after and not name.startswith("the table "):
         raise Conflict(
-            f"{name} in {asked.database!r} is not as the migration {asked.name!r} left it; `down` was not run"
+            f"{name} in {request.database!r} was altered after the migration {request.name!r}; `down` was not run"
         )
-    return is_now == change.after
+    return digest == change.after
 
 
-async def _forgotten(cursor: Cursor, made: Migration) -> list[str]:
-    """The tables that `up` made and `down` has left, where no more than these is on record."""
-    if made.changes is not None:
+async def _forgotten(cursor: Cursor, migration: Migration) -> list[str]:
+    """Describe the created tables that `down` did not drop. Used for older results that lack `changes`."""
+    if migration.changes is not None:
         return []
-    now = await definitions(cursor)
+    current = await definitions(cursor)
     return [
-        f"the table {now[oid].name} is left" for oid, each in made.touched.items() if each.made and oid in now
+        f"the table {current[oid].name} still exists"
+        for oid, entry in migration.touched.items()
+        if entry.made and oid in current
     ]
 
 
-def _compared(asked: Migrate, made: Migration, different: list[str]) -> Restoration:
-    """How well `down` has restored: by what was compared, and never better than was declared."""
-    lost = [f"{each} are lost for good" for each in made.lost]
+def _compared(request: Migrate, migration: Migration, different: list[str]) -> Restoration:
+    """Grade the undo from the comparison, but never better than the request declared."""
+    lost = [f"{entry} are permanently lost" for entry in migration.lost]
     if different or lost:
         return Restoration.residue("; ".join([*different, *lost]))
-    if asked.restores == "residue":
-        return Restoration.residue(asked.difference)
-    if asked.restores == "equivalent":
-        return Restoration.equivalent(asked.difference)
-    if made.changes is None:
+    if request.restores == "residue":
+        return Restoration.residue(request.difference)
+    if request.restores == "equivalent":
+        return Restoration.equivalent(request.difference)
+    if migration.changes is None:
         return Restoration.equivalent(
-            "declared exact by its author; what was there before was not kept to compare"
+            "declared exact but not verified, because the previous state was not recorded"
         )
-    if made.overwritten:
+    if migration.overwritten:
         return Restoration.equivalent(
-            f"all else is as before; written over, and not compared: {', '.join(made.overwritten)}"
+            f"restored, except for overwritten data that was not compared: {', '.join(migration.overwritten)}"
         )
     return Restoration.exact()

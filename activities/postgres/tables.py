@@ -1,4 +1,4 @@
-"""Tools that change the schema of a PostgreSQL database, each in one transaction with the mark that proves it."""
+"""Tools that rename tables and add columns. Each change commits together with its marker."""
 
 from datetime import timedelta
 from typing import Annotated
@@ -24,23 +24,23 @@ from rescind.evidence.postgres import proves
 
 def _fits(name: str) -> str:
     if "\0" in name or not 0 < len(name.encode()) <= 63:
-        raise ValueError("an identifier of PostgreSQL has 1 to 63 bytes, none of them zero")
+        raise ValueError("a PostgreSQL identifier must be 1 to 63 bytes long and must not contain NUL")
     return name
 
 
 Name = Annotated[str, AfterValidator(_fits)]
-"""An identifier, taken exactly as it is."""
+"""A case-sensitive identifier, used verbatim."""
 
 TYPE = r"^[A-Za-z_][A-Za-z0-9_ .]*(\( ?[0-9]+( ?, ?[0-9]+)? ?\)[a-z ]*)?(\[\])*$"
-"""The form of a type's name; that it is one, the server says."""
+"""Pattern for a type name. The server checks that the type exists."""
 
 
 _MOMENTS = frozenset({"now", "now()", "today", "tomorrow", "yesterday", "current_timestamp", "current_date"})
-"""What PostgreSQL reads as the time at which it reads it."""
+"""Literals that PostgreSQL evaluates once, at parse time."""
 
 
 class RenameTable(Request):
-    """Rename a table of a database that the worker knows by this alias."""
+    """Rename a table in the database configured under the alias `database`."""
 
     database: str
     table: Name
@@ -49,7 +49,7 @@ class RenameTable(Request):
 
 
 class RenamedTable(Result):
-    """A renamed table, by what the undo compares before it renames it back."""
+    """The renamed table's OID and definition hash, which the undo checks."""
 
     oid: int
     definition: str
@@ -57,55 +57,58 @@ class RenamedTable(Result):
 
 @activity.defn
 async def rename_table(call: Call[RenameTable]) -> RenamedTable:
-    """Rename the table; refused when it is not there, is not a table, or the new name is taken."""
-    asked = call.request
+    """Rename the table. Raise `Refused` if it is missing, is not a table, or the new name is taken."""
+    request = call.request
 
     async def change(cursor: Cursor) -> RenamedTable:
-        oid = await _locked_table(cursor, asked.schema_name, asked.table)
+        oid = await _locked_table(cursor, request.schema_name, request.table)
         if oid is None:
-            raise Refused(f"there is no table {asked.schema_name}.{asked.table} in {asked.database!r}")
-        if asked.table != asked.to:
-            await _rename(cursor, asked.schema_name, asked.table, asked.to)
-        now = (await definitions(cursor, oid))[oid]
-        return RenamedTable(oid=oid, definition=now.digest, changed=asked.table != asked.to)
+            raise Refused(f"there is no table {request.schema_name}.{request.table} in {request.database!r}")
+        if request.table != request.to:
+            await _rename(cursor, request.schema_name, request.table, request.to)
+        current = (await definitions(cursor, oid))[oid]
+        return RenamedTable(oid=oid, definition=current.digest, changed=request.table != request.to)
 
-    return await once(asked.database, call.key, "postgres.rename_table", RenamedTable, change)
+    return await once(request.database, call.key, "postgres.rename_table", RenamedTable, change)
 
 
 @activity.defn
 async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Restoration:
-    """Give the table its old name, if it is the same table, of the same definition, and the name is free."""
-    asked = receipt.call.request
-    shown = f"the table {asked.schema_name}.{asked.to} in {asked.database!r}"
+    """Restore the table's name, provided that it is the same table, is unaltered, and the old name is free."""
+    request = receipt.call.request
+    subject = f"the table {request.schema_name}.{request.to} in {request.database!r}"
 
-    async def undo(cursor: Cursor, made: RenamedTable) -> Restoration:
-        oid = await _locked_table(cursor, asked.schema_name, asked.to)
-        now = (await definitions(cursor, made.oid, like=made.definition)).get(made.oid)
-        if now is None and oid is None:
-            return Restoration.nothing(f"{shown} is not there any more")
-        if oid != made.oid and await table_oid(cursor, asked.schema_name, asked.table) == made.oid:
-            return Restoration.nothing(f"{shown} has its old name again already")
-        if now is None or oid != made.oid:
-            raise Conflict(f"{shown} is not the one that was renamed, which is {now.name if now else 'gone'}")
-        if now.digest != made.definition:
-            raise Conflict(f"{shown} was changed since it was renamed; it keeps its new name")
-        if await kind_and_oid(cursor, asked.schema_name, asked.table):
-            raise Conflict(f"{shown} can't be renamed back: the name {asked.table!r} is taken now")
-        await _rename(cursor, asked.schema_name, asked.to, asked.table)
+    async def undo(cursor: Cursor, result: RenamedTable) -> Restoration:
+        oid = await _locked_table(cursor, request.schema_name, request.to)
+        current = (await definitions(cursor, result.oid, like=result.definition)).get(result.oid)
+        if current is None and oid is None:
+            return Restoration.nothing(f"{subject} no longer exists")
+        if oid != result.oid and await table_oid(cursor, request.schema_name, request.table) == result.oid:
+            return Restoration.nothing(f"{subject} has already been renamed back")
+        if current is None or oid != result.oid:
+            raise Conflict(
+                f"{subject} is not the table that this step renamed, which is now "
+                f"{current.name if current else 'gone'}"
+            )
+        if current.digest != result.definition:
+            raise Conflict(f"{subject} was altered after this step; it keeps its new name")
+        if await kind_and_oid(cursor, request.schema_name, request.table):
+            raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
+        await _rename(cursor, request.schema_name, request.to, request.table)
         return Restoration.exact()
 
-    return await undone(asked.database, receipt.call.key, RenamedTable, undo)
+    return await undone(request.database, receipt.call.key, RenamedTable, undo)
 
 
 @activity.defn
 async def find_renamed_table(call: Call[RenameTable]) -> Applied[RenamedTable] | Absent | Unknown:
-    """Tell by the mark, which is of the same transaction as the renaming."""
+    """Look up the marker that was committed with the rename."""
     return await found(call.request.database, call.key, RenamedTable)
 
 
 RENAME_TABLE = Tool(
     name="postgres.rename_table",
-    description="Rename a table; the undo gives it its old name, unless the table was changed since.",
+    description="Rename a table. The undo restores the old name unless the table has been altered.",
     forward=rename_table,
     compensate=rename_table_back,
     lookup=find_renamed_table,
@@ -121,7 +124,7 @@ RENAME_TABLE = Tool(
 
 
 class AddColumn(Request):
-    """Add a column to a table, with a plain value as its default."""
+    """Add a column to a table. The default must be a literal value, not an expression."""
 
     database: str
     table: Name
@@ -133,7 +136,7 @@ class AddColumn(Request):
 
 
 class AddedColumn(Result):
-    """An added column, by what the undo compares before it drops it."""
+    """The added column's table OID, attribute number and definition hash, which the undo checks."""
 
     table: int
     number: int
@@ -142,71 +145,79 @@ class AddedColumn(Result):
 
 @activity.defn
 async def add_column(call: Call[AddColumn]) -> AddedColumn:
-    """Add the column; a column of that name that was there before is refused, and never claimed."""
-    asked = call.request
-    shown = f"{asked.schema_name}.{asked.table} in {asked.database!r}"
+    """Add the column. Raise `Refused` if it already exists."""
+    request = call.request
+    subject = f"{request.schema_name}.{request.table} in {request.database!r}"
 
     async def change(cursor: Cursor) -> AddedColumn:
-        oid = await _locked_table(cursor, asked.schema_name, asked.table)
+        oid = await _locked_table(cursor, request.schema_name, request.table)
         if oid is None:
-            raise Refused(f"there is no table {shown}")
-        if await column(cursor, oid, asked.column):
-            raise Refused(f"there is a column {asked.column!r} in {shown} already; it was left as it is")
-        if not await is_type(cursor, asked.type):
-            raise Refused(f"the server of {asked.database!r} knows no type {asked.type!r}")
-        if str(asked.default).strip().lower() in _MOMENTS and await is_moment(cursor, asked.type):
+            raise Refused(f"there is no table {subject}")
+        if await column(cursor, oid, request.column):
+            raise Refused(f"the column {request.column!r} already exists in {subject}. Nothing was changed")
+        if not await is_type(cursor, request.type):
+            raise Refused(f"the database {request.database!r} has no type {request.type!r}")
+        if str(request.default).strip().lower() in _MOMENTS and await is_moment(cursor, request.type):
             raise Refused(
-                f"the default {asked.default!r} would be the time of this change in every row to come. Nothing was "
-                "changed. For the time of each row use postgres.migrate with ALTER TABLE ... ADD COLUMN ... DEFAULT "
-                "now()"
+                f"the default {request.default!r} would be evaluated once, giving every future row the same time. "
+                "Nothing was changed. For a per-row time, use postgres.migrate with ALTER TABLE ... ADD COLUMN ... "
+                "DEFAULT now()"
             )
-        await cursor.execute(_add(asked))
-        if (added := await column(cursor, oid, asked.column)) is None:
-            raise Refused(f"{shown} has no column {asked.column!r} although it was added; rolled back")
+        await cursor.execute(_add(request))
+        if (added := await column(cursor, oid, request.column)) is None:
+            raise Refused(f"{subject} has no column {request.column!r} although it was added; rolled back")
         return AddedColumn(table=oid, number=added.number, definition=added.digest)
 
-    return await once(asked.database, call.key, "postgres.add_column", AddedColumn, change)
+    return await once(request.database, call.key, "postgres.add_column", AddedColumn, change)
 
 
 @activity.defn
 async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
-    """Drop the column, if it is as it was added, nothing was built on it, and it holds only its default."""
-    asked = receipt.call.request
-    shown = f"the column {asked.column!r} of {asked.schema_name}.{asked.table} in {asked.database!r}"
+    """Drop the column, provided that it is unaltered, has no new dependents and holds only its default."""
+    request = receipt.call.request
+    subject = (
+        f"the column {request.column!r} of {request.schema_name}.{request.table} in {request.database!r}"
+    )
 
-    async def undo(cursor: Cursor, made: AddedColumn) -> Restoration:
-        oid = await _locked_table(cursor, asked.schema_name, asked.table)
-        if oid != made.table:
-            if elsewhere := (await definitions(cursor, made.table)).get(made.table):
-                raise Conflict(f"{shown} is now in a table called {elsewhere.name}; it was left there")
-            return Restoration.nothing(f"{shown} went with its table")
-        now = await column(cursor, made.table, asked.column, like=made.definition)
-        if now is None and not await _has_column(cursor, made):
-            return Restoration.nothing(f"{shown} is not there any more")
-        if now is None or (now.number, now.digest) != (made.number, made.definition):
-            raise Conflict(f"{shown} was changed, or something was built on it, since it was added")
+    async def undo(cursor: Cursor, result: AddedColumn) -> Restoration:
+        oid = await _locked_table(cursor, request.schema_name, request.table)
+        if oid != result.table:
+            if renamed := (await definitions(cursor, result.table)).get(result.table):
+                raise Conflict(
+                    f"{subject} was not dropped, because its table has been renamed to {renamed.name}"
+                )
+            return Restoration.nothing(f"{subject} was already dropped with its table")
+        current = await column(cursor, result.table, request.column, like=result.definition)
+        if current is None and not await _has_column(cursor, result):
+            return Restoration.nothing(f"{subject} no longer exists")
+        if current is None or (current.number, current.digest) != (result.number, result.definition):
+            raise Conflict(
+                f"{subject} was altered or gained dependent objects after this step; it was not dropped"
+            )
         await cursor.execute("SELECT set_config('row_security', 'off', true)")
-        if (await one(cursor, _holds_data(asked, await default_of(cursor, made.table, made.number))))[0]:
-            raise Conflict(f"{shown} has data in it since; it was kept")
+        if (await one(cursor, _holds_data(request, await default_of(cursor, result.table, result.number))))[
+            0
+        ]:
+            raise Conflict(f"{subject} now contains data; it was not dropped")
         await cursor.execute(
             sql.SQL("ALTER TABLE {} DROP COLUMN {} RESTRICT").format(
-                _table(asked), sql.Identifier(asked.column)
+                _table(request), sql.Identifier(request.column)
             )
         )
         return Restoration.exact()
 
-    return await undone(asked.database, receipt.call.key, AddedColumn, undo)
+    return await undone(request.database, receipt.call.key, AddedColumn, undo)
 
 
 @activity.defn
 async def find_added_column(call: Call[AddColumn]) -> Applied[AddedColumn] | Absent | Unknown:
-    """Tell by the mark, which is of the same transaction as the column."""
+    """Look up the marker that was committed with the column."""
     return await found(call.request.database, call.key, AddedColumn)
 
 
 ADD_COLUMN = Tool(
     name="postgres.add_column",
-    description="Add a column to a table; the undo drops it again, unless there is data in it by then.",
+    description="Add a column to a table. The undo drops the column unless it contains data.",
     forward=add_column,
     compensate=drop_column,
     lookup=find_added_column,
@@ -222,9 +233,9 @@ ADD_COLUMN = Tool(
 
 
 async def _locked_table(cursor: Cursor, schema: str, name: str) -> int | None:
-    """Lock the table against everybody and give its oid; None where there is no table of this name."""
-    kind = await kind_and_oid(cursor, schema, name)
-    if kind is None or kind[0] not in ("r", "p"):
+    """Lock the table exclusively and return its OID, or None if it does not exist."""
+    relation = await kind_and_oid(cursor, schema, name)
+    if relation is None or relation[0] not in ("r", "p"):
         return None
     await cursor.execute(
         sql.SQL("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE").format(sql.Identifier(schema, name))
@@ -233,38 +244,38 @@ async def _locked_table(cursor: Cursor, schema: str, name: str) -> int | None:
 
 
 async def _rename(cursor: Cursor, schema: str, table: str, to: str) -> None:
-    words = sql.SQL("ALTER TABLE {} RENAME TO {}")
-    await cursor.execute(words.format(sql.Identifier(schema, table), sql.Identifier(to)))
+    statement = sql.SQL("ALTER TABLE {} RENAME TO {}")
+    await cursor.execute(statement.format(sql.Identifier(schema, table), sql.Identifier(to)))
 
 
-async def _has_column(cursor: Cursor, made: AddedColumn) -> bool:
-    """Whether the column is still there, under whatever name."""
-    of_table = (
+async def _has_column(cursor: Cursor, result: AddedColumn) -> bool:
+    """Return True if the column still exists under any name."""
+    query = (
         "SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = %s AND attnum = %s AND NOT attisdropped)"
     )
-    return (await one(cursor, of_table, (made.table, made.number)))[0] is True
+    return (await one(cursor, query, (result.table, result.number)))[0] is True
 
 
-def _table(asked: AddColumn) -> sql.Identifier:
-    return sql.Identifier(asked.schema_name, asked.table)
+def _table(request: AddColumn) -> sql.Identifier:
+    return sql.Identifier(request.schema_name, request.table)
 
 
-def _add(asked: AddColumn) -> sql.Composed:
-    # The type has the form TYPE and is one, says the server: it can't hold anything but a name.
-    words = sql.SQL("ALTER TABLE {} ADD COLUMN {} {}").format(
-        _table(asked),
-        sql.Identifier(asked.column),
-        sql.SQL(asked.type),  # pyright: ignore[reportArgumentType]
+def _add(request: AddColumn) -> sql.Composed:
+    # Safe to interpolate: the type matches TYPE, and the server has confirmed that it names a type.
+    statement = sql.SQL("ALTER TABLE {} ADD COLUMN {} {}").format(
+        _table(request),
+        sql.Identifier(request.column),
+        sql.SQL(request.type),  # pyright: ignore[reportArgumentType]
     )
-    if asked.default is not None:
-        words += sql.SQL(" DEFAULT {}").format(sql.Literal(asked.default))
-    return words if asked.nullable else words + sql.SQL(" NOT NULL")
+    if request.default is not None:
+        statement += sql.SQL(" DEFAULT {}").format(sql.Literal(request.default))
+    return statement if request.nullable else statement + sql.SQL(" NOT NULL")
 
 
-def _holds_data(asked: AddColumn, default: str) -> sql.Composed:
-    # Compared as text, since types such as json have no equality. The default is the server's own expression.
+def _holds_data(request: AddColumn, default: str) -> sql.Composed:
+    # Compare as text, because types such as json have no equality. The default expression comes from the server.
     return sql.SQL("SELECT EXISTS (SELECT FROM {} WHERE {}::text IS DISTINCT FROM ({})::text)").format(
-        _table(asked),
-        sql.Identifier(asked.column),
+        _table(request),
+        sql.Identifier(request.column),
         sql.SQL(default),  # pyright: ignore[reportArgumentType]
     )

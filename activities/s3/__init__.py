@@ -1,4 +1,4 @@
-"""The tools for S3: buckets and objects."""
+"""S3 tools for buckets and objects."""
 
 from activities.s3.bucket import CREATE_BUCKET, Bucket, CreateBucket
 from activities.s3.find import FIND_BUCKET, FindBucket, FoundBucket

@@ -1,4 +1,4 @@
-"""Requests to S3 that act only on the object that was seen, and the versions of an object."""
+"""Conditional S3 writes and object version queries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NO_LOCK = ("ObjectLockConfigurationNotFoundError", "AccessDenied", "NoSuchObjec
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """The versions of one object and its delete markers, newest first each, and the latest of all of them."""
+    """An object's version IDs and delete marker IDs, each newest first, and the latest ID overall."""
 
     versions: tuple[str, ...]
     markers: tuple[str, ...]
@@ -27,28 +27,29 @@ class Versions:
 
     @property
     def deleted(self) -> bool:
-        """Whether the object counts as deleted."""
+        """Whether the latest version is a delete marker."""
         return self.latest in self.markers
 
 
 def versions_of(s3: S3Client, bucket: str, key: str) -> Versions:
-    """The newest versions of an object, at most a thousand."""
-    listed = s3.list_object_versions(Bucket=bucket, Prefix=key)
-    own = [each for each in listed.get("Versions", []) if each.get("Key") == key]
-    deletions = [each for each in listed.get("DeleteMarkers", []) if each.get("Key") == key]
+    """Return up to 1,000 of the object's newest versions."""
+    response = s3.list_object_versions(Bucket=bucket, Prefix=key)
+    versions = [entry for entry in response.get("Versions", []) if entry.get("Key") == key]
+    deletions = [entry for entry in response.get("DeleteMarkers", []) if entry.get("Key") == key]
     return Versions(
-        versions=tuple(each.get("VersionId", "") for each in own),
-        markers=tuple(each.get("VersionId", "") for each in deletions),
-        latest=next((each.get("VersionId") for each in [*own, *deletions] if each.get("IsLatest")), None),
+        versions=tuple(entry.get("VersionId", "") for entry in versions),
+        markers=tuple(entry.get("VersionId", "") for entry in deletions),
+        latest=next(
+            (entry.get("VersionId") for entry in [*versions, *deletions] if entry.get("IsLatest")), None
+        ),
     )
 
 
 def has_versions(s3: S3Client, bucket: str) -> bool:
-    """Whether the bucket keeps every version, and lets each be deleted.
+    """Return True if the bucket has versioning enabled.
 
     Raises:
-        Refused: Its versioning is suspended: a put would overwrite one version for good and keep others. Or a new
-            version could not be deleted, so that the put could not be undone.
+        Refused: A put could not be undone, because versioning is suspended or new versions cannot be deleted.
     """
     try:
         versioning = s3.get_bucket_versioning(Bucket=bucket)
@@ -58,7 +59,7 @@ def has_versions(s3: S3Client, bucket: str) -> bool:
         raise
     if versioning.get("Status") == "Suspended":
         raise Refused(
-            f"versioning of the bucket {bucket!r} is suspended, and what a put overwrites there could not be put back. "
+            f"versioning of the bucket {bucket!r} is suspended, so an overwritten object could not be restored. "
             "Nothing was written. Enable versioning, or use another bucket"
         )
     if versioning.get("Status") != "Enabled":
@@ -66,14 +67,14 @@ def has_versions(s3: S3Client, bucket: str) -> bool:
     lock = "MFA Delete" if versioning.get("MFADelete") == "Enabled" else _retention(s3, bucket)
     if lock:
         raise Refused(
-            f"the bucket {bucket!r} has {lock}, by which a new version can't be deleted, so the put could not be "
+            f"the bucket {bucket!r} has {lock}, which prevents deleting a new version, so the write could not be "
             "undone. Nothing was written. Use another bucket"
         )
     return True
 
 
 def _retention(s3: S3Client, bucket: str) -> str | None:
-    """The retention that new objects get by themselves; None as well where that may not be read or is not known."""
+    """Describe the bucket's default retention. Return None if it is unset, unreadable or unsupported."""
     try:
         lock = s3.get_object_lock_configuration(Bucket=bucket).get("ObjectLockConfiguration", {})
     except ClientError as error:
@@ -85,11 +86,7 @@ def _retention(s3: S3Client, bucket: str) -> str | None:
 
 
 def put_if(s3: S3Client, bucket: str, key: str, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Write the object; the arguments hold the condition.
-
-    Raises:
-        NothingHappened: The object is no longer as the condition says.
-    """
+    """Write the object. Raise `NothingHappened` if the precondition in `arguments` fails."""
     try:
         return {**s3.put_object(Bucket=bucket, Key=key, **arguments)}
     except ClientError as error:
@@ -98,10 +95,10 @@ def put_if(s3: S3Client, bucket: str, key: str, arguments: dict[str, Any]) -> di
 
 
 def delete_if(s3: S3Client, bucket: str, key: str, etag: str) -> str | None:
-    """Delete the object if it still has this entity tag; returns the version of the delete marker, if S3 made one.
+    """Delete the object if its ETag matches, and return the delete marker's version ID, if any.
 
     Raises:
-        NothingHappened: It has another one now.
+        NothingHappened: The ETag no longer matches.
     """
     try:
         return s3.delete_object(Bucket=bucket, Key=key, IfMatch=etag).get("VersionId")
@@ -113,6 +110,6 @@ def delete_if(s3: S3Client, bucket: str, key: str, etag: str) -> str | None:
 def _raise_if_moved(error: ClientError, bucket: str, key: str) -> None:
     if code_of(error) in ("PreconditionFailed", "412", "NoSuchKey"):
         raise NothingHappened(
-            f"the object {key!r} in {bucket!r} changed between being read and being written. Nothing was written; "
-            "the next attempt looks again"
+            f"the object {key!r} in {bucket!r} was modified concurrently. Nothing was written; the next attempt reads "
+            "it again"
         ) from error

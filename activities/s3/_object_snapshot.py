@@ -1,4 +1,4 @@
-"""One object of S3 as it is: what can be read of it now, and written back later."""
+"""Snapshots of S3 objects that can be written back later."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.type_defs import GetObjectOutputTypeDef
 
 LARGEST = 256 * 1024
-"""Bytes of content that a before-image keeps, and that a request may carry."""
+"""Size limit for both request bodies and before-images."""
 
 KEY_METADATA = "rescind-key"
 """The object metadata (x-amz-meta-rescind-key) that holds the key of the call that wrote it."""
@@ -34,10 +34,10 @@ _HEADERS = (
     "StorageClass",
     "WebsiteRedirectLocation",
 )
-"""What `get_object` answers and `put_object` takes under the same name."""
+"""Fields that have the same name in the `get_object` response and the `put_object` arguments."""
 
 ADDED_BY_THE_BUCKET = frozenset({"SSEKMSKeyId", "ServerSideEncryption", "StorageClass"})
-"""Headers that an object can have without its writer's doing: default encryption, and lifecycle transitions."""
+"""Headers that default encryption or lifecycle transitions can set without the writer."""
 
 _GRANTS = {
     "FULL_CONTROL": "GrantFullControl",
@@ -45,20 +45,20 @@ _GRANTS = {
     "READ_ACP": "GrantReadACP",
     "WRITE_ACP": "GrantWriteACP",
 }
-"""The permissions of an object's access control list, by the arguments with which `put_object` gives them."""
+"""Maps ACL permissions to `put_object` arguments."""
 
 _NOT_RESTORABLE = ("ObjectLockMode", "ObjectLockLegalHoldStatus", "SSECustomerAlgorithm")
-"""Locks and keys that a plain put cannot give back."""
+"""Locks and customer keys that a plain put cannot restore."""
 
 
 class StoredContent(BaseModel):
-    """What an object is, apart from when it was written.
+    """An object's content and metadata, excluding its modification time.
 
     Attributes:
-        content: The bytes; None when there are more than `LARGEST`.
-        headers: The system metadata that S3 keeps, by the name that `put_object` gives it.
-        grants: Who else than its owner may do what, by the same names; None where it was not looked at, as in
-            before-images of earlier versions.
+        content: The bytes, or None if the size exceeds `MAX_OBJECT_BYTES`.
+        headers: System metadata, keyed by `put_object` argument name.
+        grants: ACL grants, keyed by `put_object` argument name. None if they were not read, as in before-images from
+            earlier versions.
     """
 
     model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
@@ -71,7 +71,7 @@ class StoredContent(BaseModel):
     grants: dict[str, str] | None = None
 
     def arguments(self) -> dict[str, Any]:
-        """The arguments by which `put_object` writes the same again."""
+        """Return the `put_object` arguments that recreate the object."""
         optional = {"Expires": self.expires, "Tagging": urlencode(self.tags) or None}
         return {
             "Body": self.content,
@@ -83,12 +83,12 @@ class StoredContent(BaseModel):
 
 
 class Seen(BaseModel):
-    """An object that was there, and which one it was.
+    """An object as read from S3.
 
     Attributes:
-        etag: Its entity tag, for conditional requests.
-        version_id: Its version, in a bucket that has or had versions.
-        restorable: Why it could not be written back, or None if it could.
+        etag: The ETag, for conditional requests.
+        version_id: The version ID, if the bucket is or was versioned.
+        restorable: The reason why the object cannot be restored, or None if it can.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -100,11 +100,11 @@ class Seen(BaseModel):
 
 
 class Overwritten(BaseModel):
-    """The before-image: the object that was there, if there was one.
+    """Before-image: the previous object, if any.
 
     Attributes:
-        versions: Whether the bucket keeps it as a version by itself; then its content is not kept here.
-        marker: The delete marker by which S3 hid older versions, if there was one.
+        versions: Whether the bucket is versioned. If so, S3 keeps the content and it is not stored here.
+        marker: The delete marker that hid older versions, if any.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -117,58 +117,57 @@ class Overwritten(BaseModel):
 
 
 def named(bucket: str, key: str) -> str:
-    """The object in words, for messages."""
+    """Return the object's name for use in messages."""
     return f"the object {key!r} in {bucket!r}"
 
 
 def see(s3: S3Client, bucket: str, key: str) -> Seen | None:
-    """The object as it is now, read consistently after every write (S3's data consistency model); None if none."""
+    """Return the current object, or None. Object reads are strongly consistent (S3's "data consistency model")."""
     try:
-        answer = s3.get_object(Bucket=bucket, Key=key)
+        response = s3.get_object(Bucket=bucket, Key=key)
     except ClientError as error:
         if code_of(error) in ("NoSuchKey", "404"):
             return None
         if code_of(error) == "NoSuchBucket":
             raise no_bucket(bucket) from error
         raise
-    with answer["Body"] as body:
-        content = body.read() if answer["ContentLength"] <= LARGEST else None
+    with response["Body"] as body:
+        content = body.read() if response["ContentLength"] <= LARGEST else None
     stored = StoredContent(
         content=content,
-        headers={name: str(answer[name]) for name in _HEADERS if answer.get(name)},  # type: ignore[literal-required]
-        expires=answer.get("Expires"),
-        metadata=answer["Metadata"],
-        tags=_tags(s3, bucket, key) if answer.get("TagCount") else {},
+        headers={name: str(response[name]) for name in _HEADERS if response.get(name)},  # type: ignore[literal-required]
+        expires=response.get("Expires"),
+        metadata=response["Metadata"],
+        tags=_tags(s3, bucket, key) if response.get("TagCount") else {},
     )
     return Seen(
-        etag=answer["ETag"],
-        version_id=answer.get("VersionId"),
+        etag=response["ETag"],
+        version_id=response.get("VersionId"),
         stored=stored,
-        restorable=_obstacle(answer, content),
+        restorable=_obstacle(response, content),
     )
 
 
-def with_all(s3: S3Client, bucket: str, key: str, seen: Seen) -> Seen:
-    """The same with its tags and who may do what with it, which a put would take away.
+def with_all(s3: S3Client, bucket: str, key: str, snapshot: Seen) -> Seen:
+    """Return the snapshot with its tags and ACL grants, which a put would discard.
 
     Raises:
-        Refused: These credentials may not read them, so that they could not be put back.
+        Refused: The credentials cannot read them, so they could not be restored.
     """
     try:
-        more = {"tags": _tags(s3, bucket, key), "grants": _grants(s3, bucket, key)}
+        extra = {"tags": _tags(s3, bucket, key), "grants": _grants(s3, bucket, key)}
     except ClientError as error:
         if code_of(error) not in ("AccessDenied", "403"):
             raise
         raise Refused(
-            f"the tags or the access control list of {named(bucket, key)} can't be read, so they could not be put "
-            "back. Nothing was written. Allow s3:GetObjectTagging and s3:GetObjectAcl, or enable the bucket's "
-            "versioning"
+            f"the tags or ACL of {named(bucket, key)} cannot be read, so they could not be restored. Nothing was "
+            "written. Allow s3:GetObjectTagging and s3:GetObjectAcl, or enable bucket versioning"
         ) from error
-    return seen.model_copy(update={"stored": seen.stored.model_copy(update=more)})
+    return snapshot.model_copy(update={"stored": snapshot.stored.model_copy(update=extra)})
 
 
 def _grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
-    """Empty where only the owner may do anything, as after a plain put, and where the server has no such lists."""
+    """Return the ACL grants. The result is empty for the default owner-only ACL or if ACLs are unsupported."""
     try:
         acl = s3.get_object_acl(Bucket=bucket, Key=key)
     except ClientError as error:
@@ -177,13 +176,13 @@ def _grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
         raise
     owner = acl.get("Owner", {}).get("ID")
     grants: dict[str, list[str]] = {}
-    for each in acl.get("Grants", []):
-        who = each.get("Grantee", {})
-        to = f'uri="{who["URI"]}"' if "URI" in who else f'id="{who.get("ID")}"'
-        grants.setdefault(_GRANTS[str(each.get("Permission"))], []).append(to)
+    for grant in acl.get("Grants", []):
+        grantee = grant.get("Grantee", {})
+        principal = f'uri="{grantee["URI"]}"' if "URI" in grantee else f'id="{grantee.get("ID")}"'
+        grants.setdefault(_GRANTS[str(grant.get("Permission"))], []).append(principal)
     if grants == {"GrantFullControl": [f'id="{owner}"']}:
         return {}
-    return {name: ", ".join(sorted(to)) for name, to in grants.items()}
+    return {name: ", ".join(sorted(principal)) for name, principal in grants.items()}
 
 
 def _tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
@@ -195,12 +194,12 @@ def _tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
         raise
 
 
-def _obstacle(answer: GetObjectOutputTypeDef, content: bytes | None) -> str | None:
-    locks = [name for name in _NOT_RESTORABLE if answer.get(name)]
+def _obstacle(response: GetObjectOutputTypeDef, content: bytes | None) -> str | None:
+    locks = [name for name in _NOT_RESTORABLE if response.get(name)]
     if locks:
         return f"it has {', '.join(locks)}"
     if content is None:
-        return f"it has {answer['ContentLength']} bytes, and at most {LARGEST} can be kept to put them back"
-    if answer.get("ExpiresString") and not answer.get("Expires"):
-        return "its Expires header is no date"
+        return f"it has {response['ContentLength']} bytes, and a before-image can hold at most {LARGEST}"
+    if response.get("ExpiresString") and not response.get("Expires"):
+        return "its Expires header is not a valid date"
     return None

@@ -1,4 +1,4 @@
-"""The two ways of undoing a put: put back what was there, or remove the version that was written."""
+"""Undoes a put, either by restoring the before-image or by deleting the new version."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-def put_back(s3: S3Client, bucket: str, key: str, now: Seen, before: Overwritten) -> Restoration:
-    """Undo in one conditional request; a server that ignores If-Match on DELETE leaves a gap of milliseconds.
+def put_back(s3: S3Client, bucket: str, key: str, current: Seen, before: Overwritten) -> Restoration:
+    """Undo with one conditional request. A server that ignores If-Match on DELETE leaves a race of milliseconds.
 
     Raises:
-        NothingHappened: The object changed meanwhile; nothing was written.
+        NothingHappened: The object was modified concurrently. Nothing was written.
     """
     enough_time()
     if before.stored is None:
-        made = delete_if(s3, bucket, key, now.etag)
+        new_version = delete_if(s3, bucket, key, current.etag)
         restoration = Restoration.exact()
     else:
-        again = before.stored.arguments() | {"IfMatch": now.etag}
-        made = put_if(s3, bucket, key, again).get("VersionId")
-        who = (
-            "only its owner may read it, and who might before was not kept"
+        arguments = before.stored.arguments() | {"IfMatch": current.etag}
+        new_version = put_if(s3, bucket, key, arguments).get("VersionId")
+        acl_note = (
+            "the previous ACL was not recorded, so only the owner has access"
             if before.stored.grants is None
-            else "who may read it is as before too"
+            else "the ACL was restored too"
         )
         restoration = Restoration.equivalent(
-            f"content, headers, metadata and tags are as before; {who}; the time of the last change is that of the undo"
+            f"content, headers, metadata and tags were restored; {acl_note}; Last-Modified is the time of the undo"
         )
-    if made not in (None, "null"):
+    if new_version not in (None, "null"):
         return Restoration.residue(
-            f"versioning was enabled since the step: {named(bucket, key)} is as before, and what the step wrote is "
-            "left as an older version"
+            f"versioning was enabled after this step: {named(bucket, key)} was restored, but the step's write remains "
+            "as an older version"
         )
     return restoration
 
@@ -46,54 +46,55 @@ def put_back(s3: S3Client, bucket: str, key: str, now: Seen, before: Overwritten
 def remove_version(
     s3: S3Client, bucket: str, key: str, version: str | None, before: Overwritten
 ) -> Restoration:
-    """Delete the one version that the step wrote, so that the one before is the current one again.
+    """Delete the version that the step wrote, making the previous version current again.
 
     Raises:
-        Conflict: Somebody wrote or deleted the object after the step, what was there before is not kept any more, or
-            the version is locked; nothing was changed.
+        Conflict: The object was overwritten or deleted after the step, the previous version is gone, or the step's
+            version is locked. Nothing was changed.
     """
-    beneath = versions_of(s3, bucket, key)
+    history = versions_of(s3, bucket, key)
     if version is None:
-        raise Conflict(f"S3 gave no version of {named(bucket, key)} to remove. Nothing was changed")
-    if version not in beneath.versions:
-        return Restoration.nothing(f"the version {version} of {named(bucket, key)} is gone already")
-    if version != beneath.latest and not (beneath.deleted and before.etag is None):
         raise Conflict(
-            f"{named(bucket, key)} was {'deleted' if beneath.deleted else 'written to'} after this step, which leaves "
-            f"the version {version} beneath. Nothing was changed"
+            f"S3 returned no version ID for {named(bucket, key)}, so the version cannot be deleted. Nothing was "
+            "changed"
         )
-    _require_the_one_before(beneath, version, named(bucket, key), before)
-    ours: dict[str, Any] = {**s3.head_object(Bucket=bucket, Key=key, VersionId=version)}
-    if ours.get("ObjectLockMode") or ours.get("ObjectLockLegalHoldStatus") == "ON":
+    if version not in history.versions:
+        return Restoration.nothing(f"the version {version} of {named(bucket, key)} was already deleted")
+    if version != history.latest and not (history.deleted and before.etag is None):
         raise Conflict(
-            f"the version {version} of {named(bucket, key)} has an Object Lock and can't be deleted. Nothing was "
-            "changed. Lift the lock, or keep the version"
+            f"{named(bucket, key)} was {'deleted' if history.deleted else 'written to'} after this step, so the step's "
+            f"version {version} is no longer current. Nothing was changed"
+        )
+    _require_the_one_before(history, version, named(bucket, key), before)
+    head: dict[str, Any] = {**s3.head_object(Bucket=bucket, Key=key, VersionId=version)}
+    if head.get("ObjectLockMode") or head.get("ObjectLockLegalHoldStatus") == "ON":
+        raise Conflict(
+            f"the version {version} of {named(bucket, key)} has an Object Lock and cannot be deleted. Nothing was "
+            "changed. Remove the lock, or keep the version"
         )
     enough_time()
     s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
-    if beneath.deleted:
+    if history.deleted:
+        return Restoration.residue(f"{named(bucket, key)} was already deleted, and its delete marker remains")
+    if head.get("ReplicationStatus") in ("PENDING", "COMPLETED", "COMPLETE"):
         return Restoration.residue(
-            f"{named(bucket, key)} had been deleted already, which leaves a delete marker"
-        )
-    if ours.get("ReplicationStatus") in ("PENDING", "COMPLETED", "COMPLETE"):
-        return Restoration.residue(
-            f"the bucket is replicated, and S3 does not replicate that the version {version} of {named(bucket, key)} "
-            "is deleted: the other bucket keeps it"
+            f"the bucket is replicated and S3 does not replicate version deletions, so the version {version} of "
+            f"{named(bucket, key)} remains in the destination bucket"
         )
     return Restoration.exact()
 
 
-def _require_the_one_before(beneath: Versions, version: str, shown: str, before: Overwritten) -> None:
-    """Raise Conflict unless S3 shows again what was there before, once our version is deleted."""
-    older = beneath.versions[beneath.versions.index(version) + 1 :]
+def _require_the_one_before(history: Versions, version: str, subject: str, before: Overwritten) -> None:
+    """Raise `Conflict` unless deleting the step's version would expose the previous state."""
+    older = history.versions[history.versions.index(version) + 1 :]
     if before.etag is not None and (before.version_id or "null") not in older:
         raise Conflict(
-            f"the version of {shown} that was there before this step is deleted, by a lifecycle rule or by hand, so "
-            f"that {version} is the only one left. Nothing was changed. Keep it, or write by hand what should be there"
+            f"the previous version of {subject} was deleted, manually or by a lifecycle rule, so {version} is the only "
+            "one left. Nothing was changed. Keep it, or write the correct content manually"
         )
-    hidden = before.marker in beneath.markers if before.marker else bool(beneath.markers)
+    hidden = before.marker in history.markers if before.marker else bool(history.markers)
     if before.etag is None and older and not hidden:
         raise Conflict(
-            f"{shown} was deleted before this step, and its delete marker is gone since: an older version would be "
-            "back. Nothing was changed. Decide by hand which one holds"
+            f"{subject} was deleted before this step, but its delete marker is gone, so the undo would expose an older "
+            "version. Nothing was changed. Decide manually which version to keep"
         )

@@ -1,4 +1,4 @@
-"""S3 buckets that carry the key of the call that created them."""
+"""Tool that creates an S3 bucket and tags it with the call key."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ KEY_TAG = "rescind-key"
 
 _TIMEOUT = timedelta(seconds=15)
 _CLOCK = timedelta(seconds=2)
-"""How exact S3's times are taken to be; its Date header has whole seconds."""
+"""Assumed precision of S3 timestamps. The Date header has a resolution of one second."""
 
 _TAKES_NO_TAG = ("MalformedXML", "InvalidRequest", "NotImplemented")
-"""The answers to a tag in CreateBucket of servers that do not know it; AWS names the right that is missing for it."""
+"""Returned by servers that do not support tags in CreateBucket. AWS instead names the missing permission."""
 
 _TRAP = "us-east-1"
-"""The region in which creating a bucket that one owns already succeeds (S3's API reference, CreateBucket)."""
+"""In this region, CreateBucket succeeds for a bucket that the account already owns (S3 API reference)."""
 
 
 _TAKEN_BEGINNINGS = ("xn--", "sthree-", "amzn-s3-demo-")
@@ -62,22 +62,22 @@ _TAKEN_ENDS = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
 def _can_be_a_name(bucket: str) -> None:
-    """Refuse what S3 refuses beyond letters and length ("General purpose bucket naming rules")."""
+    """Apply S3's "General purpose bucket naming rules" beyond character set and length."""
     if ".." in bucket:
-        raise ValueError(f"{bucket} has two dots side by side, which no bucket's name has")
+        raise ValueError(f"{bucket} contains two consecutive dots, which S3 does not allow in a bucket name")
     if re.fullmatch(r"[0-9]+(\.[0-9]+){3}", bucket):
-        raise ValueError(f"{bucket} looks like an IP address, which no bucket's name does")
-    kept = [each for each in _TAKEN_BEGINNINGS if bucket.startswith(each)]
-    kept += [each for each in _TAKEN_ENDS if bucket.endswith(each)]
-    if kept:
-        raise ValueError(f"S3 keeps names with {kept[0]} for itself. Choose another one than {bucket}")
+        raise ValueError(f"{bucket} looks like an IP address, which S3 does not allow as a bucket name")
+    reserved = [affix for affix in _TAKEN_BEGINNINGS if bucket.startswith(affix)]
+    reserved += [affix for affix in _TAKEN_ENDS if bucket.endswith(affix)]
+    if reserved:
+        raise ValueError(f"S3 reserves bucket names with {reserved[0]}. Choose a name other than {bucket}")
 
 
 class CreateBucket(Request):
-    """Create a bucket in the worker's region; one that exists is never taken over.
+    """Create a bucket in the worker's region. The bucket must not exist yet.
 
     Attributes:
-        bucket: The name; the rules are those of S3's "general purpose bucket naming rules".
+        bucket: A name that follows S3's general purpose bucket naming rules.
     """
 
     bucket: Annotated[
@@ -95,7 +95,7 @@ class Bucket(Result):
 
 
 class NoBucket(BaseModel):
-    """The before-image: there was no such bucket at this time of S3's clock, if S3 told its time."""
+    """Before-image: the bucket did not exist at time `at` on S3's clock. `at` is None if S3 sent no date."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -103,7 +103,7 @@ class NoBucket(BaseModel):
 
 
 class BucketUntagged(Exception):
-    """The bucket was created, and it is not known whether it carries our key."""
+    """The bucket was created, but it may not be tagged with the call key."""
 
 
 class _Whose(Enum):
@@ -114,51 +114,48 @@ class _Whose(Enum):
 
 @activity.defn(no_thread_cancel_exception=True)
 def create_bucket(call: Call[CreateBucket]) -> Bucket:
-    """Create the bucket with the call's key as its tag; a server that leaves the tag out gets it in a second request.
+    """Create the bucket tagged with the call key, using a second request if the server ignores the tag.
 
     Raises:
-        Refused: There is such a bucket, of whoever it may be, or the server keeps no tags.
-        BucketUntagged: It was created and perhaps not tagged; the lookup tells it by when it was created.
+        Refused: The bucket already exists in any account, or the server does not support tags.
+        BucketUntagged: The bucket was created but may be untagged. The lookup identifies it by creation time.
     """
     s3, name = s3_client(), call.request.bucket
-    made = Bucket(bucket=name, region=s3.meta.region_name)
+    result = Bucket(bucket=name, region=s3.meta.region_name)
     with before_writing(proves):
-        there = _tags_or_missing(s3, name)
-        if not isinstance(there, NoBucket):
-            if there.get(KEY_TAG) == call.key:
-                return made
-            raise Refused(
-                f"the bucket {name!r} exists already, so it is not ours to create or to delete later. Nothing was "
-                "changed. Choose another name"
-            )
-    remember_blocking(there)
+        state = _tags_or_missing(s3, name)
+        if not isinstance(state, NoBucket):
+            if state.get(KEY_TAG) == call.key:
+                return result
+            raise Refused(f"the bucket {name!r} already exists. Nothing was changed. Choose another name")
+    remember_blocking(state)
     enough_time()
-    _create(s3, made, call.key)
-    _tag(s3, made, call.key, there)
-    return made
+    _create(s3, result, call.key)
+    _tag(s3, result, call.key, state)
+    return result
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
-    """Delete the bucket if it is proven to be ours and nothing was put into it; its own settings go with it.
+    """Delete the bucket and its configuration, provided that this call created it and it is empty.
 
     Raises:
-        Conflict: It is not proven to be ours, or holds something. Nothing was deleted.
-        NothingHappened: S3 does not show it, and may do so yet.
+        Conflict: The bucket cannot be attributed to this call, or is not empty. Nothing was deleted.
+        NothingHappened: The bucket may not be visible yet.
     """
     s3, name, before = s3_client(), receipt.call.request.bucket, receipt.before_as(NoBucket)
     tags = _tags_once_shown(s3, name, before)
     if tags is None:
-        return Restoration.nothing(f"the bucket {name!r} is gone already")
+        return Restoration.nothing(f"the bucket {name!r} was already deleted")
     if _whose(s3, receipt.call, tags, before) is not _Whose.OURS:
         raise Conflict(
-            f"the bucket {name!r} is not proven to be the one that this step created: it does not carry the tag "
-            f"{KEY_TAG}={receipt.call.key}. Nothing was deleted. Delete it by hand if it is yours"
+            f"cannot verify that this step created the bucket {name!r}: it does not have the tag "
+            f"{KEY_TAG}={receipt.call.key}. Nothing was deleted. Delete it manually if it is yours"
         )
     content = first_content_of(s3, name)
     if content:
         raise Conflict(
-            f"the bucket {name!r} holds {content}, which this step did not put there. Nothing was deleted"
+            f"the bucket {name!r} contains {content}, which this step did not create. Nothing was deleted"
         )
     enough_time()
     try:
@@ -166,7 +163,7 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
     except ClientError as error:
         if code_of(error) == "BucketNotEmpty":
             raise Conflict(
-                f"something was put into the bucket {name!r} just now. Nothing was deleted"
+                f"the bucket {name!r} was written to during the undo and is no longer empty. Nothing was deleted"
             ) from error
         if code_of(error) != "NoSuchBucket" or _tags_once_shown(s3, name, before) is not None:
             raise
@@ -175,33 +172,35 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_bucket(call: Call[CreateBucket]) -> Applied[Bucket] | Absent | Unknown:
-    """Ask S3 whether this call created the bucket: by its tag, else by when it was created; it is tagged then.
+    """Look up whether this call created the bucket, by tag or else by creation time. Add the tag if it is missing.
 
     Raises:
-        BucketUntagged: It was created by this call, and can't be tagged now.
-        NothingHappened: S3 does not show it, and may do so yet.
+        BucketUntagged: This call created the bucket, but tagging failed.
+        NothingHappened: The bucket may not be visible yet.
     """
     s3, before, name = s3_client(), remembered(NoBucket), call.request.bucket
     tags = _tags_once_shown(s3, name, before)
     if tags is None:
         return Absent()
-    whose = _whose(s3, call, tags, before)
-    if whose is _Whose.OURS:
-        made = Bucket(bucket=name, region=s3.meta.region_name)
+    ownership = _whose(s3, call, tags, before)
+    if ownership is _Whose.OURS:
+        result = Bucket(bucket=name, region=s3.meta.region_name)
         if KEY_TAG not in tags:
-            _put_tag(s3, made, call.key)
-        return Applied(result=made)
-    if whose is _Whose.ANOTHERS or before is None:
+            _put_tag(s3, result, call.key)
+        return Applied(result=result)
+    if ownership is _Whose.ANOTHERS or before is None:
         return Absent()
     return Unknown(
-        why=f"the bucket {name!r} came into being during this step without the tag {KEY_TAG}, and S3 does not show "
-        "that it was created by this step"
+        why=(
+            f"the bucket {name!r} appeared during this step without the tag {KEY_TAG}, so it is unknown whether this "
+            "step created it"
+        )
     )
 
 
 CREATE_BUCKET = Tool(
     name="s3.create_bucket",
-    description="Create an S3 bucket; the undo deletes it unless something was put into it.",
+    description="Create an S3 bucket. The undo deletes the bucket if it is empty.",
     forward=create_bucket,
     compensate=delete_bucket,
     lookup=find_bucket,
@@ -209,7 +208,7 @@ CREATE_BUCKET = Tool(
     acts_on=("s3/{bucket}",),
     risk=Risk.LOW,
     timeout=_TIMEOUT,
-    # Lookup and undo wait within it for a bucket that S3 may not show yet.
+    # Allows the lookup and the undo to wait for a new bucket to become visible.
     undo_timeout=timedelta(seconds=40),
     late_for=timedelta(seconds=3),
     proves=proves,
@@ -217,7 +216,7 @@ CREATE_BUCKET = Tool(
 
 
 def _missing(s3: S3Client, name: str) -> NoBucket | None:
-    """Since when, by S3's clock, there is no such bucket; None when there is one, of ours or not."""
+    """Return a before-image with S3's current time if the bucket is missing, or None if it exists."""
     try:
         s3.head_bucket(Bucket=name)
     except ClientError as error:
@@ -225,35 +224,33 @@ def _missing(s3: S3Client, name: str) -> NoBucket | None:
             return NoBucket(at=_time_of(error))
         if code_of(error) in ("403", "AccessDenied", "301", "PermanentRedirect"):
             raise Refused(
-                f"the bucket {name!r} exists and belongs to another account, or these credentials may not see it. "
-                "Nothing was changed. Choose another name, or allow s3:ListBucket"
+                f"the bucket {name!r} belongs to another account or is not accessible with these credentials. Nothing "
+                "was changed. Choose another name, or allow s3:ListBucket"
             ) from error
         raise
     return None
 
 
 def _tags_once_shown(s3: S3Client, name: str, before: NoBucket | None) -> dict[str, str] | None:
-    """The bucket's tags, or None without one, asked again for as long as S3 may not show what this call created.
+    """Return the bucket's tags, or None if the bucket is still missing after the consistency delay.
 
     Raises:
-        NothingHappened: That takes longer than this attempt.
+        NothingHappened: The wait would outlast this attempt.
     """
-    until = None
-    while isinstance(found := _tags_or_missing(s3, name), NoBucket):
+    deadline = None
+    while isinstance(state := _tags_or_missing(s3, name), NoBucket):
         if not shown_within("s3") or before is None:
             return None
-        asked_at = found.at or datetime.now(UTC)
-        until = until or hidden_until("s3", asked_at, before.at or asked_at, _TIMEOUT)
-        if asked_at >= until:
+        queried_at = state.at or datetime.now(UTC)
+        deadline = deadline or hidden_until("s3", queried_at, before.at or queried_at, _TIMEOUT)
+        if queried_at >= deadline:
             return None
-        ask_again(
-            f"S3 shows no bucket {name!r}, which may have been created too short a time ago to be shown"
-        )
-    return found
+        ask_again(f"the bucket {name!r} was not found, but a new bucket may not be visible in S3 yet")
+    return state
 
 
 def _tags_or_missing(s3: S3Client, name: str) -> dict[str, str] | NoBucket:
-    """What S3 shows now; one that was deleted a moment ago can have a HEAD and no tags."""
+    """Return the tags or `NoBucket`. For a recently deleted bucket, HEAD can succeed while reading tags fails."""
     missing = _missing(s3, name)
     if missing:
         return missing
@@ -266,92 +263,91 @@ def _tags_or_missing(s3: S3Client, name: str) -> dict[str, str] | NoBucket:
 
 
 def _time_of(error: ClientError) -> datetime | None:
-    """S3's clock when it answered; None where the header Date is missing, unreadable, or without a zone."""
+    """Return the response's Date header, or None if it is missing, invalid or has no time zone."""
     try:
-        at = parsedate_to_datetime(headers_of(error).get("date", ""))
+        timestamp = parsedate_to_datetime(headers_of(error).get("date", ""))
     except ValueError:
         return None
-    return at if at.tzinfo else None
+    return timestamp if timestamp.tzinfo else None
 
 
-def _create(s3: S3Client, wanted: Bucket, key: str) -> None:
-    """Create the bucket, with the tag where the server and these credentials' rights let it have one from the start."""
-    where: Any = {} if wanted.region == _TRAP else {"LocationConstraint": wanted.region}
-    tagged = where | {"Tags": [{"Key": KEY_TAG, "Value": key}]}
+def _create(s3: S3Client, target: Bucket, key: str) -> None:
+    """Create the bucket, tagging it in the same request if the server and the permissions allow that."""
+    location: Any = {} if target.region == _TRAP else {"LocationConstraint": target.region}
+    tagged = location | {"Tags": [{"Key": KEY_TAG, "Value": key}]}
     try:
         try:
-            s3.create_bucket(Bucket=wanted.bucket, CreateBucketConfiguration=tagged)
+            s3.create_bucket(Bucket=target.bucket, CreateBucketConfiguration=tagged)
         except ClientError as error:
             if code_of(error) not in _TAKES_NO_TAG and "s3:TagResource" not in str(error):
                 raise
             enough_time()
-            s3.create_bucket(Bucket=wanted.bucket, **({"CreateBucketConfiguration": where} if where else {}))
+            s3.create_bucket(
+                Bucket=target.bucket, **({"CreateBucketConfiguration": location} if location else {})
+            )
     except ClientError as error:
         if code_of(error) not in ("BucketAlreadyExists", "BucketAlreadyOwnedByYou"):
             raise
-        if code_of(error) == "BucketAlreadyOwnedByYou" and tags_of(s3, wanted.bucket).get(KEY_TAG) == key:
-            return  # by an earlier attempt, which S3 did not show when this one began
+        if code_of(error) == "BucketAlreadyOwnedByYou" and tags_of(s3, target.bucket).get(KEY_TAG) == key:
+            return  # created by an earlier attempt and not yet visible when this one started
         raise Refused(
-            f"the bucket {wanted.bucket!r} was created by someone else meanwhile. Nothing of ours is left"
+            f"the bucket {target.bucket!r} was created concurrently by another client. This step left no changes"
         ) from error
 
 
-def _tag(s3: S3Client, made: Bucket, key: str, missing: NoBucket) -> None:
-    """See to it that the bucket has the tag; an error of this says nothing about the request that created it."""
+def _tag(s3: S3Client, result: Bucket, key: str, missing: NoBucket) -> None:
+    """Tag the bucket if needed. Errors are wrapped so that they are not mistaken for a failed creation."""
     try:
-        tags = tags_of(s3, made.bucket)
+        tags = tags_of(s3, result.bucket)
         if tags.get(KEY_TAG) == key:
             return
-        if made.region == _TRAP and (tags or _is_older(created_at(s3, made.bucket), missing)):
+        if result.region == _TRAP and (tags or _is_older(created_at(s3, result.bucket), missing)):
             raise Refused(
-                f"the bucket {made.bucket!r} was created by someone else meanwhile. Nothing of ours is left"
+                f"the bucket {result.bucket!r} was created concurrently by another client. This step left no changes"
             )
     except KeepsNoTags as error:
-        _withdraw(s3, made.bucket, error)
+        _withdraw(s3, result.bucket, error)
     except (BotoCoreError, ClientError) as error:
-        raise _untagged(made, error) from error
-    _put_tag(s3, made, key)
+        raise _untagged(result, error) from error
+    _put_tag(s3, result, key)
 
 
-def _put_tag(s3: S3Client, made: Bucket, key: str) -> None:
+def _put_tag(s3: S3Client, result: Bucket, key: str) -> None:
     try:
         enough_time()
-        s3.put_bucket_tagging(Bucket=made.bucket, Tagging={"TagSet": [{"Key": KEY_TAG, "Value": key}]})
+        s3.put_bucket_tagging(Bucket=result.bucket, Tagging={"TagSet": [{"Key": KEY_TAG, "Value": key}]})
     except (BotoCoreError, ClientError, NothingHappened) as error:
-        raise _untagged(made, error) from error
+        raise _untagged(result, error) from error
 
 
-def _untagged(made: Bucket, error: Exception) -> BucketUntagged:
+def _untagged(result: Bucket, error: Exception) -> BucketUntagged:
     return BucketUntagged(
-        f"the bucket {made.bucket!r} was created and perhaps not tagged with {KEY_TAG}: {error}"
+        f"the bucket {result.bucket!r} was created but may not be tagged with {KEY_TAG}: {error}"
     )
 
 
 def _is_older(created: datetime | None, missing: NoBucket) -> bool:
-    """Whether a bucket was there before this attempt found none."""
+    """Return True if the bucket was created before this attempt read it as missing."""
     return created is not None and missing.at is not None and created < missing.at - _CLOCK
 
 
 def _withdraw(s3: S3Client, name: str, error: KeepsNoTags) -> NoReturn:
-    """Delete the bucket that was created just now, which only succeeds while it is empty.
-
-    Raises:
-        Refused: It is deleted.
-        Unproven: It is not.
-    """
+    """Delete the new bucket if it is empty, then raise `Refused`. Raise `Unproven` if the deletion fails."""
     try:
         s3.delete_bucket(Bucket=name)
-    except (BotoCoreError, ClientError) as again:
+    except (BotoCoreError, ClientError) as delete_error:
         raise Unproven(
-            f"{error}. It was created and could not be deleted: {again}. Delete it by hand"
-        ) from again
-    raise Refused(f"{error}. It was deleted again. Use a server that does, or create it by hand") from error
+            f"{error}. The bucket was created and could not be deleted: {delete_error}. Delete it manually"
+        ) from delete_error
+    raise Refused(
+        f"{error}. The new bucket was deleted. Use a server that supports tags, or create the bucket manually"
+    ) from error
 
 
 def _whose(s3: S3Client, call: Call[CreateBucket], tags: dict[str, str], before: NoBucket | None) -> _Whose:
-    """By its tag; an untagged one is ours if it was created while an attempt that had found none could create it.
+    """Attribute the bucket by its tag. An untagged bucket belongs to this call if it was created during the attempt.
 
-    Nobody else can have created it then but someone of the same account, within those seconds, without tags.
+    That is wrong only if another client in the same account created it, without tags, within those seconds.
     """
     if KEY_TAG in tags:
         return _Whose.OURS if tags[KEY_TAG] == call.key else _Whose.ANOTHERS

@@ -1,4 +1,4 @@
-"""The tool that looks for an S3 bucket; it changes nothing."""
+"""Read-only tool that looks up an S3 bucket."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rescind.evidence.aws import proves
 
 
 class FindBucket(Request):
-    """Look for a bucket that the worker's credentials may see."""
+    """Look up a bucket using the worker's credentials."""
 
     bucket: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$", examples=["env-blue"])]
 
@@ -33,33 +33,29 @@ class FoundBucket(Result):
 
 @activity.defn(no_thread_cancel_exception=True)
 def read_bucket(call: Call[FindBucket]) -> FoundBucket:
-    """Ask S3 for the bucket.
-
-    Raises:
-        Refused: There is no such bucket, or these credentials may not see it.
-    """
+    """Return the bucket's region and tags. Raise `Refused` if it is missing or inaccessible."""
     s3, name = s3_client(), call.request.bucket
     try:
-        found = s3.head_bucket(Bucket=name)
+        response = s3.head_bucket(Bucket=name)
     except ClientError as error:
         if code_of(error) in ("404", "NoSuchBucket"):
             raise no_bucket(name) from error
         if code_of(error) in ("301", "PermanentRedirect"):
-            where = headers_of(error).get("x-amz-bucket-region", "another one")
+            other_region = headers_of(error).get("x-amz-bucket-region", "(unknown)")
             raise Refused(
-                f"the bucket {name!r} is in the region {where}, which this worker does not use"
+                f"the bucket {name!r} is in the region {other_region}, which this worker does not use"
             ) from error
         raise
     tags: dict[str, str] = {}
     with suppress(KeepsNoTags):
         tags = tags_of(s3, name)
-    region = found.get("BucketRegion") or s3.meta.region_name
+    region = response.get("BucketRegion") or s3.meta.region_name
     return FoundBucket(changed=False, bucket=name, region=region, tags=tags)
 
 
 FIND_BUCKET: Tool[FindBucket, FoundBucket] = Tool(
     name="s3.find_bucket",
-    description="Look for an S3 bucket: its region and tags. It fails if there is none, or none that may be seen.",
+    description="Read an S3 bucket's region and tags. Fails if the bucket is missing or inaccessible.",
     forward=read_bucket,
     read_only=True,
     timeout=timedelta(seconds=15),

@@ -1,4 +1,4 @@
-"""S3 objects, written on condition that nobody else has, and put back on condition that nobody else has since."""
+"""Tool that writes an S3 object. The write and its undo are conditional, to protect concurrent changes."""
 
 from __future__ import annotations
 
@@ -47,13 +47,15 @@ if TYPE_CHECKING:
 def _small(body: str) -> str:
     size = len(body.encode())
     if size > LARGEST:
-        raise ValueError(f"the body has {size} bytes and may have {LARGEST}")
+        raise ValueError(f"the body has {size} bytes; the limit is {LARGEST}")
     return body
 
 
 def _not_ours(metadata: dict[str, str]) -> dict[str, str]:
     if KEY_METADATA in metadata:
-        raise ValueError(f"{KEY_METADATA} is how the undo recognises its object; it can't be set")
+        raise ValueError(
+            f"the metadata key {KEY_METADATA} is reserved, because the undo uses it to identify the object"
+        )
     return metadata
 
 
@@ -64,14 +66,14 @@ MetadataValue = Annotated[
 
 
 class PutObject(Request):
-    """Write an object; what it overwrites is kept, so that the undo can put it back.
+    """Write an object. Any overwritten object is kept so that the undo can restore it.
 
     Attributes:
-        bucket: The bucket; its versioning may be on or was never on, and is not suspended.
-        key: The object's key.
+        bucket: Bucket name. Versioning must not be suspended.
+        key: Object key.
         body: The content, at most 256 KiB in UTF-8.
-        content_type: Its media type.
-        metadata: User metadata; names in lower case, printable ASCII values.
+        content_type: Media type.
+        metadata: User metadata, with lowercase names and printable ASCII values.
     """
 
     bucket: ExistingBucket
@@ -84,11 +86,7 @@ class PutObject(Request):
 
 
 class StoredObject(Result):
-    """An object that was written, or was there already.
-
-    Attributes:
-        version_id: The version that was written, in a bucket that keeps versions.
-    """
+    """An object that was written or already matched the request. `version_id` is set in versioned buckets."""
 
     bucket: str
     key: str
@@ -98,79 +96,79 @@ class StoredObject(Result):
 
 @activity.defn(no_thread_cancel_exception=True)
 def put_object(call: Call[PutObject]) -> StoredObject:
-    """Write the object with the call's key in its metadata, if it is still as it was just seen and remembered.
+    """Write the object with the call key in its metadata, provided that it still matches the before-image.
 
     Raises:
-        Refused: What is there could not be put back.
-        NothingHappened: The object changed meanwhile.
+        Refused: The existing object could not be restored by an undo.
+        NothingHappened: The object was modified concurrently.
     """
-    s3, wanted = s3_client(), call.request
+    s3, request = s3_client(), call.request
     with before_writing(proves):
-        now = see(s3, wanted.bucket, wanted.key)
-        if now and now.stored.metadata.get(KEY_METADATA) == call.key:
-            return _stored(wanted, now.etag, now.version_id)
-        if now and _is_as_wanted(wanted, now.stored):
-            return _stored(wanted, now.etag, now.version_id, changed=False)
-        seen = _to_remember(s3, wanted, now)
-    before = remember_blocking(seen)
+        current = see(s3, request.bucket, request.key)
+        if current and current.stored.metadata.get(KEY_METADATA) == call.key:
+            return _stored(request, current.etag, current.version_id)
+        if current and _is_as_wanted(request, current.stored):
+            return _stored(request, current.etag, current.version_id, changed=False)
+        before_image = _to_remember(s3, request, current)
+    before = remember_blocking(before_image)
     enough_time()
     condition = {"IfMatch": before.etag} if before.etag else {"IfNoneMatch": "*"}
-    answer = put_if(s3, wanted.bucket, wanted.key, _arguments(call) | condition)
-    return _stored(wanted, answer["ETag"], answer.get("VersionId"))
+    response = put_if(s3, request.bucket, request.key, _arguments(call) | condition)
+    return _stored(request, response["ETag"], response.get("VersionId"))
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
-    """Put back what was there, or remove what was not, if the object is still exactly as the step wrote it.
+    """Restore the previous object, or delete the object if the step created it.
 
     Raises:
-        Conflict: It is not; nothing was written or deleted.
+        Conflict: The object was modified after the step. Nothing was changed.
     """
-    s3, before, written = s3_client(), receipt.before_as(Overwritten), receipt.result
-    if not written.changed:
-        return Restoration.nothing("the object was as wanted before the step")
+    s3, before, result = s3_client(), receipt.before_as(Overwritten), receipt.result
+    if not result.changed:
+        return Restoration.nothing("the object already matched the request before this step")
     if before is None:
-        raise Conflict(
-            "nothing is known of what was there before the step, so nothing was written or deleted"
-        )
+        raise Conflict("no before-image was recorded for the object. Nothing was changed")
     if before.versions:
-        return remove_version(s3, written.bucket, written.key, written.version_id, before)
-    now = see(s3, written.bucket, written.key)
-    if now and before.stored and before.stored.grants is not None:
-        now = with_all(s3, written.bucket, written.key, now)
-    if (now.stored if now else None) == before.stored:
-        return Restoration.nothing("the object is as it was before the step")
-    if now is None or now.stored != _as_left(receipt.call, now.stored):
+        return remove_version(s3, result.bucket, result.key, result.version_id, before)
+    current = see(s3, result.bucket, result.key)
+    if current and before.stored and before.stored.grants is not None:
+        current = with_all(s3, result.bucket, result.key, current)
+    if (current.stored if current else None) == before.stored:
+        return Restoration.nothing("the object is already in its previous state")
+    if current is None or current.stored != _as_left(receipt.call, current.stored):
         raise Conflict(
-            f"{named(written.bucket, written.key)} is no longer as this step wrote it: "
-            f"{'it was deleted' if now is None else 'someone has written to it or tagged it'}. Nothing was changed"
+            f"{named(result.bucket, result.key)} was modified after this step: "
+            f"{'it was deleted' if current is None else 'it was overwritten or tagged'}. Nothing was changed"
         )
-    return put_back(s3, written.bucket, written.key, now, before)
+    return put_back(s3, result.bucket, result.key, current, before)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_object(call: Call[PutObject]) -> Applied[StoredObject] | Absent | Unknown:
-    """Ask S3, by the key in the object's metadata, whether this call wrote it."""
-    s3, wanted, before = s3_client(), call.request, remembered(Overwritten)
-    now = see(s3, wanted.bucket, wanted.key)
-    if now and now.stored.metadata.get(KEY_METADATA) == call.key:
-        return Applied(result=_stored(wanted, now.etag, now.version_id))
+    """Look up whether this call wrote the object, using the call key in its metadata."""
+    s3, request, before = s3_client(), call.request, remembered(Overwritten)
+    current = see(s3, request.bucket, request.key)
+    if current and current.stored.metadata.get(KEY_METADATA) == call.key:
+        return Applied(result=_stored(request, current.etag, current.version_id))
     if before and before.versions:
-        found = _written_version(s3, call, before)
-        return Applied(result=found) if found else Absent()
-    if before is None or (now.etag if now else None) == before.etag:
+        result = _written_version(s3, call, before)
+        return Applied(result=result) if result else Absent()
+    if before is None or (current.etag if current else None) == before.etag:
         return Absent()
     return Unknown(
-        why=f"{named(wanted.bucket, wanted.key)} was written or deleted by someone else during this step; "
-        "whether this step had written it before cannot be told"
+        why=(
+            f"{named(request.bucket, request.key)} was written or deleted by another client during this step, so it is "
+            "unknown whether this step wrote it first"
+        )
     )
 
 
 PUT_OBJECT = Tool(
     name="s3.put_object",
     description=(
-        "Write an object to S3; the undo puts back what was there unless someone has written since. A bucket that "
-        "keeps versions has to keep the one before until then."
+        "Write an object to S3. The undo restores the previous state unless the object has changed again. A versioned "
+        "bucket must retain the previous version until then."
     ),
     forward=put_object,
     compensate=restore_object,
@@ -184,14 +182,16 @@ PUT_OBJECT = Tool(
 )
 
 
-def _stored(wanted: PutObject, etag: str, version: str | None, *, changed: bool = True) -> StoredObject:
-    return StoredObject(bucket=wanted.bucket, key=wanted.key, etag=etag, version_id=version, changed=changed)
+def _stored(request: PutObject, etag: str, version: str | None, *, changed: bool = True) -> StoredObject:
+    return StoredObject(
+        bucket=request.bucket, key=request.key, etag=etag, version_id=version, changed=changed
+    )
 
 
-def _is_as_wanted(wanted: PutObject, stored: StoredContent) -> bool:
+def _is_as_wanted(request: PutObject, stored: StoredContent) -> bool:
     metadata = {name: value for name, value in stored.metadata.items() if name != KEY_METADATA}
-    same_type = stored.headers.get("ContentType") == wanted.content_type
-    return same_type and stored.content == wanted.body.encode() and metadata == wanted.metadata
+    same_type = stored.headers.get("ContentType") == request.content_type
+    return same_type and stored.content == request.body.encode() and metadata == request.metadata
 
 
 def _arguments(call: Call[PutObject]) -> dict[str, Any]:
@@ -202,42 +202,42 @@ def _arguments(call: Call[PutObject]) -> dict[str, Any]:
     }
 
 
-def _as_left(call: Call[PutObject], now: StoredContent) -> StoredContent:
-    """What the object is if nobody wrote to it since; what a bucket adds by itself is taken as it is."""
-    asked = _arguments(call)
-    added = {name: value for name, value in now.headers.items() if name in ADDED_BY_THE_BUCKET}
+def _as_left(call: Call[PutObject], current: StoredContent) -> StoredContent:
+    """Return the object as the call wrote it, plus any current headers that the bucket manages."""
+    arguments = _arguments(call)
+    added = {name: value for name, value in current.headers.items() if name in ADDED_BY_THE_BUCKET}
     return StoredContent(
-        content=asked["Body"],
-        headers=added | {"ContentType": asked["ContentType"]},
-        metadata=asked["Metadata"],
+        content=arguments["Body"],
+        headers=added | {"ContentType": arguments["ContentType"]},
+        metadata=arguments["Metadata"],
         tags={},
-        grants=None if now.grants is None else {},
+        grants=None if current.grants is None else {},
     )
 
 
-def _to_remember(s3: S3Client, wanted: PutObject, now: Seen | None) -> Overwritten:
-    versions = has_versions(s3, wanted.bucket)
-    if now is None:
-        there = versions_of(s3, wanted.bucket, wanted.key) if versions else None
-        return Overwritten(versions=versions, marker=there.latest if there and there.deleted else None)
+def _to_remember(s3: S3Client, request: PutObject, current: Seen | None) -> Overwritten:
+    versions = has_versions(s3, request.bucket)
+    if current is None:
+        history = versions_of(s3, request.bucket, request.key) if versions else None
+        return Overwritten(versions=versions, marker=history.latest if history and history.deleted else None)
     if versions:
-        return Overwritten(etag=now.etag, version_id=now.version_id, versions=True)
-    if now.restorable:
+        return Overwritten(etag=current.etag, version_id=current.version_id, versions=True)
+    if current.restorable:
         raise Refused(
-            f"{named(wanted.bucket, wanted.key)} could not be put back: {now.restorable}. Nothing was "
-            "written. Enable the bucket's versioning, or choose another key"
+            f"{named(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. Nothing was "
+            "written. Enable bucket versioning, or choose another key"
         )
-    stored = with_all(s3, wanted.bucket, wanted.key, now).stored
-    return Overwritten(etag=now.etag, stored=stored, versions=False)
+    stored = with_all(s3, request.bucket, request.key, current).stored
+    return Overwritten(etag=current.etag, stored=stored, versions=False)
 
 
 def _written_version(s3: S3Client, call: Call[PutObject], before: Overwritten) -> StoredObject | None:
-    """The version that this call wrote, among those that are newer than what was there before it."""
-    wanted = call.request
-    for version in versions_of(s3, wanted.bucket, wanted.key).versions:
+    """Return the version that this call wrote, searching only versions newer than the before-image."""
+    request = call.request
+    for version in versions_of(s3, request.bucket, request.key).versions:
         if version == before.version_id:
             return None
-        head = s3.head_object(Bucket=wanted.bucket, Key=wanted.key, VersionId=version)
+        head = s3.head_object(Bucket=request.bucket, Key=request.key, VersionId=version)
         if head["Metadata"].get(KEY_METADATA) == call.key:
-            return _stored(wanted, head["ETag"], version)
+            return _stored(request, head["ETag"], version)
     return None

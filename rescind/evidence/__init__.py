@@ -1,8 +1,8 @@
-"""What an error proves: whether this attempt took effect, and whether to try again.
+"""Error classification: whether a failed attempt may have taken effect, and whether to retry it.
 
-One module for each kind of client: `aws` (boto3), `docker`, `http` (httpx), `postgres` (psycopg), `smtp`
-(aiosmtplib) and `stripe`.
-A tool names the one that fits in `Tool(proves=...)`; what none of them knows proves nothing.
+Each client library has a classifier module: `aws` (boto3), `docker`, `http` (httpx), `postgres` (psycopg), `smtp`
+(aiosmtplib) and `stripe`. Pass the module's `proves` function as `Tool(proves=...)`. An unrecognized error leaves the
+outcome unknown.
 """
 
 from rescind.evidence._classification import (

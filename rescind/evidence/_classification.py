@@ -1,4 +1,4 @@
-"""Evidence, the exceptions by which a tool states it itself, and how an error is weighed."""
+"""Error classification, and the exceptions that let a tool classify its own failures."""
 
 import logging
 from collections.abc import Callable, Generator
@@ -15,9 +15,9 @@ _LOG = logging.getLogger(__name__)
 
 
 class AttemptOutcome(StrEnum):
-    """What one forward attempt proves about itself, and about no other attempt.
+    """The outcome of a single forward attempt.
 
-    `unmade` is one that came too late to make its call, by our own doing; it counts for no try.
+    `unmade` means that Rescind started the attempt too late to call the tool. It does not count as an attempt.
     """
 
     APPLIED = "applied"
@@ -29,13 +29,13 @@ class AttemptOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What an error shows about the one attempt that raised it.
+    """The classification of an error. It applies only to the attempt that raised the error.
 
     Attributes:
-        nothing_happened: True when the attempt is proven to have had no effect. False means
-            unknown; no error ever proves that the effect took place.
-        try_again: Whether another attempt makes sense.
-        retry_after: Seconds that the provider asked to wait, if it did.
+        nothing_happened: True if the attempt certainly had no effect. False means that the outcome is unknown; an error
+            never proves that the effect was applied.
+        try_again: Whether the error is retryable.
+        retry_after: Retry delay requested by the provider, in seconds.
     """
 
     nothing_happened: bool
@@ -44,50 +44,50 @@ class Evidence:
 
     @property
     def outcome(self) -> AttemptOutcome:
-        """The outcome that the ledger is told."""
+        """The outcome to record in the ledger."""
         if not self.nothing_happened:
             return AttemptOutcome.UNKNOWN
         return AttemptOutcome.NOTHING if self.try_again else AttemptOutcome.REFUSED
 
     def after(self, seconds: float | None) -> "Evidence":
-        """The same evidence with the wait that the provider asked for."""
+        """Return a copy with `retry_after` set to `seconds`."""
         return replace(self, retry_after=seconds)
 
 
 REFUSED = Evidence(nothing_happened=True, try_again=False)
-
+"""The attempt had no effect and must not be retried."""
 
 NOTHING = Evidence(nothing_happened=True, try_again=True)
-
+"""The attempt had no effect and can be retried."""
 
 UNKNOWN = Evidence(nothing_happened=False, try_again=True)
-
+"""The attempt may have taken effect, and the error is retryable."""
 
 Proves: TypeAlias = Callable[[BaseException], Evidence | None]
-"""Weighs an error of one client library; None when it does not know it."""
+"""A function that classifies the errors of a client library. It returns None for unrecognized errors."""
 
 
 class StatedEvidence(Exception):
-    """An error by which a tool itself says what it proves."""
+    """Base class of exceptions that carry their own classification."""
 
     evidence = UNKNOWN
 
 
 class Refused(StatedEvidence):
-    """Nothing happened, and trying again is of no use.
+    """The attempt had no effect and must not be retried.
 
-    Raised by a compensation it means the same: the effect is stuck at once, with these words, and a person decides.
+    If a compensation raises this error, the step immediately becomes stuck and the operator sees the message.
     """
 
     evidence = REFUSED
 
 
 class NothingHappened(StatedEvidence):
-    """Raised by a forward activity: nothing happened, and another attempt may succeed.
+    """The forward attempt had no effect and can be retried.
 
     Args:
-        message: What happened.
-        retry_after: Seconds to wait before the next attempt, where the provider said so.
+        message: Description of the failure.
+        retry_after: Retry delay requested by the provider, in seconds.
     """
 
     def __init__(self, message: str, *, retry_after: float | None = None) -> None:
@@ -96,70 +96,73 @@ class NothingHappened(StatedEvidence):
 
 
 class Unproven(StatedEvidence):
-    """The effect may have taken place, and a new attempt is of no use.
+    """The outcome of the attempt is unknown, and it must not be retried.
 
-    Raised by a compensation it says so of the undo: that is not tried again by itself, and a person decides.
+    If a compensation raises this error, the undo is not retried automatically and an operator must resolve the step.
     """
 
     evidence = Evidence(nothing_happened=False, try_again=False)
 
 
 class Conflict(StatedEvidence):
-    """The world is not as it has to be: undoing would destroy, or doing would claim, someone else's work.
+    """External state has changed, so continuing would destroy or claim another party's work.
 
-    Raised by a compensation the effect becomes stuck at once, and a person decides. Raised by a
-    forward activity it is a refusal.
+    If a compensation raises this error, the step immediately becomes stuck and an operator must resolve it. In a
+    forward activity it is equivalent to `Refused`.
     """
 
     evidence = REFUSED
 
 
 def weigh(error: BaseException, proves: Proves | None) -> Evidence:
-    """Weigh an error of an attempt: what the tool states, else what its client's errors prove, else unknown.
+    """Classify an error by its own evidence, then by `proves`. The default is `UNKNOWN`.
 
-    Temporal's `ApplicationError` proves nothing of the effect, and says by itself whether and when to try again. A
-    group proves nothing either, since beside the calls that have failed there may be one that has acted.
+    An unrecognized `ApplicationError` has an unknown outcome and keeps its retry settings. An exception group always
+    has an unknown outcome, because a concurrent call may have succeeded.
     """
     if isinstance(error, StatedEvidence):
         return error.evidence
-    inner = list(leaves(error))
-    if inner != [error]:
-        each = [weigh(one, proves) for one in inner]
-        waits = [one.retry_after for one in each if one.retry_after is not None]
+    members = list(leaves(error))
+    if members != [error]:
+        classifications = [weigh(member, proves) for member in members]
+        waits = [member.retry_after for member in classifications if member.retry_after is not None]
         return Evidence(
             nothing_happened=False,
-            try_again=all(one.try_again for one in each),
+            try_again=all(member.try_again for member in classifications),
             retry_after=max(waits, default=None),
         )
-    known = _known(error, proves) if proves else None
-    if known is None and isinstance(error, ApplicationError):
+    evidence = _known(error, proves) if proves else None
+    if evidence is None and isinstance(error, ApplicationError):
         wait = error.next_retry_delay
         return Evidence(
             nothing_happened=False,
             try_again=not error.non_retryable,
             retry_after=None if wait is None else wait.total_seconds(),
         )
-    return known or UNKNOWN
+    return evidence or UNKNOWN
 
 
 def _known(error: BaseException, proves: Proves) -> Evidence | None:
-    """What a tool's own function says of an error; where that fails, the attempt has to report all the same."""
+    """Call the tool's classifier, logging its exceptions so that the attempt can still report an outcome."""
     try:
         return proves(error)
-    except Exception:  # noqa: BLE001  (a mistake in it may raise anything)
-        _LOG.exception("`proves` failed, so that nobody knows what this error proves: %s", said(error))
+    except Exception:  # noqa: BLE001  (user code may raise anything)
+        _LOG.exception(
+            "the tool's `proves` function raised an exception; treating the outcome of this error as unknown: %s",
+            said(error),
+        )
         return None
 
 
 @contextmanager
 def before_writing(proves: Proves) -> Generator[None, None, None]:
-    """While a forward activity only reads, no failure of it can have changed anything.
+    """Mark a block of a forward activity as read-only, so that its errors count as having had no effect.
 
     Args:
-        proves: What the client's errors prove, as in `Tool(proves=...)`.
+        proves: The client library's error classifier, as in `Tool(proves=...)`.
 
     Raises:
-        NothingHappened: Reading failed, with an error that by itself proves nothing.
+        NothingHappened: The block raised an error whose outcome would otherwise be unknown.
     """
     try:
         yield

@@ -1,11 +1,11 @@
-"""What an error says, and what it was made from."""
+"""Helpers for exception groups, cause chains and messages."""
 
 from collections.abc import Iterator
 from typing import cast
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The errors in a group, as they were raised; an error that is no group is its own."""
+    """Yield the members of an exception group recursively, or the error itself if it is not a group."""
     if not isinstance(error, BaseExceptionGroup):
         yield error
         return
@@ -14,7 +14,7 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def causes(error: BaseException | None) -> Iterator[BaseException]:
-    """An error and what it was raised from, each once: `raise error from error` makes a ring of them."""
+    """Yield the error and its causes, stopping at cycles such as `raise error from error`."""
     seen = set[int]()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
@@ -23,11 +23,11 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def said(error: BaseException) -> str:
-    """What an error says of itself, as it is, and a group what its errors say; nothing where it can't even do that."""
+    """Return the error's message, or a group's joined messages. Return an empty string if `str()` fails."""
     inner = list(leaves(error))
     if inner != [error]:
-        return "; ".join(dict.fromkeys(said(each) or type(each).__name__ for each in inner))
+        return "; ".join(dict.fromkeys(said(member) or type(member).__name__ for member in inner))
     try:
         return str(error)
-    except Exception:  # noqa: BLE001  (a `__str__` of somebody's own may raise anything)
+    except Exception:  # noqa: BLE001  (a custom `__str__` may raise anything)
         return ""

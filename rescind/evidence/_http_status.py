@@ -1,4 +1,4 @@
-"""What an HTTP status proves, whatever the client."""
+"""Client-independent classification of HTTP status codes."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -7,16 +7,15 @@ from email.utils import parsedate_to_datetime
 from rescind.evidence._classification import NOTHING, REFUSED, UNKNOWN, Evidence
 
 _LONGEST = 86_400.0
-"""Seconds that a provider can have us wait: one that says a year would keep a saga open for as long."""
+"""Caps Retry-After, so that a provider cannot keep a saga open indefinitely."""
 
 
 def proves_status(status: int, headers: Mapping[str, str]) -> Evidence:
-    """What an answer that is no success proves: 4xx is a refusal, except where it says or may mean otherwise.
+    """Classify an HTTP error status. A 4xx is a permanent rejection, except for 408, 409, 425 and 429.
 
     Args:
-        status: The status code. A 3xx proves nothing: 303 is what a server says after it has acted.
-        headers: The answer's headers, in a mapping that takes names in lower case; Retry-After is read,
-            in either of its forms.
+        status: The status code. A 3xx leaves the outcome unknown, because servers send 303 after acting.
+        headers: Response headers, accessible by lowercase name. Retry-After may be a delay or a date.
     """
     wait = _retry_after(headers.get("retry-after"))
     if status in (425, 429):
@@ -27,15 +26,15 @@ def proves_status(status: int, headers: Mapping[str, str]) -> Evidence:
 
 
 def _retry_after(value: str | None) -> float | None:
-    """Seconds from now, a day at most, or None where the header is missing or can't be read."""
+    """Return the delay in seconds, capped at one day, or None if the header is missing or invalid."""
     if value is None:
         return None
     if value.strip().isascii() and value.strip().isdigit():
         return min(float(value), _LONGEST)
     try:
-        at = parsedate_to_datetime(value)
+        retry_at = parsedate_to_datetime(value)
     except ValueError:
         return None
-    if at.tzinfo is None:  # asctime's form names no zone, and means UTC (RFC 2068, 3.3.1)
-        at = at.replace(tzinfo=UTC)
-    return min(max(0.0, (at - datetime.now(UTC)).total_seconds()), _LONGEST)
+    if retry_at.tzinfo is None:  # the asctime format has no zone and means UTC (RFC 2068, 3.3.1)
+        retry_at = retry_at.replace(tzinfo=UTC)
+    return min(max(0.0, (retry_at - datetime.now(UTC)).total_seconds()), _LONGEST)

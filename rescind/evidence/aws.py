@@ -1,8 +1,8 @@
-"""What boto3's errors prove: AWS says by a status and a code whether it took a request.
+"""Error classifier for boto3, based on the HTTP status and the AWS error code.
 
-Sources: the error responses of S3's API reference, whose "error best practices" say that a request answered
-by InternalError may have been processed, and do not say of SlowDown, a 5xx too, that it was not; and for the
-moment at which an error of the connection is raised, botocore's `httpsession.py` and urllib3's `connection.py`.
+Sources: S3's "error best practices" state that a request that returned InternalError may have been processed, and do
+not rule that out for SlowDown, also a 5xx. botocore's `httpsession.py` and urllib3's `connection.py` show when each
+connection error is raised.
 """
 
 import ssl
@@ -31,22 +31,21 @@ _THROTTLED = frozenset(
         "TransactionInProgressException",
     }
 )
-"""The codes that botocore's own retries take for throttling; below 500 they are answers to a request not taken."""
+"""Codes that botocore treats as throttling. With a status below 500, the request was not processed."""
 
 
 _PROVES_NOTHING = frozenset({"RequestTimeout", "RequestTimeoutException", "OperationAborted"})
-"""Said with 400 or 409; the first by a server that gave up reading, which may be in mid-request."""
+"""Returned with 400 or 409. RequestTimeout means that the server stopped reading, possibly mid-request."""
 
 
 _NEVER_SENT = (
-    exceptions.EndpointConnectionError,  # refused, unreachable, or no such name: raised where the socket is opened
-    exceptions.ConnectTimeoutError,  # the TCP handshake took too long, so that no byte of the request was written
-    exceptions.ProxyConnectionError,  # urllib3 raises it only while it has not connected to the proxy
+    exceptions.EndpointConnectionError,  # raised while opening the socket: refused, unreachable or DNS failure
+    exceptions.ConnectTimeoutError,  # the TCP handshake timed out before any request data was written
+    exceptions.ProxyConnectionError,  # urllib3 raises this only before it has connected to the proxy
     exceptions.CredentialRetrievalError,
     exceptions.TokenRetrievalError,
     exceptions.MetadataRetrievalError,
 )
-"""Raised before a request is sent, and perhaps not the next time."""
 
 
 _NEVER_SENDABLE = (
@@ -61,13 +60,12 @@ _NEVER_SENDABLE = (
     exceptions.InvalidEndpointConfigurationError,
     exceptions.UnknownServiceError,
 )
-"""Raised before a request is sent, by what will be the same the next time."""
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What an error of boto3 proves about the one request that it answers; None for an error of someone else.
+    """Classify a boto3 error. Return None for any other error.
 
-    It says nothing of the requests before: an activity that sends several says itself what they left.
+    The result covers only the failed request. An activity that sends several must account for the earlier ones.
     """
     if isinstance(error, exceptions.ClientError):
         return _answered(error.response)
@@ -95,18 +93,22 @@ def _answered(response: Any) -> Evidence:
 
 
 def _seconds(retry_after: str | None) -> float | None:
-    """Seconds to wait; a date, which AWS does not send, is passed over."""
+    """Return the delay in seconds. The date form is ignored because AWS does not send it."""
     return float(retry_after) if retry_after and retry_after.isdecimal() else None
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """The error and what it was made from: botocore keeps that in `kwargs`, urllib3 in `reason` or as a cause."""
-    found, seen = [error], set[int]()
-    while found:
-        each = found.pop()
-        if id(each) in seen:
+    """Yield the error and the errors it wraps: botocore uses `kwargs`, urllib3 uses `reason` or `__cause__`."""
+    pending, seen = [error], set[int]()
+    while pending:
+        current = pending.pop()
+        if id(current) in seen:
             continue
-        seen.add(id(each))
-        yield each
-        inner = (getattr(each, "kwargs", {}).get("error"), getattr(each, "reason", None), each.__cause__)
-        found.extend(cause for cause in (*inner, *each.args) if isinstance(cause, BaseException))
+        seen.add(id(current))
+        yield current
+        inner = (
+            getattr(current, "kwargs", {}).get("error"),
+            getattr(current, "reason", None),
+            current.__cause__,
+        )
+        pending.extend(cause for cause in (*inner, *current.args) if isinstance(cause, BaseException))

@@ -1,7 +1,7 @@
-"""What the Docker SDK's errors prove: the engine's answers by their status, the rest by where it came from.
+"""Error classifier for the Docker SDK, based on the HTTP status or on where the error was raised.
 
-Sources: the status codes of the Engine API's reference; and for the moment at which a connection fails, the
-SDK's `transport/unixconn.py`, where connect() of the socket raises the operating system's own error.
+Sources: the status codes in the Engine API reference, and the SDK's `transport/unixconn.py`, in which a failed
+connect() raises the operating system's error.
 """
 
 from collections.abc import Iterator
@@ -20,14 +20,14 @@ _NEVER_SENT = (
     errors.NullResource,
     errors.TLSParameterError,
 )
-"""Raised by the SDK before it asks the engine. A ContainerError, for one, comes after the container has run."""
+"""Raised before the SDK contacts the engine. ContainerError, by contrast, is raised after the container ran."""
 
 _NOT_CONNECTED = (FileNotFoundError, ConnectionRefusedError, PermissionError)
-"""What connect() of a unix socket raises; a connection that is cut later raises another error."""
+"""Raised by connect() on a Unix socket. A connection that drops later raises other errors."""
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What an error of the Docker SDK proves about the one request that it answers; None is nothing."""
+    """Classify a Docker SDK error for the request that raised it. Return None if it is inconclusive."""
     if isinstance(error, errors.APIError):
         return (
             None
@@ -39,12 +39,12 @@ def proves(error: BaseException) -> Evidence | None:
     if isinstance(error, requests.exceptions.ConnectionError):
         return NOTHING if any(isinstance(cause, _NOT_CONNECTED) for cause in _causes(error)) else None
     if type(error) is errors.DockerException:
-        return NOTHING  # raised by the client's constructor, which only asks for the engine's version
+        return NOTHING  # raised by the client constructor, which only reads the engine version
     return REFUSED if isinstance(error, _NEVER_SENT) else None
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """The error and those it wraps: requests and urllib3 hand them on as arguments."""
+    """Yield the error and the errors it wraps, which requests and urllib3 store in `args`."""
     yield error
     for inner in error.args:
         if isinstance(inner, BaseException):

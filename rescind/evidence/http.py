@@ -1,7 +1,7 @@
-"""What httpx's errors and a server's status codes prove.
+"""Error classifier for httpx and for HTTP status codes.
 
-Sources: RFC 9110, 9.2.2 (a client can't tell whether a POST that got no answer was applied) and 15 (status
-codes); RFC 6585, 4 (429); RFC 8470, 5.2 (425: the server did not want to process the request).
+Sources: RFC 9110, 9.2.2 (a POST without a response may have been applied) and 15 (status codes); RFC 6585, 4 (429); RFC
+8470, 5.2 (425: the server declined to process the request).
 """
 
 import httpx
@@ -13,14 +13,14 @@ __all__ = ["proves", "proves_status"]
 
 
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
-"""The request is only written once there is a connection, TLS and a proxy's tunnel included."""
+"""httpx writes the request only after the connection, including TLS and any proxy tunnel, is established."""
 
 
 _IMPOSSIBLE = (httpx.UnsupportedProtocol, httpx.InvalidURL)
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What an httpx error proves; None is nothing."""
+    """Classify an httpx error. Return None if it is inconclusive."""
     if isinstance(error, httpx.HTTPStatusError):
         return proves_status(error.response.status_code, error.response.headers)
     if isinstance(error, _IMPOSSIBLE):

@@ -1,7 +1,7 @@
-"""What psycopg's errors prove: PostgreSQL says by a code whether a transaction was rolled back.
+"""Error classifier for psycopg, based on the SQLSTATE.
 
-Sources: the error codes of PostgreSQL's appendix A, and its protocol chapter on termination: an ERROR, at
-COMMIT too, means that the transaction was rolled back; a lost connection means it only before COMMIT was sent.
+Sources: appendix A of the PostgreSQL manual and its protocol chapter on termination. An ERROR, even at COMMIT, means
+that the transaction was rolled back. A lost connection means that only if COMMIT had not been sent.
 """
 
 import psycopg
@@ -12,7 +12,7 @@ _MAY_SUCCEED_LATER = frozenset(
     {
         "25P03",  # idle_in_transaction_session_timeout
         "25P04",  # transaction_timeout
-        "25006",  # read-only: a failover is under way
+        "25006",  # read_only_sql_transaction, as during a failover
         "40001",  # serialization_failure
         "40P01",  # deadlock_detected
         "53000",
@@ -21,42 +21,24 @@ _MAY_SUCCEED_LATER = frozenset(
         "53300",  # too_many_connections
         "55006",  # object_in_use
         "55P03",  # lock_not_available
-        "57014",  # query_canceled, by statement_timeout too
+        "57014",  # query_canceled, including by statement_timeout
         "57P03",  # cannot_connect_now
     }
 )
 
 
 _PROVES_NOTHING_AT_COMMIT = frozenset({"40003", "57P01", "57P02", "57P04", "57P05"})
-"""The server stops or says itself that it does not know; the commit may have been on the disk before."""
+"""The server is shutting down or reports an unknown outcome. The commit may already be durable."""
 
 
 _FINAL_CLASSES = frozenset(
-    {
-        "0A",
-        "0L",
-        "0P",
-        "21",
-        "22",
-        "23",
-        "25",
-        "26",
-        "28",
-        "2B",
-        "2D",
-        "3D",
-        "3F",
-        "40",
-        "42",
-        "44",
-        "54",
-        "P0",
-    }
+    {"0A", "0L", "0P", "21", "22", "23", "25", "26", "28"}
+    | {"2B", "2D", "3D", "3F", "40", "42", "44", "54", "P0"}
 )
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What a psycopg error proves wherever in a transaction it came, COMMIT included; None is nothing."""
+    """Classify a psycopg error from any statement, including COMMIT. Return None if it is inconclusive."""
     state = error.sqlstate if isinstance(error, psycopg.Error) else None
     if state is None or state in _PROVES_NOTHING_AT_COMMIT:
         return None
@@ -66,5 +48,5 @@ def proves(error: BaseException) -> Evidence | None:
 
 
 def proves_uncommitted(error: psycopg.Error) -> Evidence:
-    """What a psycopg error proves when COMMIT was not sent: always that nothing happened."""
+    """Classify a psycopg error raised before COMMIT was sent. Such an attempt never has an effect."""
     return proves(error) or NOTHING

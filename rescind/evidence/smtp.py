@@ -1,8 +1,8 @@
-"""What aiosmtplib's errors prove: nothing is delivered before the final dot is answered by a yes, or not at all.
+"""Error classifier for aiosmtplib. Delivery is possible only if the final dot was sent and not rejected.
 
-Sources: RFC 5321, 4.2.1 (4yz: try again; 5yz: do not), 4.2.5 (a server that has answered 4yz or 5yz to the final dot
-must not deliver the message) and 4.5.3.2.6 (whoever does not wait for that answer makes duplicates); RFC 1047 (a
-server may have the message although its reply was lost).
+Sources: RFC 5321, 4.2.1 (4yz is retryable, 5yz is not), 4.2.5 (a server that rejects the final dot must not deliver the
+message) and 4.5.3.2.6 (not waiting for that reply causes duplicates); RFC 1047 (the server may have the message even
+though its reply was lost).
 """
 
 import aiosmtplib
@@ -10,7 +10,7 @@ import aiosmtplib
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 
 _BEFORE_THE_MESSAGE = (
-    aiosmtplib.SMTPConnectError,  # refused, no such name, no greeting, or one that says no
+    aiosmtplib.SMTPConnectError,  # connection refused, DNS failure, or a missing or negative greeting
     aiosmtplib.SMTPHeloError,
     aiosmtplib.SMTPAuthenticationError,
     aiosmtplib.SMTPSenderRefused,
@@ -21,9 +21,9 @@ _BEFORE_THE_MESSAGE = (
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What an error of aiosmtplib proves wherever in the session it came; None is nothing.
+    """Classify an aiosmtplib error from any point in the session. Return None if it is inconclusive.
 
-    A refusal proves that the message is not delivered, whether DATA or the final dot was answered by it.
+    A negative reply to DATA or to the final dot means that the message will not be delivered.
     """
     if isinstance(error, aiosmtplib.SMTPDataError):
         return proves_unsent(error) if 400 <= error.code < 600 else None
@@ -31,7 +31,7 @@ def proves(error: BaseException) -> Evidence | None:
 
 
 def proves_unsent(error: aiosmtplib.SMTPException) -> Evidence:
-    """What an error proves that came before the message was sent: always that nothing happened."""
+    """Classify an error raised before the message was sent. Such an attempt never has an effect."""
     if isinstance(error, aiosmtplib.SMTPNotSupported):
         return REFUSED
     return REFUSED if any(500 <= code < 600 for code in _codes(error)) else NOTHING
@@ -39,5 +39,5 @@ def proves_unsent(error: aiosmtplib.SMTPException) -> Evidence:
 
 def _codes(error: aiosmtplib.SMTPException) -> list[int]:
     if isinstance(error, aiosmtplib.SMTPRecipientsRefused):
-        return [each.code for each in error.recipients]
+        return [recipient.code for recipient in error.recipients]
     return [error.code] if isinstance(error, aiosmtplib.SMTPResponseException) else []

@@ -1,8 +1,7 @@
-"""What the Stripe client's errors prove: Stripe's answer by its status, the rest by where the connection failed.
+"""Error classifier for the Stripe client, based on the HTTP status or the underlying connection error.
 
-Sources: Stripe's API reference, "Errors" (statuses) and "Idempotent requests" (a key under which a request still
-runs is answered 409; one that was used with other parameters 400, and nothing is done); and for the connection,
-its `HTTPXClient`, which keeps httpx's error as the cause.
+Sources: Stripe's API reference, "Errors" and "Idempotent requests" (a key still in use returns 409; a key reused with
+other parameters returns 400 and has no effect). Stripe's `HTTPXClient` keeps the httpx error as the cause.
 """
 
 import stripe
@@ -13,7 +12,7 @@ from rescind.evidence.http import proves as http_proves
 
 
 def proves(error: BaseException) -> Evidence | None:
-    """What an error of the Stripe client proves about the one request that it answers; None is nothing."""
+    """Classify a Stripe client error for the request that raised it. Return None if it is inconclusive."""
     if not isinstance(error, stripe.StripeError):
         return None
     if error.http_status is not None:

@@ -51,8 +51,8 @@ def answering(
         left.pop()
         headers = {"date": formatdate(time.time(), usegmt=True)} if dated else {}
         said = {"HTTPStatusCode": status, "HTTPHeaders": headers}
-        answer = {"Error": {"Code": code, "Message": code}, "ResponseMetadata": said}
-        return SimpleNamespace(status_code=status, headers=headers), answer
+        response = {"Error": {"Code": code, "Message": code}, "ResponseMetadata": said}
+        return SimpleNamespace(status_code=status, headers=headers), response
 
     def add(parsed: dict[str, Any], **_: Any) -> None:
         parsed.update(more)

@@ -36,9 +36,9 @@ class Sandbox:
     async def misbehave(self, operation: str, fault: str, **plan: Any) -> int:
         """The next call of this operation meets this fault; the plan's number."""
         body = {"operation": operation, "fault": fault, **plan}
-        answer = await self._client.post("/admin/faults", json=body)
-        answer.raise_for_status()
-        return int(answer.json()["number"])
+        response = await self._client.post("/admin/faults", json=body)
+        response.raise_for_status()
+        return int(response.json()["number"])
 
     async def behave(self, number: int | None = None) -> None:
         """This plan is gone, or no plan is left."""
@@ -54,9 +54,9 @@ class Sandbox:
 
     async def get(self, path: str, **params: str) -> Any:
         """What the sandbox answers to a read."""
-        answer = await self._client.get(path, params=params)
-        answer.raise_for_status()
-        return answer.json()
+        response = await self._client.get(path, params=params)
+        response.raise_for_status()
+        return response.json()
 
     async def post(self, path: str, body: dict[str, Any]) -> None:
         """Somebody else asks a provider for something."""

@@ -98,7 +98,7 @@ async def test_a_part_of_it_is_undone(sandbox: Sandbox, operation: str) -> None:
     """The draft is deleted without a trace; asked again, it is gone."""
     call = await for_new_customer(sandbox)
     await sandbox.misbehave(f"stripe.{operation}", "refuse")
-    with pytest.raises(Unproven, match="not finished"):
+    with pytest.raises(Unproven, match="not finalized"):
         await create_invoice(call)
     found = await find_invoice(call)
     assert isinstance(found, Applied)
@@ -112,7 +112,7 @@ async def test_refused_at_once(sandbox: Sandbox) -> None:
     """An unknown customer is named, with Stripe's words, and there is nothing to find."""
     request = CreateInvoice(customer="cus_none", order="O-1", amount=1, currency="eur", description="x")
     with pytest.raises(
-        Refused, match=r"no invoice for the customer cus_none: .*[Nn]ot [Ff]ound. None was made"
+        Refused, match=r"rejected the invoice for the customer cus_none: .*[Nn]ot [Ff]ound. No invoice"
     ):
         await create_invoice(call_of(request))
     assert await find_invoice(call_of(request)) == Absent()
@@ -173,7 +173,7 @@ async def test_voided_before_the_answer_came(sandbox: Sandbox) -> None:
     call, attempts = await for_new_customer(sandbox), Remembering()
     made = await attempts.run_async(create_invoice, call)
     await sandbox.at_stripe(sandbox.stripe.v1.invoices.void_invoice, made.invoice)
-    with pytest.raises(Conflict, match="was voided since"):
+    with pytest.raises(Conflict, match="has been voided"):
         await attempts.run_async(create_invoice, call)
     assert await statuses(sandbox, call) == ["void"]
 
@@ -230,7 +230,7 @@ async def test_paid_and_given_back_in_part(sandbox: Sandbox) -> None:
         await sandbox.at_stripe(sandbox.stripe.v1.charges.list, {"customer": call.request.customer})
     ).data
     await sandbox.at_stripe(sandbox.stripe.v1.refunds.create, {"charge": charge.id, "amount": 1200})
-    with pytest.raises(Conflict, match=r"greater than unrefunded .* Refund it by hand"):
+    with pytest.raises(Conflict, match=r"greater than unrefunded .* Refund it manually"):
         await cancel_invoice(receipt(call, made))
     assert (await sandbox.at_stripe(sandbox.stripe.v1.charges.retrieve, charge.id)).amount_refunded == 1200
 
@@ -241,7 +241,7 @@ async def test_paid_outside_stripe(sandbox: Sandbox) -> None:
     made = await create_invoice(call)
     paid = {"paid_out_of_band": True}
     await sandbox.at_stripe(sandbox.stripe.v1.invoices.pay, made.invoice, paid)
-    with pytest.raises(Conflict, match="Refund it by hand"):
+    with pytest.raises(Conflict, match="Refund it manually"):
         await cancel_invoice(receipt(call, made))
     assert await statuses(sandbox, call) == ["paid"]
 
@@ -251,7 +251,7 @@ async def test_not_ours(sandbox: Sandbox) -> None:
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
     other = call.model_copy(update={"key": "rsc-other"})
-    with pytest.raises(Conflict, match="not as this step made it"):
+    with pytest.raises(Conflict, match="was modified after this step"):
         await cancel_invoice(receipt(other, made))
     assert await statuses(sandbox, call) == ["open"]
 

@@ -66,7 +66,8 @@ async def test_book_look_up_cancel(sandbox: Sandbox, kind: Kind, who: str) -> No
     for _ in range(2):
         undone = await kind.run("compensate")(receipt(call, made))
         assert undone.grade is Grade.RESIDUE
-        assert "EUR for the cancellation" in undone.detail
+        assert "cancellation fee" in undone.detail
+        assert undone.detail.endswith(" EUR")
         assert await sandbox.standing(kind.system, who) == []
     assert await kind.run("lookup")(call) == Absent()
     await kind.run("forward")(call)
@@ -174,7 +175,7 @@ async def test_a_booking_that_is_another_one_now(sandbox: Sandbox, who: str) -> 
     call = call_of(room(who))
     made = await BOOK_ROOM.forward(call)
     changed = call.model_copy(update={"request": room(who, nights=3)})
-    with pytest.raises(Conflict, match="nights is 2 and not 3"):
+    with pytest.raises(Conflict, match="nights is 2 instead of 3"):
         await KINDS[1].run("compensate")(receipt(changed, made))
     assert len(await sandbox.standing("hotels", who)) == 1
 

@@ -142,7 +142,7 @@ async def test_somebody_deployed_since(client: docker.DockerClient) -> None:
     result = await attempts.run(deploy_container, call, seconds=60)
     await Remembering().run(deploy_container, wanted("3", "rsc-3"), seconds=60)
     after = snapshot(client)
-    with pytest.raises(Conflict, match="deployed again since"):
+    with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_container, receipt(call, result), seconds=60)
     assert snapshot(client) == after
 
@@ -154,7 +154,7 @@ async def test_the_previous_container_was_removed_since(client: docker.DockerCli
     result = await attempts.run(deploy_container, call, seconds=60)
     client.containers.get(first.id).remove()
     after = snapshot(client)
-    with pytest.raises(Conflict, match="was removed since"):
+    with pytest.raises(Conflict, match="has been removed"):
         await attempts.run(restore_container, receipt(call, result), seconds=60)
     assert snapshot(client) == after
 

@@ -200,7 +200,7 @@ async def test_an_unhealthy_service_that_one_answer_does_not_show(
 
     events.register("after-call.ecs.DescribeServices", failed)
     try:
-        with pytest.raises(Refused, match="What ran before runs again"):
+        with pytest.raises(Refused, match="previous state was restored"):
             await Remembering().run(deploy_service, wanted(service), seconds=30)
     finally:
         events.unregister("after-call.ecs.DescribeServices", failed)
@@ -219,7 +219,7 @@ async def test_ecs_has_too_many_questions(ecs: "ECSClient", service: str) -> Non
     with ExitStack() as room:
         events.register("after-call.ecs.UpdateService", throttled)
         room.callback(events.unregister, "after-call.ecs.UpdateService", throttled)
-        with pytest.raises(StillRollingOut, match="does not say how it is"):
+        with pytest.raises(StillRollingOut, match="status could not be read"):
             await attempts.run(deploy_service, call, seconds=30)
     found = await attempts.run(find_service, call, seconds=30)
     assert isinstance(found, Applied)
@@ -247,7 +247,7 @@ async def test_a_service_that_runs_a_retired_revision(ecs: "ECSClient", service:
     first = await Remembering().run(deploy_service, wanted(service), seconds=30)
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     before = snapshot(ecs, service)
-    with pytest.raises(Refused, match="was retired, so that it could not be deployed again"):
+    with pytest.raises(Refused, match="an undo could not redeploy it"):
         await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
     assert snapshot(ecs, service) == before
 
@@ -307,7 +307,7 @@ async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", servic
     """With several, none of which is called like the service, nothing is done."""
     furnished(ecs, service, "one", "two")
     before = snapshot(ecs, service)
-    with pytest.raises(Refused, match="not clear which one"):
+    with pytest.raises(Refused, match="cannot choose a container"):
         await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
     assert snapshot(ecs, service) == before
 
@@ -354,7 +354,7 @@ async def test_a_service_that_somebody_deployed_since(ecs: "ECSClient", service:
     result = await attempts.run(deploy_service, call, seconds=30)
     await Remembering().run(deploy_service, wanted(service, "3"), seconds=30)
     after = snapshot(ecs, service)
-    with pytest.raises(Conflict, match="deployed by somebody since"):
+    with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
     assert snapshot(ecs, service) == after
 
@@ -371,7 +371,7 @@ async def test_a_service_that_somebody_deployed_to_or_scaled(ecs: "ECSClient", s
     await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
     after = snapshot(ecs, service)
     assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
-    with pytest.raises(Conflict, match="deployed by somebody since"):
+    with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
     assert snapshot(ecs, service) == after
 
@@ -383,7 +383,7 @@ async def test_the_previous_definition_was_retired_since(ecs: "ECSClient", servi
     result = await attempts.run(deploy_service, call, seconds=30)
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     after = snapshot(ecs, service)
-    with pytest.raises(Conflict, match="was retired since"):
+    with pytest.raises(Conflict, match="has been deregistered"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
     assert snapshot(ecs, service) == after
 

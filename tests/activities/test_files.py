@@ -85,7 +85,7 @@ async def test_somebody_has_changed_it_since(root: Path, change: str) -> None:
         if change != "removed":
             file.write_text("theirs\n" if change == "replaced" else "new\n")
     theirs = snapshot(root)
-    with pytest.raises(Conflict, match="Decide by hand"):
+    with pytest.raises(Conflict, match="Decide manually"):
         await attempts.run(put_file_back, receipt(call, made, attempts))
     assert snapshot(root) == theirs
     if change != "edited":
@@ -164,7 +164,7 @@ async def test_drafts_of_a_killed_attempt(root: Path) -> None:
 async def test_no_time_left(root: Path) -> None:
     """Nothing is written in the attempt's last moment."""
     before = snapshot(root)
-    with pytest.raises(NothingHappened, match="all the time"):
+    with pytest.raises(NothingHappened, match="too little of the attempt's time"):
         await Remembering().run(write_file, wanted(), seconds=0.2)
     assert snapshot(root) == before
 

@@ -54,7 +54,7 @@ async def test_a_branch(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> No
     assert found.commit == snapshot(sandbox.environment).git["app"]["refs/heads/main"]
     with pytest.raises(Refused, match="no branch 'nobody'"):
         await run(read_branch, FindBranch(remote="app", branch="nobody"))
-    with pytest.raises(Refused, match="knows no git remote"):
+    with pytest.raises(Refused, match="no git remote"):
         await run(read_branch, FindBranch(remote="other", branch="main"))
     monkeypatch.setenv(
         "RESCIND_GIT_REMOTES", json.dumps({"gone": "/nowhere.git", "down": "git://127.0.0.1:1/x"})

@@ -104,10 +104,10 @@ def test_a_branch_that_was_there_is_refused_and_survives_the_undo(bare: Path) ->
     """It is never claimed, not even at the same commit, nor when another call of ours made it."""
     made = create_branch(asked(key="another"))
     before = snapshot(bare)
-    with pytest.raises(Refused, match="exists already"):
+    with pytest.raises(Refused, match="already exists"):
         create_branch(asked())
     assert find_branch(asked()) == Absent()
-    with pytest.raises(Conflict, match="not proven"):
+    with pytest.raises(Conflict, match="cannot verify"):
         delete_branch(receipt(asked(), made))
     assert snapshot(bare) == before
 
@@ -127,7 +127,7 @@ def test_somebody_pushed_to_the_branch(bare: Path) -> None:
     made = create_branch(asked())
     theirs = commit(bare, "refs/heads/feature/x", "theirs", made.commit)
     moved = snapshot(bare)
-    with pytest.raises(Conflict, match=f"{made.commit} and is at {theirs}"):
+    with pytest.raises(Conflict, match=f"{made.commit} to {theirs}"):
         delete_branch(receipt(asked(), made))
     assert snapshot(bare) == moved
     assert find_branch(asked()) == Applied(result=made)
@@ -250,7 +250,7 @@ def test_a_hook_that_declines_the_branch_and_its_undo(bare: Path) -> None:
     made = create_branch(asked())
     after = snapshot(bare)
     hook(bare, "update", "exit 1")
-    with pytest.raises(Refused, match=r"No ref was updated.*Hosts can protect branches from being deleted"):
+    with pytest.raises(Refused, match=r"No ref was updated.*If the branch is protected"):
         delete_branch(receipt(asked(), made))
     assert snapshot(bare) == after
 
@@ -272,7 +272,7 @@ async def test_a_branch_that_appears_between_the_look_and_the_push(bare: Path) -
     """Git leaves a branch out that is as wanted already; the marker is taken back and theirs stays."""
     main = git(bare, "rev-parse", "main")
     created: list[str] = []
-    with pytest.raises(Refused, match="someone else"):
+    with pytest.raises(Refused, match="another client"):
         await _race(bare, main, created)
     assert created == [main]
     assert snapshot(bare) == f"refs/heads/feature/x {main}\nrefs/heads/main {main}"

@@ -47,7 +47,7 @@ async def test_a_correction_by_default(sandbox: Sandbox) -> None:
     call = call_of(SendEmail(to=new_address(), subject="Booked", text="x"))
     await correct_email(Receipt(call=call, result=Email(message_id="<a@b>", to=call.request.to)))
     (correction,) = await sandbox.mails(call.request.to)
-    assert "“Booked” does not hold any more" in correction["text"]
+    assert "“Booked” no longer applies" in correction["text"]
 
 
 @pytest.mark.parametrize(("stage", "fault", "outcome"), BEFORE)
@@ -73,7 +73,7 @@ async def test_the_final_dot_is_refused(sandbox: Sandbox, fault: str, outcome: A
     """The server must not deliver the mail then, so nothing was sent."""
     call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
     await sandbox.misbehave("mail.end", fault)
-    with pytest.raises(Exception, match=r"does not take the mail: .* Nothing was sent") as failed:
+    with pytest.raises(Exception, match=r"rejected the email: .* Nothing was sent") as failed:
         await send_email(call)
     assert weigh(failed.value, SEND_EMAIL.proves).outcome is outcome
     assert await sandbox.mails(call.request.to) == []

@@ -65,7 +65,13 @@ def notice(key: str) -> FailureNotice:
 def test_the_words() -> None:
     """The case, the original error, each step's outcome with its residue, and what a person has to look for."""
     words = notice_in_words(NOTICE)
-    for part in ("Trip 17", "NOT clean", "send_email#1 failed: 451 try later", "12.00 EUR are kept", "rsc-9"):
+    for part in (
+        "Trip 17",
+        "NOT fully undone",
+        "send_email#1 failed: 451 try later",
+        "12.00 EUR are kept",
+        "rsc-9",
+    ):
         assert part in words
 
 
@@ -143,7 +149,7 @@ async def test_an_attempt_may_have_posted(sandbox: Sandbox, monkeypatch: pytest.
     key = new_address()
     await first.run(tell_operations_by_chat, notice(key))
     assert said == ["posting"]
-    with pytest.raises(ApplicationError, match="not posted twice") as refused:
+    with pytest.raises(ApplicationError, match="not posted again") as refused:
         await environment("posting").run(tell_operations_by_chat, notice(key))
     assert refused.value.non_retryable
     assert await posted(sandbox, key) == 1

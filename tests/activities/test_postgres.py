@@ -167,7 +167,7 @@ async def test_an_added_column_is_found_and_dropped(database: str) -> None:
     ("changes", "why"),
     one_quick(
         [
-            ({"column": "item"}, "there is a column 'item'"),
+            ({"column": "item"}, "column 'item' already exists"),
             ({"table": "missing"}, "no table"),
             ({"type": "no_such_type"}, "no type"),
             ({"type": "int primary key"}, "syntax error"),
@@ -230,7 +230,7 @@ async def test_a_column_of_a_type_without_equality(database: str) -> None:
     assert snapshot(database) == before
     result = await add_column(call)
     run(database, """UPDATE orders SET note = '{"a": 1}' WHERE id = 1""")
-    with pytest.raises(Conflict, match="has data in it"):
+    with pytest.raises(Conflict, match="contains data"):
         await drop_column(added(call, result))
 
 
@@ -323,7 +323,7 @@ async def test_no_server(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_an_address_that_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """The call is refused, and neither the error nor its cause shows the address."""
     monkeypatch.setenv("RESCIND_DATABASES", '{"app": "me hush"}')
-    with pytest.raises(Refused, match="not usable") as caught:
+    with pytest.raises(Refused, match="is invalid") as caught:
         await rename_table(renaming())
     assert caught.value.__cause__ is None
     assert "hush" not in str(caught.value)
@@ -461,7 +461,7 @@ async def test_somebody_reads_the_table_for_long(database: str) -> None:
     async with await psycopg.AsyncConnection.connect(database) as reader:
         await reader.execute("SELECT * FROM orders")
         began = time.monotonic()
-        with pytest.raises(NothingHappened, match="Somebody else uses the table"):
+        with pytest.raises(NothingHappened, match="Another session is using the table"):
             await Remembering().run_async(add_column, adding(), seconds=8)
         assert time.monotonic() - began < 3
 
@@ -471,6 +471,6 @@ async def test_a_moment_as_default(database: str, default: str) -> None:
     """It would be the same time in all rows to come, which nobody means."""
     before = snapshot(database)
     column = AddColumn(database="app", table="orders", column="at", type="timestamptz", default=default)
-    with pytest.raises(Refused, match="the time of this change in every row"):
+    with pytest.raises(Refused, match="every future row the same time"):
         await add_column(adding(column))
     assert snapshot(database) == before

@@ -102,7 +102,7 @@ async def test_what_cannot_be_in_a_transaction(database: str, text: str) -> None
     """It is refused beforehand, in up and in down."""
     before = snapshot(database)
     for bad in (call(up=text), call(down=text)):
-        with pytest.raises(Refused, match="can't be part of a transaction"):
+        with pytest.raises(Refused, match="cannot run in a transaction"):
             await migrate(bad)
     assert snapshot(database) == before
 
@@ -217,13 +217,15 @@ async def test_a_down_that_forgets(database: str) -> None:
     """Declared exact it is refused before anything is committed; else the undo names what is left."""
     before = snapshot(database)
     up = "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE shelf (id int); CREATE TABLE book (id int, m mood)"
-    with pytest.raises(Refused, match=r"the table public.book is left, the type public.mood is left"):
+    with pytest.raises(
+        Refused, match=r"the table public.book still exists, the type public.mood still exists"
+    ):
         await migrate(call(up, "DROP TABLE shelf", restores="exact"))
     assert snapshot(database) == before
     sloppy = call(up, "DROP TABLE shelf")
     undone = await migrate_back(receipt(sloppy, await migrate(sloppy)))
     assert undone.grade is Grade.RESIDUE
-    assert "public.book is left" in (undone.detail or "")
+    assert "public.book still exists" in (undone.detail or "")
 
 
 @pytest.mark.parametrize(
@@ -264,36 +266,36 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
     ("up", "left"),
     one_quick(
         [
-            ("ALTER TABLE orders DISABLE TRIGGER t", "the table public.orders is not as it was"),
-            ("GRANT SELECT ON orders TO pg_monitor", "the table public.orders is not as it was"),
-            ("GRANT SELECT (id) ON orders TO pg_monitor", "the table public.orders is not as it was"),
+            ("ALTER TABLE orders DISABLE TRIGGER t", "the table public.orders was not restored"),
+            ("GRANT SELECT ON orders TO pg_monitor", "the table public.orders was not restored"),
+            ("GRANT SELECT (id) ON orders TO pg_monitor", "the table public.orders was not restored"),
             (
                 "CREATE RULE r AS ON DELETE TO orders DO INSTEAD NOTHING",
-                "the table public.orders is not as it",
+                "the table public.orders was not restored",
             ),
             (
                 'ALTER TABLE orders ALTER item TYPE text COLLATE "C"',
-                "the table public.orders is not as it was",
+                "the table public.orders was not restored",
             ),
             (
                 "ALTER TABLE parts ATTACH PARTITION part FOR VALUES FROM (1) TO (9)",
                 "the table public.part is not",
             ),
-            ("GRANT CREATE ON SCHEMA public TO pg_monitor", "the schema public is not as it was"),
+            ("GRANT CREATE ON SCHEMA public TO pg_monitor", "the schema public was not restored"),
             (
                 "GRANT EXECUTE ON FUNCTION f(int) TO pg_monitor",
-                r"the function public.f\(integer\) is not as it was",
+                r"the function public.f\(integer\) was not restored",
             ),
-            ("GRANT USAGE ON SEQUENCE numbers TO pg_monitor", "the sequence public.numbers is not as it was"),
-            ("SELECT setval('numbers', 7)", "the sequence public.numbers went back to 7"),
-            ("INSERT INTO orders VALUES (9, 'x')", "1 rows in public.orders are left"),
-            ("COMMENT ON FUNCTION f(int) IS 'x'", "catalogue pg_description is not as it was"),
-            ("CREATE PUBLICATION p FOR TABLE orders", "catalogue pg_publication is not as it was"),
+            ("GRANT USAGE ON SEQUENCE numbers TO pg_monitor", "the sequence public.numbers was not restored"),
+            ("SELECT setval('numbers', 7)", "the sequence public.numbers was reset to 7"),
+            ("INSERT INTO orders VALUES (9, 'x')", "1 rows remain in public.orders"),
+            ("COMMENT ON FUNCTION f(int) IS 'x'", "catalog pg_description was not restored"),
+            ("CREATE PUBLICATION p FOR TABLE orders", "catalog pg_publication was not restored"),
             (
                 "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO pg_monitor",
-                "catalogue pg_default_acl is not",
+                "catalog pg_default_acl is not",
             ),
-            ("SELECT lo_create(0)", "catalogue pg_largeobject_metadata is not as it was"),
+            ("SELECT lo_create(0)", "catalog pg_largeobject_metadata was not restored"),
         ]
     ),
 )
@@ -403,7 +405,7 @@ async def test_what_others_have_added_since(
     result = await migrate(made := call(up, down))
     run(database, theirs)
     after = snapshot(database)
-    with pytest.raises(Conflict, match=f"would delete what others have put .* since: .*{said}"):
+    with pytest.raises(Conflict, match=f"would delete data written to .* after the migration: .*{said}"):
         await migrate_back(receipt(made, result))
     assert snapshot(database) == after
 
@@ -474,7 +476,7 @@ async def test_an_up_that_lifts_the_time_outs(database: str) -> None:
     made = call(up, "DROP FUNCTION f; ALTER TABLE orders DROP more")
     with psycopg.connect(database) as reader:
         reader.execute("SELECT * FROM orders")
-        with pytest.raises(NothingHappened, match="Somebody else uses the table"):
+        with pytest.raises(NothingHappened, match="Another session is using the table"):
             await Remembering().run_async(migrate, made, seconds=20)
     await migrate(made)
     assert "SET lock_timeout = 0;" in run(database, "SELECT prosrc FROM pg_proc WHERE proname = 'f'")[0][0]

@@ -73,11 +73,11 @@ async def test_a_bucket_that_was_there(outside: "S3Client", bucket_name: str, ke
     else:
         outside.create_bucket(Bucket=bucket_name)
     before, ledger = snapshot(outside, bucket_name), Remembering()
-    with pytest.raises(Refused, match="exists already"):
+    with pytest.raises(Refused, match="already exists"):
         await ledger.run(create_bucket, asked(bucket_name))
     assert ledger.image is None
     assert await ledger.run(find_bucket, asked(bucket_name)) == Absent()
-    with pytest.raises(Conflict, match="not proven"):
+    with pytest.raises(Conflict, match="cannot verify"):
         delete_bucket(receipt(asked(bucket_name)))
     assert snapshot(outside, bucket_name) == before
 
@@ -165,7 +165,7 @@ async def test_killed_between_create_and_tag(
     assert find_bucket(asked(bucket_name)) == Absent()  # with nothing remembered this call never came to it
     ledger = Remembering()
     ledger.image = json.loads(remembered.read_text())
-    with pytest.raises(Refused, match="exists already"):
+    with pytest.raises(Refused, match="already exists"):
         await ledger.run(create_bucket, asked(bucket_name))
     found = await ledger.run(find_bucket, asked(bucket_name))
     assert isinstance(found, Applied)
@@ -184,7 +184,7 @@ async def test_an_untagged_bucket_of_another_time(
     ledger = Remembering()
     ledger.image = {"at": at}
     assert isinstance(await ledger.run(find_bucket, asked(bucket_name)), Unknown)
-    with pytest.raises(Conflict, match="not proven"):
+    with pytest.raises(Conflict, match="cannot verify"):
         delete_bucket(receipt(asked(bucket_name), ledger.image))
     assert snapshot(outside, bucket_name) is not None
 
@@ -252,7 +252,7 @@ async def test_a_tag_that_fails_never_proves_that_nothing_happened(
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("tag bucket", [fault])
         ledger = Remembering()
-        with pytest.raises(Exception, match="was created and perhaps not tagged") as caught:
+        with pytest.raises(Exception, match="was created but may not be tagged") as caught:
             await ledger.run(create_bucket, asked(bucket_name))
         assert weigh(caught.value, CREATE_BUCKET.proves) == UNKNOWN
         assert isinstance(await ledger.run(find_bucket, asked(bucket_name)), Applied)
@@ -294,7 +294,7 @@ async def test_s3_does_not_show_the_bucket_yet(
     made = await ledger.run(create_bucket, asked(bucket_name))
     with answering("HeadBucket", 404, "404", times=2):
         assert await ledger.run(find_bucket, asked(bucket_name)) == Applied(result=made)
-    with answering("HeadBucket", 404, "404"), pytest.raises(NothingHappened, match="too short a time ago"):
+    with answering("HeadBucket", 404, "404"), pytest.raises(NothingHappened, match="may not be visible"):
         await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image), seconds=8)
     with answering("HeadBucket", 404, "404", times=2):
         assert (
@@ -346,18 +346,21 @@ def test_s3_still_shows_a_bucket_that_was_deleted(outside: "S3Client", bucket_na
 async def test_an_earlier_attempt_has_created_it_unseen(
     outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next one, which S3 tells of no bucket, finds its own tag on it and not "someone else"."""
+    """The next one, which S3 tells of no bucket, finds its own tag on it and not "another client"."""
     monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-central-1")
     made = await Remembering().run(create_bucket, asked(bucket_name))
     with answering("HeadBucket", 404, "404"):
         assert await Remembering().run(create_bucket, asked(bucket_name)) == made
-        with pytest.raises(Refused, match="someone else"):
+        with pytest.raises(Refused, match="another client"):
             await Remembering().run(create_bucket, asked(bucket_name, "another"))
 
 
 async def test_a_server_without_tags_of_buckets(outside: "S3Client", bucket_name: str) -> None:
     """The bucket could not be proven to be ours, so it is deleted again and the step refused."""
-    with answering("GetBucketTagging", 501, "NotImplemented"), pytest.raises(Refused, match="keeps no tags"):
+    with (
+        answering("GetBucketTagging", 501, "NotImplemented"),
+        pytest.raises(Refused, match="does not support bucket tags"),
+    ):
         await Remembering().run(create_bucket, asked(bucket_name))
     assert snapshot(outside, bucket_name) is None
 

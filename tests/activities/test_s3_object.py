@@ -204,7 +204,7 @@ async def test_what_could_not_be_put_back(outside: "S3Client", bucket: str) -> N
     """An object too large to keep is refused, except where the bucket keeps it; so is suspended versioning."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"x" * (256 * 1024 + 1))
     before = snapshot(outside, bucket)
-    with pytest.raises(Refused, match="could not be put back"):
+    with pytest.raises(Refused, match="could not be restored"):
         await Remembering().run(put_object, asked(bucket))
     assert snapshot(outside, bucket) == before
     _versions(outside, bucket)
@@ -327,7 +327,7 @@ async def test_a_before_image_of_an_earlier_version(outside: "S3Client", bucket:
         "stored": stored
     }
     undone = restore_object(receipt(asked(bucket), made, image))
-    assert "was not kept" in (undone.detail or "")
+    assert "was not recorded" in (undone.detail or "")
 
 
 @pytest.mark.parametrize("operation", ["GetObjectTagging", "GetObjectAcl"])
@@ -337,7 +337,7 @@ async def test_what_may_not_be_read_is_not_overwritten(
     """Tags and rights that these credentials may not read could not be put back; S3 does not even count them then."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")
     before = snapshot(outside, bucket)
-    with answering(operation, 403, "AccessDenied"), pytest.raises(Refused, match="can't be read"):
+    with answering(operation, 403, "AccessDenied"), pytest.raises(Refused, match="cannot be read"):
         await Remembering().run(put_object, asked(bucket))
     assert snapshot(outside, bucket) == before
 
@@ -361,7 +361,7 @@ async def test_the_delete_marker_before_has_gone(outside: "S3Client", bucket: st
     ledger = Remembering()
     made = await ledger.run(put_object, asked(bucket))
     outside.delete_object(Bucket=bucket, Key=KEY, VersionId=marker)
-    with pytest.raises(Conflict, match="would be back"):
+    with pytest.raises(Conflict, match="would expose an older version"):
         await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
     assert outside.get_object(Bucket=bucket, Key=KEY)["Body"].read() == b"new"
 
@@ -393,7 +393,7 @@ async def test_a_replicated_bucket(outside: "S3Client", bucket: str) -> None:
     made = await ledger.run(put_object, asked(bucket))
     with answering("HeadObject", 200, ReplicationStatus="COMPLETED"):
         undone = await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
-    assert (undone.grade, "the other bucket keeps it" in (undone.detail or "")) == (Grade.RESIDUE, True)
+    assert (undone.grade, "destination bucket" in (undone.detail or "")) == (Grade.RESIDUE, True)
 
 
 async def test_a_server_without_versioning(outside: "S3Client", bucket: str) -> None:
@@ -413,7 +413,7 @@ def test_a_bucket_that_was_created_just_now(
 ) -> None:
     """AWS may not show it yet, so another attempt is made."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "120")
-    with pytest.raises(NothingHappened, match="does not show it yet"):
+    with pytest.raises(NothingHappened, match="not visible in S3 yet"):
         put_object(asked(bucket_name))
 
 
@@ -443,7 +443,7 @@ def test_an_impossible_request(wrong: dict[str, Any]) -> None:
 def test_what_no_bucket_is_called(bucket: str) -> None:
     """It is refused before anything begins; an older bucket or an access point may have a name that no new one gets."""
     plain = {"bucket": bucket, "key": "k", "body": "x"}
-    with pytest.raises(ValidationError, match="no bucket is called"):
+    with pytest.raises(ValidationError, match="not a valid bucket name"):
         PutObject.model_validate(plain, context=NEW)
     PutObject.model_validate(plain)
     for other in ("Old_Bucket", "arn:aws:s3:eu-west-1:123456789012:accesspoint/reports"):

@@ -1,6 +1,5 @@
 """The settings of the tools."""
 
-import re
 
 import pytest
 
@@ -22,7 +21,7 @@ def test_an_unknown_name_is_refused_without_secrets(monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv(
         "RESCIND_DATABASES", '{"b": "postgresql://u:secret@h/b", "a": "postgresql://u:secret@h/a"}'
     )
-    with pytest.raises(Refused, match=re.escape("no database 'c' (known: a, b)")) as caught:
+    with pytest.raises(Refused, match=r"no database 'c' .*\(known: a, b\)") as caught:
         settings().database("c")
     assert "RESCIND_DATABASES" in str(caught.value)
     assert "secret" not in str(caught.value)
@@ -52,7 +51,5 @@ def test_an_alias_that_is_there_twice(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_variable_of_another_form(monkeypatch: pytest.MonkeyPatch) -> None:
     """The message has its form, and not that of maps."""
     monkeypatch.setenv("RESCIND_SMTP", "mail.example.com")
-    with pytest.raises(
-        Refused, match=r"RESCIND_SMTP has another form\. Write it like mail\.example\.com:587"
-    ):
+    with pytest.raises(Refused, match=r"RESCIND_SMTP is invalid\. .*mail\.example\.com:587"):
         settings()

@@ -138,7 +138,7 @@ async def test_an_account_that_was_emptied_since(sandbox: Sandbox, text: str) ->
         await funds_are_there(call)
     assert weigh(away.value, TRANSFER_MONEY.proves).try_again
     await sandbox.sold_out("payments", source)
-    with pytest.raises(Refused, match=f"{source} has less than 42.00 EUR by now"):
+    with pytest.raises(Refused, match=f"{source} now has less than 42.00 EUR"):
         await funds_are_there(call)
     assert await find_transfer(call) == Absent()
 

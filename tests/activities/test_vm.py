@@ -99,7 +99,7 @@ async def test_launch_look_up_terminate(ec2: "EC2Client", call: Call[LaunchInsta
     grades = [await undone(receipt(call, made)) for _ in range(2)]
     assert grades == [Grade.EQUIVALENT, Grade.NOTHING]
     assert await run(find_instance, call) == Absent()
-    with pytest.raises(Exception, match="has ended since"):
+    with pytest.raises(Exception, match="has terminated"):
         await run(launch_instance, call)
     assert named(ec2, call) == {made.instance: "terminated"}
 
@@ -194,7 +194,7 @@ async def test_ec2_still_shows_it(ec2: "EC2Client", call: Call[LaunchInstance]) 
     made = await run(launch_instance, call)
     with (
         answering("ModifyInstanceAttribute", 400, "IncorrectInstanceState"),
-        pytest.raises(NothingHappened, match="which is not as shown"),
+        pytest.raises(NothingHappened, match="stale state"),
     ):
         await run(terminate_instance, receipt(call, made))
 
@@ -207,7 +207,7 @@ async def test_ec2_does_not_show_it(
     launched_at = datetime.now(UTC) - timedelta(minutes=minutes) if minutes else None
     made = Instance(instance="i-00000000000000000", address=None, launched_at=launched_at)
     if minutes == 1:
-        with pytest.raises(NothingHappened, match="may run all the same"):
+        with pytest.raises(NothingHappened, match="may be running"):
             await run(terminate_instance, receipt(call, made))
     else:
         assert (await run(terminate_instance, receipt(call, made))).grade is Grade.NOTHING

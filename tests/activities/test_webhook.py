@@ -71,7 +71,7 @@ async def test_the_receiver_of_the_sandbox(sandbox: Sandbox) -> None:
     """It keeps the event, also where its answer is lost, and a person is asked then: it is never posted twice."""
     call = call_of(PostEvent(webhook="ops", event="order.shipped"))
     await sandbox.misbehave("webhook.post", "drop_after", contains=call.key)
-    with pytest.raises(Unproven, match="ask its owner"):
+    with pytest.raises(Unproven, match="whether the receiver has this event ID"):
         await post_event(call)
     kept = [each for each in await sandbox.get("/webhooks/events") if each["body"]["id"] == call.key]
     assert len(kept) == 1
