@@ -219,7 +219,7 @@ def test_a_function_call_as_a_plan_has_it() -> None:
 
 def test_a_name_that_is_too_long_for_a_function() -> None:
     """It is refused, with the name and the limit."""
-    with pytest.raises(ValueError, match="65 characters.* 64"):
+    with pytest.raises(ValueError, match=r"65 characters.* 64"):
         function_name("a." + "b" * 63)
 
 

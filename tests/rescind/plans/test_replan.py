@@ -279,7 +279,7 @@ async def test_a_point_of_no_return_of_both_parts(agent: Agent, plans: Plans, mo
     model.answers = [{"steps": [tell | {"id": "u"}]}, {"steps": [], "declined": "no"}]
     report = await agent.report(tell, plans.make("b", "t"), **allowed)
     assert report.outcome is Outcome.INCOMPLETE
-    assert "limit of 1 irreversible step(s)" in str(model.said(1)["refused"]["problems"])
+    assert "u exceeds the plan's limit of 1" in " ".join(model.said(1)["refused"]["problems"])
     plans.world.plan["make b"] = ["refuse"]
     model.answers = [{"steps": [tell | {"id": "v", "needs": ["a"]}]}]
     done = await agent.done(plans.make("a"), plans.make("b", "a"), **allowed)
