@@ -157,7 +157,7 @@ async def test_a_child_that_does_what_has_no_undo(
         assert report.beside == ["send_welcome"]
         console = Console(record=True, file=io.StringIO())
         console.print(ending(report))
-        assert "Ran in the saga's block, and has no undo here:\n  send_welcome" in console.export_text()
+        assert "(not undone):\n  send_welcome" in console.export_text()
 
 
 async def test_what_its_undo_would_do(congress: Client) -> None:

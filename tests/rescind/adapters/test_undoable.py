@@ -152,11 +152,11 @@ def test_a_worker_s_own_methods() -> None:
         f"activity.{name}" for name in ("reserve_seat", "charge", "print_badge", "book_room")
     }
     assert converted.Printer is congress.Printer
-    with pytest.raises(ToolRefused, match="its undo 'shred_badge' is not among the worker's activities"):
+    with pytest.raises(ToolRefused, match="the undo 'shred_badge' is not among the worker's activities"):
         among([congress.printer.print_badge])
-    with pytest.raises(ToolRefused, match="its undo 'release_seat' is not among the worker's activities"):
+    with pytest.raises(ToolRefused, match="the undo 'release_seat' is not among the worker's activities"):
         among([congress.reserve_seat])
-    with pytest.raises(ToolRefused, match="its undo 'refund' is not among the worker's activities"):
+    with pytest.raises(ToolRefused, match="the undo 'refund' is not among the worker's activities"):
         among([congress.charge])
 
 
