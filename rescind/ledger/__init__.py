@@ -1,4 +1,4 @@
-"""The effect ledger: what every step did and whether it stands, outside Temporal, in PostgreSQL."""
+"""The effect ledger: a PostgreSQL record, independent of Temporal, of what every step did and its current state."""
 
 from rescind.ledger._client import Ledger
 from rescind.ledger._errors import (

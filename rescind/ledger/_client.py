@@ -1,4 +1,4 @@
-"""The ledger as the workers use it: every method is one statement, one round trip and one transaction."""
+"""The ledger client. Each method calls one SQL function in one round trip and one transaction."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -61,10 +61,10 @@ _GATE: Reads[GateAnswer | LedgerRefusal] = one_of(gate=GateAnswer, refused=Ledge
 _GATES: Reads[list[OpenGate]] = only(list[OpenGate])
 
 
-def _as_one(shown: dict[str, Any]) -> dict[str, Any] | None:
-    """A saga's row with its effects and its journal in it."""
-    row: dict[str, Any] | None = shown["saga"]
-    return row and shown | row
+def _as_one(response: dict[str, Any]) -> dict[str, Any] | None:
+    """Merge a saga's row with its effects and journal."""
+    row: dict[str, Any] | None = response["saga"]
+    return row and response | row
 
 
 _VIEW: Reads[SagaView | None] = whole(Annotated[SagaView | None, BeforeValidator(_as_one)])
@@ -78,7 +78,7 @@ _RESOLVED: Reads[Settled | Wait | LedgerRefusal] = one_of(resolved=Settled, wait
 
 @dataclass(frozen=True, slots=True)
 class _Watermark:
-    """How many looks of the sweeper the ledger has counted, and what Temporal remembers while that is more."""
+    """The ledger's sweep count `n`, and Temporal's count `behind` while that is higher."""
 
     n: int
     behind: int | None
@@ -95,14 +95,14 @@ _NAMESPACES: Reads[list[str]] = only(list[str])
 
 
 class Ledger(LedgerConnection):
-    """The effect ledger of one database, as an asynchronous context manager.
+    """A client for the effect ledger in one database. Use it as an async context manager.
 
-    Every method raises `LedgerUnavailable` when the database does not answer, and those that are given an
-    epoch raise `TakenOver` when somebody else has claimed the saga; the second leaves the record as it was.
-    Durations are seconds; only the database's clock decides, so the clocks of the workers need not agree.
+    Every method raises `LedgerUnavailable` if the database is unreachable. Methods that take an epoch raise
+    `TakenOver`, without changing anything, if the saga has since been claimed. Durations are in seconds and measured by
+    the database's clock, so worker clocks need not be synchronized.
     """
 
-    # Steps and sagas: what a workflow's worker says.
+    # Steps and sagas.
 
     async def begin(
         self,
@@ -117,19 +117,19 @@ class Ledger(LedgerConnection):
         owner: str,
         approval: JsonValue = None,
     ) -> Go | Replay | Busy | LedgerRefusal:
-        """Put an attempt on record before it acts; only after `Go` may it act, and only within `ttl` seconds.
+        """Record an attempt before it runs. The attempt may proceed only on `Go`, and only for `ttl` seconds.
 
         Args:
-            at: The effect that the attempt is for.
+            at: The effect's address.
             tool: The tool's name.
             version: The tool's schema version.
-            repeat: When the call may be sent again although an earlier attempt has not reported.
-            digest: What the request must be equal in, for one key: a digest of tool and request.
-            request: The request as it is needed to undo the effect.
-            ttl: The time in which the attempt may act and its effect can land, in seconds from now.
-            owner: The Temporal run that works on the saga.
-            approval: Who has approved the call beforehand, in words, for the journal; or, where people were asked,
-                `{"digest": ...}` of what they were: their approval is used up by this, else the attempt is refused.
+            repeat: When the call may be resent while an earlier attempt's outcome is unknown.
+            digest: A digest of the tool and request, used to detect reuse of the key.
+            request: The request, stored for the compensation.
+            ttl: Seconds from now in which the attempt can take effect.
+            owner: The ID of the Temporal run that owns the saga.
+            approval: Text that names a pre-approval for the journal, or `{"digest": ...}` of an approval request. In
+                the second case the approval is consumed, and the attempt is rejected if there is none.
         """
         return await self._ask(
             _BEGUN,
@@ -139,10 +139,10 @@ class Ledger(LedgerConnection):
         )
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
-        """Store what the attempt is going to overwrite, and return what is on record.
+        """Store an attempt's before-image and return the image that the ledger keeps.
 
-        What an earlier attempt stored stays while that attempt may have acted. Raises `EffectFenced` when the
-        attempt must not act any more.
+        An earlier attempt's image is kept as long as that attempt may have taken effect. Raises `EffectFenced` if the
+        attempt must not proceed.
         """
         return await self._ask(_STORED, "remember", at.saga, at.epoch, at.key, attempt, encode(before))
 
@@ -158,17 +158,17 @@ class Ledger(LedgerConnection):
         late: float = 0,
         error: str | None = None,
     ) -> Finished:
-        """Report what an attempt came to; a report is taken at any time, from anyone, and can be sent again.
+        """Record an attempt's outcome. The call is idempotent and is accepted at any time, from any caller.
 
         Args:
-            at: The effect; its epoch is not looked at.
-            attempt: The attempt's number, from `Go`.
-            outcome: What the attempt proves about itself.
-            result: The result, where the effect stands.
-            changed: False if the world was already as wanted.
-            found: True if the lookup found the effect, and this attempt did not send its call.
-            late: How long the provider may still act, in seconds, where the outcome is unknown.
-            error: What went wrong, for people.
+            at: The effect's address. The epoch is ignored.
+            attempt: The attempt number from `Go`.
+            outcome: The attempt's classified outcome.
+            result: The tool's result, if the effect was applied.
+            changed: False if the external state already matched the request.
+            found: True if the lookup found the effect and this attempt sent no call.
+            late: Seconds in which the provider may still act, if the outcome is unknown.
+            error: A human-readable error message.
         """
         return await self._ask(
             _FINISHED,
@@ -178,27 +178,27 @@ class Ledger(LedgerConnection):
         )
 
     async def fence(self, at: EffectAddress) -> Fenced:
-        """Let no new attempt of this effect through, and say when the last one in flight has landed."""
+        """Block new attempts of an effect, and return its state and the time until the in-flight deadline."""
         return await self._ask(_FENCED, "fence", at.saga, at.epoch, at.key, list(at.seq))
 
     async def settle(
         self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
     ) -> RecordState | Wait:
-        """Record what the lookup says of a fenced effect; a report that came first wins, and is returned.
+        """Record the lookup's verdict on a fenced effect. An outcome that was recorded first wins and is returned.
 
-        The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` is answered with `Wait` while an attempt
-        may still land. Raises `IllegalTransition` when the effect is not fenced.
+        The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
+        Raises `IllegalTransition` if the effect is not fenced.
         """
-        said = (verdict.value, encode_optional(result), plain(note))
-        answer = await self._ask(_SETTLED, "settle", at.saga, at.epoch, at.key, *said)
-        return answer.state if isinstance(answer, Settled) else answer
+        args = (verdict.value, encode_optional(result), plain(note))
+        response = await self._ask(_SETTLED, "settle", at.saga, at.epoch, at.key, *args)
+        return response.state if isinstance(response, Settled) else response
 
     async def undo_begin(
         self, at: EffectAddress, *, ttl: float, whole: bool
     ) -> UndoGo | UndoDone | Busy | LedgerRefusal:
-        """Put a try to undo an effect on record before it acts; only after `UndoGo` may it act.
+        """Record an undo attempt before it runs. The attempt may proceed only on `UndoGo`.
 
-        With `whole` the saga is unwinding from here on; a rollback to a savepoint passes False.
+        `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False.
         """
         return await self._ask(_UNDO, "undo_begin", at.saga, at.epoch, at.key, list(at.seq), ttl, whole)
 
@@ -210,39 +210,39 @@ class Ledger(LedgerConnection):
         restoration: JsonValue = None,
         error: str | None = None,
     ) -> RecordState:
-        """Report what a try to undo came to; the saga is closed when nothing of it stands any more.
+        """Record an undo attempt's outcome, and close an unwinding saga if no effect is outstanding.
 
-        `APPLIED` as the answer means that the effect had happened twice, and has to be undone once more.
+        A return value of `APPLIED` means that the effect was applied twice and must be undone again.
         """
-        said = (outcome.value, encode_optional(restoration), plain(error))
-        return await self._ask(_STATE, "undo_finish", at.saga, at.key, attempt, *said)
+        args = (outcome.value, encode_optional(restoration), plain(error))
+        return await self._ask(_STATE, "undo_finish", at.saga, at.key, attempt, *args)
 
     async def give_up(self, at: EffectAddress, why: str) -> RecordState:
-        """Hand an effect that cannot be undone, or whose tries are used up, to a person: it is stuck."""
+        """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
         return await self._ask(_STATE, "give_up", at.saga, at.epoch, at.key, plain(why))
 
     async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[Standing]:
-        """Start to unwind the whole saga, and list what stands, newest first; no-ops are undone with this.
+        """Mark the saga as unwinding and return up to `limit` outstanding effects, newest first.
 
-        Nothing is fenced. Raises `IllegalTransition` when the saga is committed: it has to be claimed first.
-        With a `limit` only so many of the newest are listed.
+        No-op effects are marked undone, and the others are not fenced. Raises `IllegalTransition` if the saga is
+        committed; claim it first.
         """
         return await self._ask(_STANDING, "unwind", saga, epoch, limit)
 
     async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[Standing]:
-        """What stands of the effects below one place of an open saga, newest first; no-ops are undone with this."""
+        """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""
         return await self._ask(_STANDING, "part", saga, epoch, list(place))
 
     async def missing(self, keys: Iterable[str]) -> list[str]:
-        """Of these effects, those that are not on record; some may have been lost with an older copy of the ledger."""
+        """Return the keys that have no record, for example because the ledger was restored from a backup."""
         return await self._ask(_KEYS, "missing", list(keys))
 
     async def seal(self, saga: str, epoch: int, digest: str) -> Sealed | LedgerRefusal:
-        """Seal the saga if exactly the effects stand whose keys make `digest`, and none is unsettled."""
+        """Seal the saga if the keys of its applied effects match `digest` and no effect is unsettled."""
         return await self._ask(_SEALED, "seal", saga, epoch, digest)
 
     async def report(self, saga: str, epoch: int, body: JsonValue) -> SagaState:
-        """Store the saga's report; an open saga is unwinding by this, and closed where nothing stands."""
+        """Store the saga's report. An open saga becomes unwinding, or closed if no effect is outstanding."""
         return await self._ask(_SAGA_STATE, "report", saga, epoch, encode(body))
 
     # Approvals.
@@ -250,51 +250,51 @@ class Ledger(LedgerConnection):
     async def ask(
         self, at: EffectAddress, *, run: str, digest: str, people: int, seconds: float, shown: JsonValue
     ) -> GateAnswer | LedgerRefusal:
-        """Put the question on record whether a step may be begun; the same question is asked once.
+        """Record an approval request for a step. Repeating the same request returns its current status.
 
         Args:
-            at: The effect.
-            run: The Temporal run that asks.
-            digest: Of tool, request and key.
-            people: How many different people have to approve.
-            seconds: How long they may take, and then how long the approval may wait until it is used.
-            shown: What people are to see.
+            at: The effect's address.
+            run: The ID of the requesting Temporal run.
+            digest: A digest of the tool, request and key.
+            people: The number of distinct approvers required.
+            seconds: The time allowed for approval, and again for using the approval once it is granted.
+            shown: The details to show to approvers.
         """
-        asked = (run, digest, people, seconds, encode(shown))
-        return await self._ask(_GATE, "ask", at.saga, at.epoch, at.key, *asked)
+        args = (run, digest, people, seconds, encode(shown))
+        return await self._ask(_GATE, "ask", at.saga, at.epoch, at.key, *args)
 
     async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
-        """How a question stands; it has expired by this when its time is over."""
+        """Return the status of an approval request, marking it expired if its deadline has passed."""
         return await self._ask(_GATE, "look_at_gate", at.saga, at.epoch, at.key)
 
     async def decide(
         self, at: EffectAddress, *, digest: str, verdict: str, who: str, note: str | None, word: str
     ) -> GateAnswer | LedgerRefusal:
-        """Take a person's word on a question.
+        """Record an approver's decision.
 
         Args:
-            at: The effect.
-            digest: Of what the person has seen.
+            at: The effect's address.
+            digest: The digest of the request that the approver reviewed.
             verdict: `approve` or `reject`.
-            who: Who says it, taken on trust.
-            note: Why.
-            word: The word's id; the same word sent again is answered and not taken twice.
+            who: The approver's name. It is not authenticated.
+            note: The reason for the decision.
+            word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        said = (digest, verdict, plain(who), plain(note), word)
-        return await self._ask(_GATE, "decide", at.saga, at.epoch, at.key, *said)
+        args = (digest, verdict, plain(who), plain(note), word)
+        return await self._ask(_GATE, "decide", at.saga, at.epoch, at.key, *args)
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
-        """The questions that wait for people, of sagas whose id starts with `prefix`, oldest first."""
+        """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
         return await self._ask(_GATES, "gates", prefix, limit)
 
-    # What needs a person.
+    # Reconciliation.
 
     async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
-        """What needs a person in one saga; None if there is no saga of this id."""
+        """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
         return await self._ask(_OPEN, "open_effects", saga, limit)
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
-        """The sagas that need a person and whose id starts with `prefix`, oldest first."""
+        """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
         return await self._ask(_DESK, "desk", prefix, limit)
 
     async def resolve(
@@ -308,27 +308,27 @@ class Ledger(LedgerConnection):
         word: str | None = None,
         seen: Seen | None = None,
     ) -> RecordState | Wait | LedgerRefusal:
-        """Put a person's word on an effect that is stuck or in doubt on record, with who and why.
+        """Record an operator's decision on an effect that is stuck or in doubt.
 
         Args:
-            at: The effect.
-            verdict: What is said. A retry of an effect in doubt leaves it in doubt, to be asked again.
-            who: Who says it, taken on trust.
-            note: Why.
-            result: The result that a person confirms.
-            word: The word's id; the same word sent again is answered and not taken twice.
-            seen: What the lookup said. Where it disagrees with "done", the effect is resolved and not called clean.
+            at: The effect's address.
+            verdict: The decision. After a retry, an effect in doubt stays in doubt until it is looked up again.
+            who: The operator's name. It is not authenticated.
+            note: The reason for the decision.
+            result: The tool result that the operator confirms.
+            word: The decision ID. A decision that is resent with the same ID is applied only once.
+            seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
         """
         lookup = None if seen is None else {"words": plain(seen.words), "disagrees": seen.disagrees}
-        said = (verdict.value, plain(who), plain(note), encode_optional(result), word)
-        told = None if lookup is None else to_json(lookup).decode()
-        answer = await self._ask(_RESOLVED, "resolve", at.saga, at.epoch, at.key, *said, told)
-        return answer.state if isinstance(answer, Settled) else answer
+        args = (verdict.value, plain(who), plain(note), encode_optional(result), word)
+        lookup_json = None if lookup is None else to_json(lookup).decode()
+        response = await self._ask(_RESOLVED, "resolve", at.saga, at.epoch, at.key, *args, lookup_json)
+        return response.state if isinstance(response, Settled) else response
 
-    # Taking sagas over.
+    # Recovery.
 
     async def promote(self, saga: str) -> SagaState | None:
-        """Commit a sealed saga, once Temporal says COMPLETED; None if there is no such saga."""
+        """Commit a sealed saga whose workflow has completed. Return its state, or None if it does not exist."""
         return await self._ask(_PROMOTED, "promote", saga)
 
     async def claim(
@@ -342,118 +342,107 @@ class Ledger(LedgerConnection):
         part: Iterable[str] = (),
         agreed: str | None = None,
     ) -> Claimed | LedgerRefusal:
-        """Take a saga over to undo it: everybody in an earlier epoch is locked out.
+        """Claim a saga for an undo, locking out all callers with an earlier epoch. The call is idempotent.
 
-        It is unwinding from here on; only where a part of a committed saga is undone it stays committed, and the part
-        is on record until nothing of it stands. The same claim sent twice is answered twice.
+        The saga becomes unwinding. In a partial undo it stays committed, and the selected keys stay recorded until
+        their effects are no longer outstanding.
 
         Args:
-            saga: The saga.
-            epoch: The epoch in which the caller has seen it.
-            owner: Who takes it.
-            extent: UNFINISHED takes no committed saga, so that a sweeper that comes late takes none; WHOLE takes
-                it too; PART takes no other.
-            why: For the journal.
-            part: With PART: the keys of its effects.
-            agreed: The digest of what people have to have agreed to, by the approval of the undo; it is used up. None
-                where nobody has to.
+            saga: The saga's ledger ID.
+            epoch: The epoch that the caller last read.
+            owner: The new owner.
+            extent: `UNFINISHED` rejects a committed saga, so that a delayed sweeper cannot undo one. `WHOLE` accepts a
+                committed saga, and `PART` requires one.
+            why: The reason, for the journal.
+            part: With `PART`, the keys of the effects to undo.
+            agreed: The digest of the approval that the claim consumes, or None if no approval is required.
         """
-        wanted = (extent.value, plain(why), list(part), agreed)
-        return await self._ask(_CLAIMED, "claim", saga, epoch, owner, *wanted)
+        args = (extent.value, plain(why), list(part), agreed)
+        return await self._ask(_CLAIMED, "claim", saga, epoch, owner, *args)
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
-        """Compare the ledger with what Temporal remembers of it, and count on if this is a look of the sweeper.
+        """Compare the ledger's sweep count with Temporal's to detect a restored backup, and return the count.
 
         Args:
-            namespace_id: The namespace.
-            remembered: The count that Temporal remembers; None if it remembers none.
-            is_look: Whether to count on.
-
-        Returns:
-            The count.
+            namespace_id: The namespace ID.
+            remembered: The count that Temporal recorded, if any.
+            is_look: True if the caller is a sweep, which increments the count.
 
         Raises:
-            LedgerBehind: The ledger is older; from here on it lets nobody act, until `bring_in_step`.
+            LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
         """
-        found = await self._ask(_WATERMARK, "compare_watermark", namespace_id, remembered, is_look)
-        if found.behind is not None:
+        watermark = await self._ask(_WATERMARK, "compare_watermark", namespace_id, remembered, is_look)
+        if watermark.behind is not None:
             raise LedgerBehind(
-                f"This ledger has counted {found.n} looks of the sweeper, and Temporal remembers {found.behind}"
+                f"The ledger is behind Temporal (it recorded {watermark.n} sweeps, but Temporal recorded "
+                f"{watermark.behind})"
             )
-        return found.n
+        return watermark.n
 
     async def mistrust(self, at: EffectAddress, *, late: float, why: str) -> RecordState | None:
-        """Say of an effect that a workflow has called for that a restored ledger may have lost an attempt of it.
+        """Record that a restored ledger may have lost an attempt of an effect.
 
-        What is on record of its end stays. Otherwise it is `in_doubt`, or, where what was there before is on record,
-        `intended` with one more attempt that has not reported. None where nothing was changed.
+        A recorded final outcome is kept, and None is returned. Otherwise the effect becomes `intended` with one more
+        unreported attempt if it has a before-image, or `in_doubt` if it has none.
 
         Args:
-            at: The effect; its epoch is not looked at.
-            late: Seconds in which the lost attempt may still act.
-            why: For people.
+            at: The effect's address. The epoch is ignored.
+            late: Seconds in which the lost attempt may still take effect.
+            why: The reason to show to operators.
         """
         return await self._ask(_MISTRUSTED, "mistrust", at.saga, at.key, list(at.seq), late, plain(why))
 
     async def bring_in_step(self, namespace_id: str, who: str) -> bool:
-        """Let effects start again in a ledger that was behind; False if it was not."""
+        """Mark a restored ledger as in sync, so that attempts can start again. Return False if it was not behind."""
         return await self._ask(_COUNT, "bring_in_step", namespace_id, who) is not None
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
-        """The ids of other namespaces that have unfinished sagas, and whose sweeper has not looked within a time.
-
-        Args:
-            namespace_id: The namespace that asks, which is not among them.
-            within: The time, by the database's clock.
-        """
+        """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""
         return await self._ask(_NAMESPACES, "unattended", namespace_id, within.total_seconds())
 
     async def outline(self, saga: str) -> SagaOutline | None:
-        """A saga with what each of its effects did, in order; None if there is none of this id."""
+        """Return a saga with its effects in order, or None if it does not exist."""
         return await self._ask(_OUTLINE, "outline", saga)
 
     async def sweep(self, namespace_id: str, limit: int = 1000, *, after: str = "") -> list[Unfinished]:
-        """Unfinished sagas of one namespace by their ids; whether the owner is gone is Temporal's to say.
+        """Return up to `limit` unfinished sagas of a namespace, ordered by ID and starting after the ID `after`.
 
-        Args:
-            namespace_id: The namespace.
-            limit: So many at most.
-            after: The id of the saga that was looked at last.
+        The ledger does not know whether their workflows are still running; query Temporal for that.
         """
         return await self._ask(_UNFINISHED, "sweep", namespace_id, after, limit)
 
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
-        """The same of these sagas as they are now, whatever has become of them since."""
+        """Return current `sweep` rows for the given sagas, even if they have finished since."""
         return await self._ask(_UNFINISHED, "looked_at", list(sagas))
 
-    # Only read.
+    # Read-only queries.
 
     async def show(self, saga: str) -> SagaView | None:
-        """A saga with its effects in order and its journal; None if there is none of this name."""
+        """Return a saga with its effects and journal, or None if it does not exist."""
         return await self._ask(_VIEW, "show", saga)
 
     async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
-        """The newest sagas whose id (namespace id/workflow id/first run id) starts with `prefix`."""
+        """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
         return await self._ask(_SUMMARIES, "list_sagas", prefix, limit)
 
     async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
-        """The newest sagas of this workflow id, in whichever namespaces; of ids, too, that begin with it and a '/'."""
+        """Return the newest sagas of a workflow ID in all namespaces, including IDs of the form `<workflow_id>/...`."""
         return await self._ask(_SUMMARIES, "sagas_of", workflow_id, limit)
 
     async def open_tools(self, namespace_id: str) -> list[OpenTool]:
-        """Tools, with their versions, that effects which stand in one namespace still need."""
+        """Return the tool versions that a namespace's unfinished sagas and unresolved effects still need."""
         return await self._ask(_TOOLS, "open_tools", namespace_id)
 
     async def verify(self, prefix: str = "", *, page: int = 200) -> Verified:
-        """Compare the sagas whose id starts with `prefix` with what their journals say, page by page.
+        """Check the sagas whose ID starts with `prefix` against their journals.
 
-        Each page is one statement, so that workers may go on meanwhile.
+        Each page is read in one statement, so workers can keep running.
         """
         verified, after = Verified(), ""
         while True:
-            found = await self._ask(_ON_RECORD, "on_record", prefix, after, page)
-            for saga in found:
+            records = await self._ask(_ON_RECORD, "on_record", prefix, after, page)
+            for saga in records:
                 verified.add(saga)
-            if len(found) < page:
+            if len(records) < page:
                 return verified
-            after = found[-1].id
+            after = records[-1].id

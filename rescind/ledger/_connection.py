@@ -1,4 +1,4 @@
-"""The ledger's statements on their way to the database: one statement is one round trip and one transaction."""
+"""Statement execution, error mapping and jsonb encoding for the ledger client."""
 
 import json
 import re
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class _Served:
-    """The versions of the workers that a ledger serves; the last one is its own."""
+    """The range of worker schema versions that a ledger supports. `last` is the ledger's own version."""
 
     first: int
     last: int
@@ -39,28 +39,27 @@ _SERVED: Reads[_Served] = whole(_Served)
 _VERSION: Reads[int] = only(int)
 
 
-# Classes of SQLSTATE that say something about the server, not about the statement: connection, rollback,
-# resources, object not available, operator's intervention, system, internal.
+# SQLSTATE classes caused by the server rather than the statement: connection, transaction state, rollback, resources,
+# object state, operator intervention, system and internal errors.
 _SERVER_TROUBLE = ("08", "25", "40", "53", "55", "57", "58", "XX")
 
 
-# The server sends these instead of an answer when it ends a connection; the transaction was rolled back.
+# Sent when the server closes a connection. The transaction was rolled back.
 _ENDED_BY_SERVER = frozenset({"57P01", "57P02", "57P03", "57P05"})
 
 
 _READ_ONLY = "25006"
-"""A server that was a primary once; another connection may lead to the one that is it now."""
+"""Indicates a demoted primary. A new connection may reach the current primary."""
 
 
-_INSTALL = "An administrator installs it with: python -m rescind.ledger install --dsn ..."
+_INSTALL = "Install it as an administrator with: python -m rescind.ledger install --dsn ..."
 
 
 _OPENING = 10.0
-"""Seconds for which a worker that starts waits for the database."""
 
 
 class LedgerConnection:
-    """Connections that survive a restart of the server."""
+    """Pooled ledger connections that recover from a server restart."""
 
     def __init__(self, dsn: str, *, connections: int = 8) -> None:
         self._sessions = Sessions(dsn, connections)
@@ -70,7 +69,7 @@ class LedgerConnection:
             self._sessions.give_back(await self._sessions.take(patience=_OPENING))
         except LedgerUnavailable as error:
             raise LedgerUnavailable(
-                "The ledger's database does not answer. Nothing was begun. Look at its address and server.",
+                "The ledger's database is unreachable. Nothing was started. Check the DSN and the server.",
                 ran=False,
             ) from error
         try:
@@ -87,45 +86,44 @@ class LedgerConnection:
 
     async def _check_version(self) -> None:
         try:
-            served = await self._served()
+            supported = await self._served()
         except LedgerNotInstalled:
             raise LedgerNotInstalled(
-                f"The database has no ledger, this program speaks version {VERSION}. Nothing was changed. {_INSTALL}"
+                f"The database has no ledger; this program requires version {VERSION}. Nothing was changed. {_INSTALL}"
             ) from None
-        if served.first > VERSION:
+        if supported.first > VERSION:
             raise LedgerNotInstalled(
-                f"The database has a ledger of version {served.last}, which serves programs from version "
-                f"{served.first} on, and this one speaks version {VERSION}. Nothing was changed. Start one with a "
-                "newer Rescind."
+                f"The database has a ledger of version {supported.last}, which supports version {supported.first} and "
+                f"later; this program uses version {VERSION}. Nothing was changed. Upgrade to a newer Rescind."
             )
-        if served.last < VERSION:
+        if supported.last < VERSION:
             raise LedgerNotInstalled(
-                f"The database has a ledger of version {served.last}, this program speaks version {VERSION}. Nothing "
-                f"was changed. {_INSTALL} Programs that run go on meanwhile."
+                f"The database has a ledger of version {supported.last}; this program requires version {VERSION}. "
+                f"Nothing was changed. {_INSTALL} Running workers can continue during the upgrade."
             )
 
     async def _served(self) -> _Served:
         try:
             return await self._ask(_SERVED, "serves")
-        except LedgerNotInstalled:  # or one of version 3, which served its own version alone
+        except LedgerNotInstalled:  # version 3 has no `serves` and supports only itself
             version = await self._ask(_VERSION, "version")
             return _Served(version, version)
 
-    async def _ask(self, read: Reads[T], function: LiteralString, *values: object) -> T:
-        """Run one function of the ledger, and read its answer."""
+    async def _ask(self, decoder: Reads[T], function: LiteralString, *values: object) -> T:
+        """Call a ledger SQL function and decode its result."""
         parameters = ", ".join(f"${number}" for number in range(1, len(values) + 1))
-        return read(await self._run(f"select rescind.{function}({parameters})", *values))
+        return decoder(await self._run(f"select rescind.{function}({parameters})", *values))
 
     async def _run(self, statement: str, *values: object) -> bytes:
-        """Run one statement; it is sent a second time only if the first provably did not run."""
-        sent = [_text(value) for value in values]
+        """Run a statement, resending it once only if it provably did not run."""
+        encoded = [_text(value) for value in values]
         try:
-            return await self._once(statement, sent)
+            return await self._once(statement, encoded)
         except LedgerUnavailable as error:
             if error.ran is not False or not isinstance(error.__cause__, Trouble):
                 raise
         self._sessions.close_idle()
-        return await self._once(statement, sent)
+        return await self._once(statement, encoded)
 
     async def _once(self, statement: str, values: Sequence[bytes | None]) -> bytes:
         session = await self._sessions.take()
@@ -140,12 +138,12 @@ class LedgerConnection:
 
 
 def _text(value: object) -> bytes | None:
-    """A parameter as the text that PostgreSQL reads its type from."""
+    """Encode a parameter in PostgreSQL's text format."""
     match value:
         case None:
             return None
         case str():
-            # PostgreSQL's text has no NUL, and words are kept whatever is in them; ids have none.
+            # PostgreSQL text cannot hold NUL. Messages must be stored regardless, and IDs never contain one.
             return value.replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="backslashreplace")
         case bool():
             return b"true" if value else b"false"
@@ -156,7 +154,7 @@ def _text(value: object) -> bytes | None:
 
 
 def _element(value: object) -> bytes:
-    """An item of an array: a workflow's id may have commas, braces, quotes and backslashes."""
+    """Encode an array element. Workflow IDs can contain commas, braces, quotes and backslashes."""
     text = _text(value) or b"null"
     quoted = text.replace(b"\\", b"\\\\").replace(b'"', b'\\"')
     return b'"' + quoted + b'"' if isinstance(value, str) else text
@@ -183,18 +181,18 @@ def _unavailable(error: Trouble, statement: str) -> LedgerError:
     name = statement.partition("rescind.")[2].partition("(")[0]
     if error.sqlstate is not None and not error.sqlstate.startswith(_SERVER_TROUBLE):
         return LedgerError(
-            f"The ledger refused {name}: {error.text} (SQLSTATE {error.sqlstate}). It changed nothing."
+            f"The ledger rejected {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed."
         )
-    # An answer with an error code says that the transaction was rolled back; without one nothing is known.
+    # A SQLSTATE means that the transaction was rolled back. Without one, the outcome is unknown.
     if error.sqlstate is not None:
         retry = error.sqlstate in _ENDED_BY_SERVER
         return LedgerUnavailable(
-            f"The ledger did not take {name}: {error.text} (SQLSTATE {error.sqlstate}). It changed nothing.",
+            f"The ledger could not run {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed.",
             ran=False if retry else None,
         )
     return LedgerUnavailable(
-        f"The connection to the ledger broke during {name}: {error.text}. Whether it is on record is not "
-        "known. No effect was begun by it, and an attempt that has not reported counts as unproven. Try again.",
+        f"The connection to the ledger was lost during {name}: {error.text}. The statement may or may not have been "
+        "committed. It started no effect, and an unreported attempt counts as outcome unknown. Retry the operation.",
     )
 
 
@@ -208,12 +206,11 @@ _strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",",
 
 
 def encode(value: JsonValue) -> str:
-    """Text that PostgreSQL's jsonb always takes; a report is never lost because of what is in it.
+    """Encode any JSON value as text that jsonb accepts, so that no outcome is lost because of its content.
 
-    NUL characters, half surrogate pairs, NaN and infinities are legal in Python's JSON and refused by jsonb, and of a
-    large float it makes a whole number that is not quite the same: a value with one of them travels as the text of its
-    JSON, inside an object with the one key `$json`. So does None, which is a value here ("nothing was there before")
-    and must not be taken for SQL's NULL.
+    jsonb rejects NUL, lone surrogates, NaN and infinities, and turns large floats into slightly different integers.
+    Such values are stored as JSON text in an object with the single key `$json`. So is None, which is a real value
+    ("nothing existed before") and must stay distinct from SQL NULL.
     """
     if value is None:
         return _wrap(value)
@@ -228,23 +225,23 @@ def encode(value: JsonValue) -> str:
 
 
 def encode_optional(value: JsonValue) -> str | None:
-    """The same, with None as SQL's NULL."""
+    """Like `encode_jsonb`, but map None to SQL NULL."""
     return None if value is None else encode(value)
 
 
 def decode(value: JsonValue) -> JsonValue:
-    """What `encode` was given."""
+    """Reverse `encode_jsonb`."""
     if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_WRAPPED), str):
         return cast("JsonValue", json.loads(text))
     return value
 
 
 Stored: TypeAlias = Annotated[JsonValue, AfterValidator(decode)]
-"""A value that was written by `encode`, in an answer of the database."""
+"""A field of a ledger result that was written with `encode_jsonb`."""
 
 
 def plain(text: str | None) -> str | None:
-    """A message, at most 10,000 characters of it."""
+    """Truncate a message to 10,000 characters."""
     return None if text is None else text[:10_000]
 
 

@@ -1,4 +1,4 @@
-"""How the database's answers are read: each is one JSON object, and Pydantic makes it what the method promises."""
+"""Decodes the JSON object that each ledger SQL function returns into a typed value."""
 
 import functools
 from collections.abc import Callable
@@ -10,33 +10,32 @@ T = TypeVar("T")
 
 
 Reads: TypeAlias = Callable[[bytes], T]
-"""Makes an answer what it stands for."""
 
 
-def whole(kind: Any) -> Reads[Any]:
-    """The object as a value of this kind."""
+def whole(result_type: Any) -> Reads[Any]:
+    """Return a decoder that validates the whole object as `result_type`."""
 
     @functools.cache
-    def adapter() -> TypeAdapter[Any]:  # made at its first use: all of them took a tenth of a program's start
-        return TypeAdapter(kind)
+    def adapter() -> TypeAdapter[Any]:  # lazy: building all adapters took a tenth of startup time
+        return TypeAdapter(result_type)
 
-    return lambda answer: adapter().validate_json(answer)
-
-
-def only(kind: Any) -> Reads[Any]:
-    """The one value in the object, whatever its name."""
-    read: Reads[dict[str, Any]] = whole(dict[str, kind])
-    return lambda answer: next(iter(read(answer).values()))
+    return lambda response: adapter().validate_json(response)
 
 
-def one_of(**kinds: Any) -> Reads[Any]:
-    """The object as the kind that its word `answer` names."""
-    choice: Any = None
-    for name, kind in kinds.items():
-        tagged: Any = Annotated[kind, Tag(name)]
-        choice = tagged if choice is None else choice | tagged
-    return whole(Annotated[choice, Discriminator(_word)])
+def only(result_type: Any) -> Reads[Any]:
+    """Return a decoder for the object's only value, whatever its key."""
+    decoder: Reads[dict[str, Any]] = whole(dict[str, result_type])
+    return lambda response: next(iter(decoder(response).values()))
 
 
-def _word(answer: dict[str, Any]) -> Any:
-    return answer["answer"]
+def one_of(**result_types: Any) -> Reads[Any]:
+    """Return a decoder that selects the type by the object's `answer` key."""
+    union: Any = None
+    for name, result_type in result_types.items():
+        tagged: Any = Annotated[result_type, Tag(name)]
+        union = tagged if union is None else union | tagged
+    return whole(Annotated[union, Discriminator(_word)])
+
+
+def _word(response: dict[str, Any]) -> Any:
+    return response["answer"]

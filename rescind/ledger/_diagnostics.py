@@ -1,4 +1,4 @@
-"""Who is logged in to the ledger's database, and what time it is there."""
+"""Reads the current database role and server time for `rescind doctor`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rescind.ledger._errors import LedgerUnavailable
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """The login of a connection string, and the database's clock."""
+    """The role that a DSN logs in as, and the database's current time."""
 
     name: str
     is_superuser: bool
@@ -21,15 +21,11 @@ class Login:
 
 
 def login_of(dsn: str) -> Login:
-    """Ask the database of a connection string.
-
-    Raises:
-        LedgerUnavailable: It does not answer.
-    """
-    asked = "select rolname, rolsuper, clock_timestamp() from pg_roles where rolname = current_user"
+    """Connect and describe the login. Raise LedgerUnavailable if the database is unreachable."""
+    query = "select rolname, rolsuper, clock_timestamp() from pg_roles where rolname = current_user"
     try:
         with psycopg.connect(dsn, connect_timeout=10) as connection:
-            row = cast("tuple[str, bool, datetime]", connection.execute(asked).fetchone())
+            row = cast("tuple[str, bool, datetime]", connection.execute(query).fetchone())
     except psycopg.OperationalError as error:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
     return Login(*row)

@@ -1,4 +1,4 @@
-"""Where the ledger is, and Temporal, when a program does not say: in the environment, or running for its folder."""
+"""Finds the default ledger and Temporal server in the environment or from a local `rescind dev`."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ if TYPE_CHECKING:
 
 
 def servers_here() -> Description | None:
-    """Let this process use the servers of `rescind dev`, unless its environment names others; None if none run."""
+    """Point `os.environ` at the `rescind dev` servers unless it names others. Return None if none are running."""
     try:
-        from rescind_dev.found import use_here  # noqa: PLC0415  (only who has the extra `dev` can)
+        from rescind_dev.found import use_here  # noqa: PLC0415  (requires the `dev` extra)
     except ImportError:
         return None
     return use_here()
 
 
 def ledger_here() -> str:
-    """The ledger's connection string; empty where nobody says, which a worker then refuses to start with."""
+    """Return the ledger's DSN, or an empty string if none is configured."""
     servers_here()
     return os.environ.get("RESCIND_LEDGER_DSN", "")

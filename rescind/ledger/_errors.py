@@ -1,17 +1,17 @@
-"""What can go wrong with the ledger, each with the state that the world is in then."""
+"""Ledger exceptions."""
 
 
 class LedgerError(Exception):
-    """Every error of the ledger is one of these."""
+    """Base class of all ledger errors."""
 
 
 class TakenOver(LedgerError):
-    """Somebody else has claimed the saga; the statement changed nothing."""
+    """Another owner has claimed the saga. The statement changed nothing."""
 
     def __init__(self, saga: str, owner: str | None, epoch: int) -> None:
         super().__init__(
-            f"Saga {saga} was taken over by {owner or 'nobody known'} (epoch {epoch}), who undoes what "
-            "stands. This statement changed nothing. Start the work anew under another workflow run."
+            f"Saga {saga} was taken over by {owner or 'an unknown owner'} (epoch {epoch}), which undoes its "
+            "outstanding steps. This statement changed nothing. To redo the work, use a new workflow run."
         )
         self.saga = saga
         self.owner = owner
@@ -22,26 +22,26 @@ class TakenOver(LedgerError):
 
 
 class LedgerBehind(LedgerError):
-    """The ledger was restored from an older backup: nothing is begun, undone or settled until it is in step again."""
+    """The ledger was restored from an older backup. No step is started, undone or settled until it is in sync."""
 
-    def __init__(self, found: str = "This ledger is older than Temporal remembers it") -> None:
+    def __init__(self, found: str = "The ledger is behind Temporal") -> None:
+        # The sweeper's finding quotes this message up to the first ": ".
         super().__init__(
-            f"{found}: it was restored from an older backup, or it is another one. Nothing was begun, and no effect is "
-            "begun, undone or settled by it. Sagas wait. Restore a newer one, or bring this one in step with the "
-            "command restored, as docs/restore.md says."
+            f"{found}: it was restored from an older backup or is the wrong database. Sagas are paused; no step is "
+            "started, undone or settled. Restore a newer backup, or run `rescind restored` (see docs/restore.md)."
         )
 
 
 class EffectFenced(LedgerError):
-    """The effect is being settled or undone, so this attempt must not act; nothing was changed."""
+    """The effect is being settled or undone, so this attempt must not proceed. Nothing was changed."""
 
 
 class IllegalTransition(LedgerError):
-    """The statement does not fit the state that the effect or saga is in; nothing was changed."""
+    """The operation is not allowed in the current state of the effect or saga. Nothing was changed."""
 
 
 class LedgerUnavailable(LedgerError):
-    """The ledger did not answer; `ran` is False where the statement provably changed nothing."""
+    """The ledger is unavailable. `ran` is False if the statement provably changed nothing."""
 
     def __init__(self, message: str, *, ran: bool | None = None) -> None:
         super().__init__(message)
@@ -49,4 +49,4 @@ class LedgerUnavailable(LedgerError):
 
 
 class LedgerNotInstalled(LedgerError):
-    """The database has no ledger of the version that this program speaks; nothing was changed."""
+    """The database has no ledger of a version that this program supports. Nothing was changed."""

@@ -1,4 +1,4 @@
-"""Puts the ledger's tables, functions and roles into a database, once or again."""
+"""Installs or upgrades the ledger's tables, functions and roles."""
 
 import hashlib
 from collections.abc import Iterable
@@ -32,15 +32,15 @@ _REPLACED = (
 _ROLES = ("rescind_owner", "rescind_worker", "rescind_reader")
 
 
-_LOCK = 0x5E5C1D  # any number that other programs on the database are unlikely to lock
+_LOCK = 0x5E5C1D  # arbitrary, and unlikely to be used by other programs
 
 
 _IN_ORDER = ("watermark", "saga", "effect", "gate", "journal")
-"""The tables as the workers' statements come to them; in another order one would wait for the other for ever."""
+"""The order in which worker statements lock the tables. Any other order could deadlock."""
 
 
 _BRIEFLY = "set local statement_timeout = '1s'"
-"""How long is waited for tables that somebody uses: everybody who comes later waits as long."""
+"""Limits the wait for table locks, because all later statements queue behind the installer."""
 
 
 _UNTIL_FREE: dict[str, Any] = {"attempts": None, "timeout": 60.0, "wait_initial": 1.0, "wait_max": 3.0}
@@ -53,30 +53,30 @@ _INSTALLED = (
 
 
 def scripts() -> Scripts:
-    """The SQL that the ledger is made of, by file name."""
+    """Return the ledger's SQL scripts by file name."""
     folder = files("rescind.ledger")
     return {name: (folder / name).read_text(encoding="utf-8") for name in (_TABLES, *_REPLACED)}
 
 
 def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = ()) -> int:
-    """Install the ledger in the database of an administrator's DSN, or bring it up to date.
+    """Install or upgrade the ledger and return the installed version.
 
-    It is one transaction: after a failure the database is as it was. It may be run again at any time, by several at
-    once, and while workers of this version and of the one before are at work. Returns the version that is installed.
+    The installation is one transaction, so a failure leaves the database unchanged. It is safe to run repeatedly,
+    concurrently, and while workers of this or the previous version are running.
 
     Args:
-        dsn: Connection string of a role that may create roles and schemas.
-        workers: Login roles that become members of rescind_worker; made without a password if missing.
-        readers: The same for rescind_reader.
+        dsn: The connection string of a role that can create roles and schemas.
+        workers: Login roles to add to `rescind_worker`. Missing roles are created without a password.
+        readers: Login roles to add to `rescind_reader`, created in the same way.
     """
     try:
-        for again in stamina.retry_context(on=QueryCanceled, **_UNTIL_FREE):
-            with again, psycopg.connect(dsn, connect_timeout=10) as connection:
+        for attempt in stamina.retry_context(on=QueryCanceled, **_UNTIL_FREE):
+            with attempt, psycopg.connect(dsn, connect_timeout=10) as connection:
                 return install_scripts(connection, scripts(), workers, readers)
     except QueryCanceled as error:
         raise LedgerUnavailable(
-            f"The ledger was not installed: somebody reads or writes its tables all the time ({error}). Nothing was "
-            "changed. Look in pg_stat_activity for the long transaction, end it, and install again.",
+            f"The ledger was not installed: its tables could not be locked ({error}). Nothing was changed. Find the "
+            "long-running transaction in pg_stat_activity, end it, and install again.",
             ran=False,
         ) from error
     except psycopg.OperationalError as error:
@@ -87,14 +87,14 @@ def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = (
 
 
 def install_scripts(
-    connection: Connection, parts: Scripts, workers: Iterable[str] = (), readers: Iterable[str] = ()
+    connection: Connection, sql_scripts: Scripts, workers: Iterable[str] = (), readers: Iterable[str] = ()
 ) -> int:
-    """Do the same with the given SQL, in the connection's transaction."""
+    """Install the given SQL in the connection's current transaction."""
     connection.execute("select pg_advisory_xact_lock(%s)", (_LOCK,))
     for role in _ROLES:
         _create_role(connection, role, login=False)
     _become_owner(connection)
-    _install_version(connection, parts)
+    _install_version(connection, sql_scripts)
     connection.execute("reset role")
     for group, members in (("rescind_worker", workers), ("rescind_reader", readers)):
         for member in members:
@@ -106,7 +106,7 @@ def install_scripts(
 
 
 def _create_role(connection: Connection, name: str, *, login: bool) -> None:
-    # Roles belong to the cluster, so another database's installation may make the same one meanwhile.
+    # Roles are cluster-wide, so an installation in another database may create the same role concurrently.
     if connection.execute("select from pg_roles where rolname = %s", (name,)).fetchone():
         return
     statement = sql.SQL("create role {} {}").format(
@@ -124,30 +124,30 @@ def _become_owner(connection: Connection) -> None:
         with connection.transaction():
             connection.execute("grant rescind_owner to current_user")
     except psycopg.errors.InsufficientPrivilege:
-        pass  # somebody else has made the role; being a member already is enough
+        pass  # another user created the role; existing membership is enough
     connection.execute("create schema if not exists rescind authorization rescind_owner")
     connection.execute("set local role rescind_owner")
     connection.execute("set local search_path = rescind, pg_catalog")
 
 
-def _install_version(connection: Connection, parts: Scripts) -> None:
+def _install_version(connection: Connection, sql_scripts: Scripts) -> None:
     connection.execute(_INSTALLED)
     row = connection.execute(
         "select version, checksum from rescind.installed order by version desc limit 1"
     ).fetchone()
     if row and cast("int", row[0]) > VERSION:
         raise LedgerNotInstalled(
-            f"The database has a ledger of version {row[0]}, this program knows versions up to {VERSION}. "
-            "Nothing was changed. Install it with the newest Rescind that uses this database."
+            f"The database has a ledger of version {row[0]}; this program supports versions up to {VERSION}. Nothing "
+            "was changed. Install with the newest Rescind release that uses this database."
         )
-    checksum = _checksum(parts)
+    checksum = _checksum(sql_scripts)
     if row == (VERSION, checksum):
         return
     if row:
         _lock_tables(connection)
     _define_transitions(connection)
     for name in _REPLACED if row else (_TABLES, *_REPLACED):
-        _run(connection, parts[name])
+        _run(connection, sql_scripts[name])
     connection.execute(
         "insert into rescind.installed (version, checksum) values (%s, %s)"
         " on conflict (version) do update set checksum = excluded.checksum, at = clock_timestamp()",
@@ -156,7 +156,7 @@ def _install_version(connection: Connection, parts: Scripts) -> None:
 
 
 def _lock_tables(connection: Connection) -> None:
-    """Keep the workers waiting while tables and functions change, or nobody where one is in use for longer."""
+    """Block workers during the upgrade, but fail quickly if a long transaction holds a table."""
     connection.execute(_BRIEFLY)
     connection.execute(f"lock table {', '.join(f'rescind.{table}' for table in _IN_ORDER)}".encode())
     connection.execute("set local statement_timeout = 0")
@@ -168,8 +168,8 @@ def _run(connection: Connection, script: str) -> None:
 
 def _define_transitions(connection: Connection) -> None:
     tables: dict[str, list[tuple[str | None, str]]] = {
-        "effect": [(each.from_, each.to) for each in RECORD_TRANSITIONS],
-        "saga": [(each.from_, each.to) for each in SAGA_TRANSITIONS],
+        "effect": [(transition.from_, transition.to) for transition in RECORD_TRANSITIONS],
+        "saga": [(transition.from_, transition.to) for transition in SAGA_TRANSITIONS],
     }
     for subject, transitions in tables.items():
         legal = ", ".join(f"'{before or ''}>{after}'" for before, after in transitions)
@@ -180,6 +180,6 @@ def _define_transitions(connection: Connection) -> None:
         )
 
 
-def _checksum(parts: Scripts) -> str:
-    text = "\n".join(parts[name] for name in _REPLACED) + repr((RECORD_TRANSITIONS, SAGA_TRANSITIONS))
+def _checksum(sql_scripts: Scripts) -> str:
+    text = "\n".join(sql_scripts[name] for name in _REPLACED) + repr((RECORD_TRANSITIONS, SAGA_TRANSITIONS))
     return hashlib.sha256(text.encode()).hexdigest()

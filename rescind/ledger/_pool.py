@@ -1,4 +1,4 @@
-"""One connection to the ledger's database, which is asked one prepared statement at a time."""
+"""A connection pool that runs prepared statements directly on libpq."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ _SETTINGS = (
 
 
 class Trouble(Exception):
-    """A statement was not answered.
+    """A statement failed.
 
     Attributes:
-        text: What went wrong, in the server's or the client library's words.
-        sqlstate: The server's code, which says that the transaction was rolled back; None if the connection broke,
-            and then nobody knows whether the statement was run.
-        detail: The server's further words.
+        text: The message from the server or the client library.
+        sqlstate: The server's error code, which implies a rollback. None if the connection was lost, in which case the
+            statement may or may not have run.
+        detail: The server's detail message.
     """
 
     def __init__(self, text: str, sqlstate: str | None = None, detail: str = "") -> None:
@@ -41,11 +41,10 @@ class Trouble(Exception):
 
 
 class Session:
-    """A connection that a running event loop listens to all the time.
+    """A connection whose socket stays registered with the event loop.
 
-    It works below psycopg's cursors, on its wrapper of libpq: a statement of the ledger is one row of one value in
-    text, and a cursor's conversions, and its registering with the event loop for each wait, cost more than the rest
-    of the client's work.
+    It uses psycopg's libpq wrapper instead of cursors. A ledger statement returns a single text value, and a cursor's
+    conversions and per-wait event loop registration cost more than all the other work of the client.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -62,11 +61,7 @@ class Session:
 
     @classmethod
     async def opened(cls, dsn: str) -> Self:
-        """Connect; on a failure and on a cancellation no connection is left.
-
-        Raises:
-            psycopg.OperationalError: The server does not answer, or refuses.
-        """
+        """Open a connection or raise psycopg.OperationalError. Nothing leaks on failure or cancellation."""
         connection = await Connection.connect(dsn, autocommit=True, **_NETWORK)
         try:
             await connection.execute(_SETTINGS, prepare=False)
@@ -77,19 +72,13 @@ class Session:
 
     @property
     def usable(self) -> bool:
-        """Whether the connection is up and silent.
-
-        Something to read while nothing was asked is the server's farewell: what is sent then is not run.
-        """
+        """Whether the connection is open and has no unsolicited input, which means that the server is closing it."""
         return not self._closed and not self._poll.poll(0)
 
     async def ask(self, statement: str, values: Sequence[bytes | None]) -> bytes | None:
-        """Run a statement with parameters in text, in a transaction of its own, and answer with its one value.
+        """Run a statement with text parameters in its own transaction and return its single value.
 
-        A cancellation closes the connection; whether the statement was run is then not known.
-
-        Raises:
-            Trouble: It was not answered.
+        Cancellation closes the connection and leaves the outcome unknown. Raises `StatementError` on failure.
         """
         name = self._names.get(statement)
         try:
@@ -105,7 +94,7 @@ class Session:
         return (await self._answered()).get_value(0, 0)
 
     def close(self) -> None:
-        """End the connection; a statement that is running is run to its end by the server."""
+        """Close the connection. The server still completes a running statement."""
         if not self._closed:
             self._closed = True
             self._loop.remove_reader(self._socket)
@@ -160,7 +149,7 @@ class Session:
             self._answer.set_result(self._results)
 
     def _lost(self, error: psycopg.Error) -> None:
-        """End a broken connection; what the server said before it broke is its answer."""
+        """Close a broken connection, preferring an error that the server sent before it broke."""
         self.close()
         if self._results and self._results[-1].status == ExecStatus.FATAL_ERROR:
             self._settle()
@@ -169,59 +158,53 @@ class Session:
 
 
 def _refusal(result: PGresult) -> Trouble:
-    def field(which: DiagnosticField) -> str:
-        return (result.error_field(which) or b"").decode(errors="replace")
+    def field(code: DiagnosticField) -> str:
+        return (result.error_field(code) or b"").decode(errors="replace")
 
     text = field(DiagnosticField.MESSAGE_PRIMARY) or result.get_error_message()
     return Trouble(text, field(DiagnosticField.SQLSTATE) or None, field(DiagnosticField.MESSAGE_DETAIL))
 
 
 PATIENCE = 5.0
-"""Seconds for which a statement waits for a connection."""
 
 
 _PAUSE = 0.2
 
 
 class Sessions:
-    """At most so many connections, made when they are needed; the one that was used last is used next.
+    """A pool of up to `max_size` connections, opened on demand and reused in LIFO order."""
 
-    Args:
-        dsn: The connection string.
-        most: Connections at most.
-    """
-
-    def __init__(self, dsn: str, most: int) -> None:
+    def __init__(self, dsn: str, max_size: int) -> None:
         self._dsn = dsn
-        self._free = asyncio.Semaphore(most)
+        self._free = asyncio.Semaphore(max_size)
         self._idle: list[Session] = []
         self._closed = False
 
     async def take(self, *, patience: float = PATIENCE) -> Session:
-        """A connection that is up, for one statement; give it back after it.
+        """Return a connection for one statement. The caller must release it.
 
         Raises:
-            LedgerUnavailable: There was none for so many seconds; nothing was sent.
+            LedgerUnavailable: No connection became available in time. Nothing was sent.
         """
         if not self._free.locked():
             await self._free.acquire()
             if session := self._living():
                 return session
             self._free.release()
-        last: list[str] = []
+        last_error: list[str] = []
         try:
             async with asyncio.timeout(patience):
-                return await self._waited_for(last)
+                return await self._waited_for(last_error)
         except TimeoutError:
             raise LedgerUnavailable(
-                f"The ledger's database gave no connection within {patience:g} seconds"
-                f"{''.join(f' ({why})' for why in last)}. The statement was not sent, and nothing was begun by it. "
-                "It is safe to try again.",
+                f"No connection to the ledger was available within {patience:g} "
+                f"seconds{''.join(f' ({reason})' for reason in last_error)}. The statement was not sent and is safe "
+                "to retry.",
                 ran=False,
             ) from None
 
     def give_back(self, session: Session) -> None:
-        """Keep a connection for the next statement; after `close` there is none, and it is ended."""
+        """Return a connection to the pool, or close it if the pool is closed."""
         if self._closed:
             session.close()
         else:
@@ -229,12 +212,12 @@ class Sessions:
         self._free.release()
 
     def close(self) -> None:
-        """End the connections that nobody uses now, and each of the others when it is given back."""
+        """Close idle connections now and the others when they are released."""
         self._closed = True
         self.close_idle()
 
     def close_idle(self) -> None:
-        """End the connections that nobody uses; when the server has ended one, they end too."""
+        """Close idle connections. If the server dropped one connection, the others are probably stale too."""
         while self._idle:
             self._idle.pop().close()
 
@@ -246,18 +229,18 @@ class Sessions:
             session.close()
         return None
 
-    async def _waited_for(self, last: list[str]) -> Session:
+    async def _waited_for(self, last_error: list[str]) -> Session:
         await self._free.acquire()
         try:
-            return self._living() or await self._opened(last)
+            return self._living() or await self._opened(last_error)
         except BaseException:
             self._free.release()
             raise
 
-    async def _opened(self, last: list[str]) -> Session:
+    async def _opened(self, last_error: list[str]) -> Session:
         while True:
             try:
                 return await Session.opened(self._dsn)
             except psycopg.OperationalError as error:
-                last[:] = [str(error).strip()]
+                last_error[:] = [str(error).strip()]
                 await asyncio.sleep(_PAUSE)

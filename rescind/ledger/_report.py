@@ -1,4 +1,4 @@
-"""A saga's report as the ledger has it now, made of its workflow's last words and of each effect's state."""
+"""Builds a saga's current report from the ledger."""
 
 from pydantic import JsonValue, ValidationError
 
@@ -12,48 +12,47 @@ _PEOPLE = (RecordState.STUCK, RecordState.IN_DOUBT)
 
 
 def inner(saga: str) -> str:
-    """Workflow id and first run id of a saga's id in the ledger, without the namespace."""
+    """Return the `<workflow ID>/<first run ID>` part of a saga's ledger ID."""
     return saga.partition("/")[2]
 
 
 def workflow_of(saga: str) -> str:
-    """The workflow's id of a saga's id in the ledger."""
+    """Return the workflow ID contained in a saga's ledger ID."""
     return inner(saga).rpartition("/")[0]
 
 
 _OF_ONE_ID = 1_000
-"""Sagas of one workflow id that are looked at, the newest first."""
 
 
 async def of_workflow(ledger: Ledger, namespace_id: str, workflow_id: str) -> list[SagaSummary]:
-    """The sagas of a workflow id, the newest first."""
-    found = await ledger.sagas(f"{namespace_id}/{workflow_id}/", _OF_ONE_ID)
-    return [saga for saga in found if workflow_of(saga.id) == workflow_id]
+    """Return the sagas of a workflow ID, newest first."""
+    summaries = await ledger.sagas(f"{namespace_id}/{workflow_id}/", _OF_ONE_ID)
+    return [saga for saga in summaries if workflow_of(saga.id) == workflow_id]
 
 
 def is_done(saga: SagaSummary) -> bool:
-    """Whether a saga was committed and anything of it stands."""
+    """Return True if the saga is sealed or committed and has outstanding effects."""
     return saga.state in (SagaState.SEALED, SagaState.COMMITTED) and saga.standing > 0
 
 
 def report_of(view: SagaView) -> SagaReport:
-    """The saga's report as the ledger has it now: its workflow's last words, and each effect's state today."""
-    told = _told(view.report)
-    by_step = {step.step: step for step in told.steps} if told else {}
+    """Combine the report that the workflow last stored with the current state of each effect."""
+    stored_report = _told(view.report)
+    by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
     failed = view.state in (SagaState.UNWINDING, SagaState.CLOSED)
     key = f"{inner(view.id)}/"
     steps = [_step(effect, effect.key.removeprefix(key), by_step, failed=failed) for effect in view.effects]
     return SagaReport(
         saga=inner(view.id),
-        outcome=_outcome(view, told),
-        failed_at=told.failed_at if told else None,
-        error=told.error if told else None,
+        outcome=_outcome(view, stored_report),
+        failed_at=stored_report.failed_at if stored_report else None,
+        error=stored_report.error if stored_report else None,
         steps=steps,
-        beside=told.beside if told else [],
+        beside=stored_report.beside if stored_report else [],
     )
 
 
-def _outcome(view: SagaView, told: SagaReport | None) -> Outcome:
+def _outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     match view.state:
         case SagaState.OPEN:
             return Outcome.RUNNING
@@ -64,45 +63,50 @@ def _outcome(view: SagaView, told: SagaReport | None) -> Outcome:
         case SagaState.CLOSED if any(map(_is_left, view.effects)):
             return Outcome.LEFT
         case SagaState.CLOSED:
-            return Outcome.CANCELED if told and told.outcome is Outcome.CANCELED else Outcome.UNDONE
+            return (
+                Outcome.CANCELED
+                if stored_report and stored_report.outcome is Outcome.CANCELED
+                else Outcome.UNDONE
+            )
         case SagaState.UNWINDING:
-            return Outcome.INCOMPLETE if told or _only_people(view) else Outcome.RUNNING
+            return Outcome.INCOMPLETE if stored_report or _only_people(view) else Outcome.RUNNING
 
 
 def _only_people(view: SagaView) -> bool:
-    """Whether what still stands waits for a person, and nothing for its undo."""
-    standing = [effect.state for effect in view.effects if effect.state in STANDING and effect.changed]
-    return any(effect.state in _PEOPLE for effect in view.effects) and set(standing) <= {*_PEOPLE}
+    """Return True if the remaining effects all wait for an operator rather than for an undo."""
+    outstanding = [effect.state for effect in view.effects if effect.state in STANDING and effect.changed]
+    return any(effect.state in _PEOPLE for effect in view.effects) and set(outstanding) <= {*_PEOPLE}
 
 
-def _step(effect: EffectView, name: str, told: dict[str, StepReport], *, failed: bool) -> StepReport:
-    before = told.get(name)
+def _step(
+    effect: EffectView, name: str, reported_steps: dict[str, StepReport], *, failed: bool
+) -> StepReport:
+    reported = reported_steps.get(name)
     return StepReport(
         step=name,
-        tool=effect.tool or (before.tool if before else ""),
-        summary=before.summary if before else in_words(effect.tool, effect.request),
+        tool=effect.tool or (reported.tool if reported else ""),
+        summary=reported.summary if reported else in_words(effect.tool, effect.request),
         state=effect.state,
         compensation=_compensation(effect) if failed else None,
         restoration=_restoration(effect.restoration),
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
-        error=_error(effect, before),
+        error=_error(effect, reported),
     )
 
 
-def _error(effect: EffectView, before: StepReport | None) -> str | None:
-    """What went wrong with the step; not what once kept it from being undone, when it is undone by now."""
-    if before is None or (before.state in _PEOPLE and before.state is not effect.state):
+def _error(effect: EffectView, reported: StepReport | None) -> str | None:
+    """Return the step's error, omitting an undo error that has since been resolved."""
+    if reported is None or (reported.state in _PEOPLE and reported.state is not effect.state):
         return effect.error if effect.state in STANDING else None
-    return before.error or (effect.error if effect.state in STANDING else None)
+    return reported.error or (effect.error if effect.state in STANDING else None)
 
 
 def _is_left(effect: EffectView) -> bool:
-    """Whether a person has closed it and something of it was left in the world."""
     restoration = _restoration(effect.restoration)
-    left = restoration is not None and restoration.grade is Grade.RESIDUE
-    return left and effect.state is RecordState.RESOLVED
+    has_residue = restoration is not None and restoration.grade is Grade.RESIDUE
+    return has_residue and effect.state is RecordState.RESOLVED
 
 
 def _compensation(effect: EffectView) -> Compensation:
@@ -119,8 +123,8 @@ def _told(report: JsonValue) -> SagaReport | None:
         return None
 
 
-def _restoration(plain: JsonValue) -> Restoration | None:
+def _restoration(stored: JsonValue) -> Restoration | None:
     try:
-        return Restoration.model_validate(plain)
+        return Restoration.model_validate(stored)
     except ValidationError:
         return None

@@ -1,4 +1,4 @@
-"""What the ledger's statements answer, as small immutable values."""
+"""Immutable result types of the ledger's SQL functions."""
 
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -14,7 +14,7 @@ from rescind.protocol._states import GateState, RecordState, SagaState
 
 @dataclass(frozen=True, slots=True)
 class EffectAddress:
-    """Where one effect is found: its saga, its caller's epoch, its key, and its place in the order."""
+    """Identifies an effect by saga, key and position (`seq`), together with the caller's epoch."""
 
     saga: str
     epoch: int
@@ -23,7 +23,7 @@ class EffectAddress:
 
 
 class Refusal(StrEnum):
-    """Why a statement was refused; `sentence` says it in words."""
+    """The reason why the ledger rejected an operation."""
 
     SAGA_NOT_OPEN = "saga_not_open"
     SAGA_COMMITTED = "saga_committed"
@@ -46,47 +46,47 @@ class Refusal(StrEnum):
 
     @property
     def sentence(self) -> str:
-        """The reason in words."""
+        """A human-readable message for the reason."""
         return _SENTENCES[self]
 
 
 _SENTENCES = {
-    Refusal.SAGA_NOT_OPEN: "the saga is not open any more, so nothing new may be begun in it",
-    Refusal.SAGA_COMMITTED: "the saga is sealed or committed; it has to be claimed before it is undone",
-    Refusal.SAGA_CLOSED: "the saga is closed, nothing of it stands",
-    Refusal.KEY_REUSED: "the key was used before, with another tool or request",
+    Refusal.SAGA_NOT_OPEN: "the saga is no longer open, so it cannot start new steps",
+    Refusal.SAGA_COMMITTED: "the saga is sealed or committed and must be claimed before it can be undone",
+    Refusal.SAGA_CLOSED: "the saga is closed and has no outstanding steps",
+    Refusal.KEY_REUSED: "the key was used before with another tool or request",
     Refusal.FENCED: "the effect is fenced: it is being settled or undone",
-    Refusal.DECIDED: "the effect was decided before; its state says how",
-    Refusal.IN_DOUBT: "nobody can tell whether it took effect already",
+    Refusal.DECIDED: "the outcome of the effect is already recorded",
+    Refusal.IN_DOUBT: "the outcome of an earlier attempt is unknown",
     Refusal.UNPROVEN: "an earlier attempt has not reported, and this tool is never called twice",
-    Refusal.UNSETTLED: "an effect is not settled: it may stand or not",
-    Refusal.KEYS_DIFFER: "the effects that stand are not the ones that this run made",
-    Refusal.NOT_FITTING: "the verdict does not fit the effect's state",
-    Refusal.NOT_COMMITTED: "only a committed saga can be undone in part",
+    Refusal.UNSETTLED: "an effect is not settled and may or may not be applied",
+    Refusal.KEYS_DIFFER: "the applied effects in the ledger differ from those of this run",
+    Refusal.NOT_FITTING: "the decision is not allowed in the effect's current state",
+    Refusal.NOT_COMMITTED: "only a committed saga can be partially undone",
     Refusal.SIBLING_IN_DOUBT: (
-        "an earlier saga of this workflow id has a step of which nobody can tell whether it took effect; that has to "
-        "be decided first, or start under another workflow id"
+        "an earlier saga with this workflow ID has a step whose outcome is unknown; resolve it first (see `rescind "
+        "unresolved`), or use another workflow ID"
     ),
     Refusal.NOT_APPROVED: (
-        "its approval has expired, was used before, or is for another request; it has to be asked anew"
+        "the approval has expired, was already used, or is for another request; request approval again"
     ),
-    Refusal.APPROVAL_CHANGED: "what waits for approval is not what was seen; look again with `approvals`",
-    Refusal.APPROVAL_EXPIRED: "the time to approve it is over",
-    Refusal.APPROVAL_DECIDED: "it was decided before",
-    Refusal.APPROVED_TWICE: "this person has approved it already, and another one is needed",
+    Refusal.APPROVAL_CHANGED: "the pending request is not the one that was reviewed; see `rescind approvals`",
+    Refusal.APPROVAL_EXPIRED: "the approval request has expired",
+    Refusal.APPROVAL_DECIDED: "the approval request was already decided",
+    Refusal.APPROVED_TWICE: "this approver has already approved; a different approver is needed",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Go:
-    """The attempt is on record and may act.
+    """The attempt is recorded and may proceed.
 
     Attributes:
-        attempt: Its number.
-        ask: Whether the lookup is asked before the call is sent.
-        proven: Whether every earlier attempt is proven to have done nothing.
-        before: The before-image that an earlier attempt has stored.
-        tries: How many attempts have made their call with this one, or may have.
+        attempt: The attempt number.
+        ask: Whether to run the lookup before sending the call.
+        proven: Whether all earlier attempts are known to have had no effect.
+        before: The before-image stored by an earlier attempt.
+        tries: The number of attempts that may have made a call, including this one.
     """
 
     attempt: int
@@ -98,35 +98,35 @@ class Go:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """The effect stands already, with this result; nothing is to be sent."""
+    """The effect is already applied with this result. Do not send the call."""
 
     result: Stored
 
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """Another attempt may still be in flight; come back in `wait` seconds."""
+    """Another attempt may still be in flight. Retry in `wait` seconds."""
 
     wait: float
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """The verdict was not taken, since an attempt may still land; come back in `wait` seconds."""
+    """The verdict was not recorded because an attempt may still be in flight. Retry in `wait` seconds."""
 
     wait: float
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """The verdict was taken, or another one was on record before; this is the effect's state now."""
+    """The effect's state after this verdict, or after one that was recorded first."""
 
     state: RecordState
 
 
 @dataclass(frozen=True, slots=True)
 class LedgerRefusal:
-    """Nothing was changed; `why` says the reason, `state` the state that it was refused in."""
+    """The operation was rejected for reason `why` while the effect or saga was in `state`. Nothing was changed."""
 
     why: Refusal
     state: RecordState | SagaState
@@ -134,7 +134,7 @@ class LedgerRefusal:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """The report is on record; `unproven` are the attempts that have not reported."""
+    """The outcome is recorded. `unproven` lists the attempts whose outcome is still unknown."""
 
     state: RecordState
     unproven: tuple[int, ...]
@@ -142,9 +142,9 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class Fenced:
-    """No new attempt is let through; `wait` seconds from now the last one in flight has landed.
+    """New attempts are blocked, and the in-flight deadline of earlier ones passes in `wait` seconds.
 
-    `quiet` is for how many seconds nothing can have been in flight; None where nothing ever was, or all is proven.
+    `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
     """
 
     state: RecordState
@@ -157,9 +157,10 @@ class Fenced:
 
 @dataclass(frozen=True, slots=True)
 class UndoGo:
-    """The try is on record and may act; with `unproven` attempts the lookup is asked again after the undo.
+    """The undo attempt is recorded and may proceed.
 
-    `tries` counts those that have called the compensation, or may have, with this one.
+    If `unproven` lists forward attempts with an unknown outcome, run the lookup again after the undo. `tries` counts
+    the attempts that may have called the compensation, including this one.
     """
 
     attempt: int
@@ -181,19 +182,19 @@ class UndoDone:
 
 @dataclass(frozen=True, slots=True)
 class Sealed:
-    """The saga is sealed: exactly the effects of this run stand."""
+    """The saga is sealed: the applied effects are exactly those of this run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """The saga is the caller's now, in this epoch; everybody in an earlier one is locked out."""
+    """The caller owns the saga in this epoch. Callers with an earlier epoch are locked out."""
 
     epoch: int
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """One effect that is not finished with, as the unwinding needs it."""
+    """An outstanding effect: intended, applied, undoing, stuck or in doubt."""
 
     key: str
     seq: tuple[int, ...]
@@ -204,7 +205,7 @@ class Standing:
 
 
 class Extent(StrEnum):
-    """How much of a saga a claim is for."""
+    """The scope of a claim. See `Ledger.claim`."""
 
     UNFINISHED = "unfinished"
     WHOLE = "whole"
@@ -213,18 +214,18 @@ class Extent(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unfinished:
-    """One saga that the sweeper has to look at.
+    """A saga that the sweeper must check.
 
     Attributes:
-        saga: Its id.
-        state: Its state.
-        epoch: Its epoch; above 0 somebody has claimed it.
-        owner: Who works on it: a run's id, or who has claimed it.
-        quiet: Seconds since the ledger last heard of it.
-        standing: Effects that it is not finished with.
-        undoable: Those of them that an undo can still do something about; of a committed saga only those in its part.
-        needs_person: Those that need a person.
-        part: The keys of the part that is being undone, while the rest of the saga stays committed.
+        saga: The saga's ledger ID.
+        state: The saga's state.
+        epoch: The current epoch. Greater than 0 if the saga has been claimed.
+        owner: The ID of the owning run, or the claimant.
+        quiet: Seconds since the last ledger activity.
+        standing: The number of outstanding effects.
+        undoable: The number of effects that an undo can process. In a committed saga, only those in `part` count.
+        needs_person: The number of effects that need an operator.
+        part: The effect keys of a partial undo in progress.
     """
 
     saga: str
@@ -240,7 +241,7 @@ class Unfinished:
 
 @dataclass(frozen=True, slots=True)
 class EffectOutline(Standing):
-    """One effect as an undo after the fact needs it; what is longer than 64 kB of JSON is None."""
+    """An effect with the data for an undo after completion. JSON values larger than 64 kB are None."""
 
     no_op: bool
     request: Stored
@@ -252,15 +253,15 @@ class EffectOutline(Standing):
 
 @dataclass(frozen=True, slots=True)
 class SagaOutline:
-    """A saga and its effects in order.
+    """A saga with the data for an undo after completion.
 
     Attributes:
-        state: Its state.
-        epoch: Its epoch; above 0 somebody has claimed it.
-        owner: Who works on it.
-        part: The keys of the part that is being undone, while the rest of the saga stays committed.
-        since_seal: How many seconds ago it was sealed; None if it never was.
-        effects: The effects.
+        state: The saga's state.
+        epoch: The current epoch. Greater than 0 if the saga has been claimed.
+        owner: The ID of the owning run, or the claimant.
+        part: The effect keys of a partial undo in progress.
+        since_seal: Seconds since the saga was sealed, or None if it never was.
+        effects: The effects in saga order.
     """
 
     state: SagaState
@@ -273,7 +274,7 @@ class SagaOutline:
 
 @dataclass(frozen=True, slots=True)
 class OpenTool:
-    """A tool and its schema version that an effect on record still needs."""
+    """A tool and schema version that an outstanding effect still needs."""
 
     tool: str
     version: int
@@ -281,7 +282,7 @@ class OpenTool:
 
 @dataclass(frozen=True, slots=True)
 class EffectView:
-    """One effect as it is on record."""
+    """An effect's row in the ledger. `tables.sql` describes the columns."""
 
     key: str
     seq: tuple[int, ...]
@@ -306,7 +307,7 @@ class EffectView:
 
 @dataclass(frozen=True, slots=True)
 class JournalLine:
-    """One line of the journal: what was done, and what it changed."""
+    """A journal entry: its sequence number, its time, the operation and the changes it made."""
 
     n: int
     at: datetime
@@ -316,7 +317,7 @@ class JournalLine:
 
 @dataclass(frozen=True, slots=True)
 class SagaSummary:
-    """One saga in a list; `left_standing` counts what a person has decided to leave, and what is not clean by it."""
+    """A saga in a listing. `standing` counts outstanding effects, `left_standing` those resolved with residue."""
 
     id: str
     state: SagaState
@@ -330,7 +331,7 @@ class SagaSummary:
 
 @dataclass(frozen=True, slots=True)
 class SagaView:
-    """A saga with its effects in order and its journal; `part` has the keys of the part that is being undone."""
+    """A saga with its effects and journal. `part` holds the effect keys of a partial undo in progress."""
 
     id: str
     state: SagaState
@@ -345,7 +346,7 @@ class SagaView:
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """A person's word; `who` is taken on trust."""
+    """An approver's decision. `who` is not authenticated."""
 
     who: str
     note: Annotated[str | None, Field(default=None)]
@@ -354,14 +355,14 @@ class Said:
 
 @dataclass(frozen=True, slots=True)
 class GateAnswer:
-    """How a question stands.
+    """The status of an approval request.
 
     Attributes:
-        state: Its state.
-        people: How many different people it takes.
+        state: The request's state.
+        people: The number of distinct approvers required.
         given: The approvals so far.
-        refused: The rejection.
-        left: Seconds until it expires.
+        refused: The rejection, if any.
+        left: Seconds until the request expires.
     """
 
     state: GateState
@@ -373,7 +374,7 @@ class GateAnswer:
 
 @dataclass(frozen=True, slots=True)
 class OpenGate:
-    """A question that waits for people; `shown` has the step, the workflow that waits, the tool and the request."""
+    """A pending approval request. `shown` holds the step, the waiting workflow, the tool and the request."""
 
     saga: str
     key: str
@@ -386,10 +387,10 @@ class OpenGate:
 
 
 class HowOpen(StrEnum):
-    """How an effect came to need a person.
+    """Why an effect needs an operator.
 
-    `final` is one whose undo the provider refuses for good, or is contradicted by the lookup. `untried` is one whose
-    undo was never tried, since the tool has none or since nobody knows the tool.
+    `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
+    undo was attempted because the tool has no compensation or is not registered.
     """
 
     IN_DOUBT = "in_doubt"
@@ -401,9 +402,9 @@ class HowOpen(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class OpenEffect:
-    """One effect that needs a person; `since` is when it first did.
+    """An effect that has needed an operator from the time `since`.
 
-    `undo_try` is the number of the last try to undo it, and `undo_tries` how many of them have called anything.
+    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
     """
 
     key: str
@@ -422,9 +423,9 @@ class OpenEffect:
 
 @dataclass(frozen=True, slots=True)
 class OpenSaga:
-    """A saga's effects that need a person, newest first; `total` counts them all, `effects` are the newest.
+    """A saga's unresolved effects. `effects` holds the newest ones first, and `total` counts them all.
 
-    `error` and `failed_at` are those of the saga's own report.
+    `error` and `failed_at` come from the saga's stored report.
     """
 
     id: str
@@ -439,7 +440,7 @@ class OpenSaga:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the lookup said when a person's word was taken, and whether that disagrees with it."""
+    """The lookup's finding (`words`) at the time of an operator's decision, and whether it contradicts the decision."""
 
     words: str
     disagrees: bool = False

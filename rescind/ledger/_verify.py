@@ -1,4 +1,4 @@
-"""What the journal alone says of a saga and its effects, and where the ledger's rows say something else."""
+"""Verifies the journal's hash chain and compares the ledger's rows with the replayed journal."""
 
 import hashlib
 import json
@@ -33,11 +33,11 @@ _BLANK: Row = {
     "unmade": None,
     "undo_unmade": None,
 }
-"""What a row is in all that its first line does not name."""
+"""Values of the columns that an effect's first journal entry omits."""
 
 
 _NEVER_BEGUN: Row = {"state": "open", "epoch": 0, "owner": None, "report": None, "part": []}
-"""What a saga's row is that was locked for a statement which then changed nothing: it has no line at all."""
+"""The row of a saga without journal entries, created by a statement that locked it and then changed nothing."""
 
 
 _TIMES = frozenset({"started", "landing", "undo_landing"})
@@ -45,14 +45,14 @@ _TIMES = frozenset({"started", "landing", "undo_landing"})
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of the journal, as it is hashed.
+    """A journal entry in the form that is hashed.
 
     Attributes:
-        n: Its number in the saga's journal, from 1.
-        at: When it was written, in microseconds since 1970.
-        event: The statement that wrote it.
-        body: What it changed, as PostgreSQL writes the JSON.
-        hash: What is on record as its hash, in hexadecimal digits.
+        n: The sequence number in the saga's journal, from 1.
+        at: The time of writing, in microseconds since the Unix epoch.
+        event: The operation that wrote the entry.
+        body: The changes, as JSON text formatted by PostgreSQL.
+        hash: The stored hash, in hexadecimal.
     """
 
     n: int
@@ -62,14 +62,14 @@ class Line:
     hash: str
 
     def chained(self, saga: str, n: int, head: bytes) -> bytes:
-        """The hash of this line as the n-th one behind the line whose hash is `head`."""
+        """Return the hash of this entry at position `n`, given the previous entry's hash `head`."""
         text = f"{n}\n{self.at}\n{self.event}\n{saga}\n{self.body}"
         return hashlib.sha256(head + text.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
-    """A saga's row and those of its effects by their keys; a saga without a line has only what all have."""
+    """A saga's row and its effect rows by key, as rebuilt from the journal."""
 
     saga: Row = field(default_factory=lambda: dict(_NEVER_BEGUN))
     effects: dict[str, Row] = field(default_factory=dict[str, Row])
@@ -77,7 +77,7 @@ class Rebuilt:
 
 @dataclass(frozen=True, slots=True)
 class OnRecord:
-    """One saga as it is on record: its row, those of its effects, and its journal in order."""
+    """A saga's stored row, effect rows and journal entries."""
 
     id: str
     saga: Row | None
@@ -87,19 +87,18 @@ class OnRecord:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One place where a ledger contradicts itself."""
+    """An inconsistency in one saga's records, described by `what`."""
 
     saga: str
     what: str
 
     def __str__(self) -> str:
-        """One line for a person."""
         return f"{self.saga}: {self.what}"
 
 
 @dataclass(slots=True)
 class Verified:
-    """What a comparison of a ledger with its journal came to."""
+    """The result of `Ledger.verify`: counts of the sagas, effects and journal entries checked, and any differences."""
 
     sagas: int = 0
     effects: int = 0
@@ -107,18 +106,18 @@ class Verified:
     differences: list[Difference] = field(default_factory=list[Difference])
 
     def add(self, saga: OnRecord) -> None:
-        """Compare one more saga."""
+        """Verify another saga and add it to the totals."""
         self.sagas += saga.saga is not None
         self.effects += len(saga.effects)
         self.lines += len(saga.lines)
-        self.differences += [Difference(saga.id, what) for what in contradictions(saga)]
+        self.differences += [Difference(saga.id, message) for message in contradictions(saga)]
 
 
-def rebuild(saga: str, lines: Sequence[Line]) -> Rebuilt:
-    """The saga and its effects as the journal alone tells them."""
+def rebuild(saga: str, entries: Sequence[Line]) -> Rebuilt:
+    """Rebuild a saga and its effects from the journal alone."""
     rebuilt = Rebuilt()
-    for line in lines:
-        body = cast("dict[str, Any]", json.loads(line.body))
+    for entry in entries:
+        body = cast("dict[str, Any]", json.loads(entry.body))
         rebuilt.saga.update(body.get("saga", {}))
         if "key" in body:
             effect = rebuilt.effects.setdefault(body["key"], {**_BLANK, "saga": saga})
@@ -126,56 +125,51 @@ def rebuild(saga: str, lines: Sequence[Line]) -> Rebuilt:
     return rebuilt
 
 
-def contradictions(on_record: OnRecord) -> Iterator[str]:
-    """Every place where one saga's journal is not whole, or says something else than its rows; in words.
-
-    A journal that is not whole is not compared with the rows: what it would say is worth nothing.
-    """
-    broken = _broken(on_record)
-    if broken:
-        yield broken
+def contradictions(recorded: OnRecord) -> Iterator[str]:
+    """Describe a break in the hash chain or, if it is intact, each difference between the journal and the rows."""
+    chain_error = _broken(recorded)
+    if chain_error:
+        yield chain_error
         return
-    rebuilt = rebuild(on_record.id, on_record.lines)
-    if on_record.saga is not None:
-        row = {name: value for name, value in on_record.saga.items() if name not in {"n", "head"}}
-        if not on_record.lines:
-            rebuilt.saga.update(id=on_record.id, started=row["started"])
+    rebuilt = rebuild(recorded.id, recorded.lines)
+    if recorded.saga is not None:
+        row = {name: value for name, value in recorded.saga.items() if name not in {"n", "head"}}
+        if not recorded.lines:
+            rebuilt.saga.update(id=recorded.id, started=row["started"])
         yield from _compared("the saga", row, rebuilt.saga)
-    rows = {row["key"]: row for row in on_record.effects}
+    rows = {row["key"]: row for row in recorded.effects}
     for key in sorted(rows.keys() | rebuilt.effects.keys()):
         if key not in rows:
-            yield f"effect {key} has no row, and its journal says {rebuilt.effects[key]['state']!r}"
+            yield f"effect {key} has no row, but the journal has {rebuilt.effects[key]['state']!r}"
         elif key not in rebuilt.effects:
-            yield f"effect {key} has a row ({rows[key]['state']!r}), and no line of the journal"
+            yield f"effect {key} has a row ({rows[key]['state']!r}), but no journal entry"
         else:
             yield from _compared(f"effect {key}", rows[key], rebuilt.effects[key])
 
 
-def _broken(on_record: OnRecord) -> str | None:
+def _broken(recorded: OnRecord) -> str | None:
     head = b""
-    for n, line in enumerate(on_record.lines, 1):
-        head = line.chained(on_record.id, n, head)
-        if line.n != n or line.hash != head.hex():
-            return f"line {n} of the journal is missing or was changed"
-    row = on_record.saga
+    for n, entry in enumerate(recorded.lines, 1):
+        head = entry.chained(recorded.id, n, head)
+        if entry.n != n or entry.hash != head.hex():
+            return f"journal entry {n} is missing or was changed"
+    row = recorded.saga
     if row is None:
-        return f"the saga has no row, and {len(on_record.lines)} lines of the journal"
-    if (row["n"], row["head"]) != (len(on_record.lines), head.hex()):
-        return (
-            f"line {len(on_record.lines) + 1} of the journal is missing, or the row's own count was changed"
-        )
+        return f"the saga has no row, but {len(recorded.lines)} journal entries"
+    if (row["n"], row["head"]) != (len(recorded.lines), head.hex()):
+        return f"journal entry {len(recorded.lines) + 1} is missing, or the saga row's count was changed"
     return None
 
 
-def _compared(what: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
+def _compared(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
     for name in sorted(row.keys() | rebuilt.keys()):
-        has, told = (_read(name, each.get(name)) for each in (row, rebuilt))
-        if has != told:
-            yield f"{what}: {name} is {_short(has)}, and its journal says {_short(told)}"
+        actual, expected = (_read(name, source.get(name)) for source in (row, rebuilt))
+        if actual != expected:
+            yield f"{subject}: {name} is {_short(actual)}, but the journal has {_short(expected)}"
 
 
 def _read(name: str, value: Any) -> Any:
-    """A moment is compared as such: sessions write it in their own time zones."""
+    """Parse timestamps before comparing them, because sessions write them in different time zones."""
     is_time = name in _TIMES and isinstance(value, str) and not value.endswith("infinity")
     return datetime.fromisoformat(value) if is_time else value
 

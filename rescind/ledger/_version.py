@@ -1,8 +1,8 @@
-"""The version of the ledger's schema that this program speaks.
+"""The ledger schema version that this release uses.
 
-A ledger serves workers of its own version and of those before it, from the one on that its function `serves` names. So
-it is installed first, and then the workers are replaced one by one. A function that no worker of this version calls any
-more is dropped by the next version.
+A ledger supports workers of its own version and earlier ones, back to the version that its `serves` function returns.
+Upgrade the ledger first, then the workers one by one. A function that this version no longer calls is dropped in the
+next.
 """
 
 VERSION = 4

@@ -1,4 +1,4 @@
--- Columns that a later version has added to a table: only where one is missing, its table is locked for a moment.
+-- Columns added by later versions. A table is locked, briefly, only if its column is missing.
 
 create or replace function add_column(table_name text, column_name text, definition text) returns void
 language plpgsql as $$
@@ -11,10 +11,10 @@ begin
     end if;
 end $$;
 
--- The keys of the part of a committed saga that is being undone; `store` takes off what stands no more.
+-- The effect keys of a partial undo in progress. `store` removes a key once its effect is no longer outstanding.
 select add_column('saga', 'part', 'text[] not null default ''{}''');
 
--- These are null in the rows of older versions, so that their journals say the same of them as the rows.
-select add_column('effect', 'landings', 'jsonb');   -- when each attempt in `unproven` has landed, by its number
-select add_column('effect', 'unmade', 'int');       -- attempts that came too late to make their call: no tries
-select add_column('effect', 'undo_unmade', 'int');  -- the same of the tries to undo it
+-- These are null in rows from older versions, so that those rows still match their journals.
+select add_column('effect', 'landings', 'jsonb');   -- in-flight deadline of each attempt in `unproven`, by number
+select add_column('effect', 'unmade', 'int');       -- attempts that started too late to make a call; not counted
+select add_column('effect', 'undo_unmade', 'int');  -- the same for undo attempts

@@ -1,4 +1,4 @@
--- The forward wrapper's statements: begin before the call, remember between, finish after it.
+-- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it.
 
 create or replace function begin(
     saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
@@ -15,7 +15,7 @@ declare
 begin
     if this.state in ('sealed', 'committed') and this.owner = run
         and was.state = 'applied' and was.digest in ('', request_digest)
-    then  -- the workflow task that has sealed it is tried again
+    then  -- a retry of the workflow task that sealed the saga
         return jsonb_build_object('answer', 'replay', 'result', was.result);
     elsif this.state <> 'open' then
         return refused('saga_not_open', 'saga', this.state);
@@ -45,7 +45,7 @@ begin
             ask := true;
         end if;
     end if;
-    if jsonb_typeof(approval) = 'object' then  -- people were asked; a text says who allowed it beforehand
+    if jsonb_typeof(approval) = 'object' then  -- an approval request; a string is a pre-approval
         approved := use_gate(effect_key, approval ->> 'digest', run);
         if approved is null then
             return refused('not_approved', 'effect', coalesce(was.state, 'absent'));
@@ -53,7 +53,7 @@ begin
     end if;
 
     if all_proven then
-        -- Nothing of an earlier request counts any more, nor what was there before it.
+        -- No earlier attempt had an effect, so discard its request and before-image.
         become := blank_effect();
         become.key := effect_key;
         become.saga := saga_id;
@@ -87,7 +87,7 @@ declare
 begin
     if was.key is null or was.state <> 'intended' or was.fenced or attempt_n <> all (was.unproven) then
         raise 'Attempt % of % must not act: the effect is % or being settled. Nothing was changed.',
-            attempt_n, effect_key, coalesce(was.state, 'not on record') using errcode = 'RS002';
+            attempt_n, effect_key, coalesce(was.state, 'not recorded') using errcode = 'RS002';
     end if;
     if was.before is null or was.unproven = array[attempt_n] then
         become.before := before_image;
@@ -96,7 +96,7 @@ begin
     return jsonb_build_object('before', become.before);
 end $$;
 
--- The attempt reports that the effect stands.
+-- Record that the attempt applied the effect.
 create or replace function finish_applied(
     was effect, attempt_n int, result_body jsonb, attempt_changed boolean, attempt_found boolean
 ) returns effect language plpgsql as $$
@@ -108,10 +108,10 @@ declare
 begin
     if was.state in ('undone', 'resolved', 'applied', 'undoing', 'stuck') then
         if not reports then
-            return was;  -- the same report once more
+            return was;  -- duplicate report
         end if;
         if was.found and rest = '{}' then
-            -- What the lookup saw can only be this attempt's work.
+            -- The effect that the lookup found can only come from this attempt.
             become.found := false;
             return become;
         end if;
@@ -120,7 +120,8 @@ begin
         become.dirty := was.dirty
             or (acted and (was.state <> 'applied' or was.repeat is distinct from 'deduplicated'));
         become.changed := was.changed or attempt_changed;
-        -- What the lookup saw may have been this attempt's work, so another one that reports later has made another.
+        -- The lookup may have found this attempt's effect, so a later report from another attempt is a duplicate
+        -- effect.
         become.found := was.found and not acted;
         return become;
     end if;
@@ -133,7 +134,7 @@ begin
     return become;
 end $$;
 
--- The attempt cannot tell; it may still land.
+-- Record that the attempt's outcome is unknown. It may still be in flight.
 create or replace function finish_unknown(was effect, attempt_n int, late float8) returns effect
 language plpgsql as $$
 declare
@@ -143,7 +144,7 @@ begin
     if attempt_n <> all (was.unproven) or (was.found and alone and was.state in ('undone', 'resolved')) then
         return was;
     end if;
-    become := may_land(was, attempt_n, late);  -- its own time-out does not count any more
+    become := may_land(was, attempt_n, late);  -- replaces the deadline set by `begin`
     if was.state in ('absent', 'undone') then
         become.state := 'in_doubt';
         become.fenced := true;
@@ -151,7 +152,7 @@ begin
     return become;
 end $$;
 
--- The attempt proves that it did nothing; `final` if it is not to be tried again.
+-- Record that the attempt had no effect. `final` means that it will not be retried.
 create or replace function finish_nothing(was effect, attempt_n int, final boolean) returns effect
 language plpgsql as $$
 declare
@@ -169,7 +170,7 @@ begin
     return become;
 end $$;
 
--- A report on an effect that the ledger does not know, which was restored from an older copy.
+-- Record the outcome of an effect that has no row because the ledger was restored from a backup.
 create or replace function finish_unrecorded(
     saga_id text, effect_key text, place int[], attempt_n int, attempt_outcome text, late float8
 ) returns effect language plpgsql as $$
@@ -189,7 +190,7 @@ begin
     return become;
 end $$;
 
--- Never refused, whoever asks, and whatever the epoch: the report says what has happened in the world.
+-- Accepted from any caller in any epoch, because it reports what has already happened externally.
 create or replace function finish(
     saga_id text, effect_key text, place int[], attempt_n int, attempt_outcome text, result_body jsonb,
     attempt_changed boolean, attempt_found boolean, late float8, error_text text
@@ -219,8 +220,8 @@ begin
         become.error := coalesce(error_text, become.error);
         perform store('finish', entered, entered, was, become,
             jsonb_build_object('attempt', attempt_n, 'outcome', attempt_outcome));
-        -- One of these that is lost in a crash leaves an unproven attempt, which is settled like any other.
-        -- Every other report opens what was believed finished, so it waits for the disk.
+        -- Losing this commit in a crash only leaves an unreported attempt, which is settled as usual. Other reports can
+        -- reopen a finished effect, so they commit synchronously.
         if was.state = 'intended' and attempt_outcome <> 'unknown' then
             perform set_config('synchronous_commit', 'off', true);
         end if;

@@ -1,21 +1,21 @@
--- Approvals: of points of no return, used up by begin, and of an undo after the fact, used up by its claim.
+-- Approval requests ("gates"). `begin` consumes the approval of a step, and `claim` that of an undo after completion.
 
 create table if not exists gate (
-    key     text collate "C" primary key,                  -- the effect's, or an undo's (undo_question)
+    key     text collate "C" primary key,                  -- the effect key, or `undo_question` for an undo
     saga    text collate "C" not null references saga,
-    digest  text        not null,                          -- of tool, request and key: what is approved
-    run     text        not null,                          -- the Temporal run that has asked, and may use it
-    shown   jsonb       not null,                          -- step, workflow, tool and request, for people
-    people  int         not null,                          -- how many different people it takes
-    lasts   float8      not null,                          -- seconds to answer in, and again to begin in
+    digest  text        not null,                          -- of the tool, request and key being approved
+    run     text        not null,                          -- the Temporal run that may use the approval
+    shown   jsonb       not null,                          -- step, workflow, tool and request, for approvers
+    people  int         not null,                          -- number of distinct approvers required
+    lasts   float8      not null,                          -- seconds to approve, and again to use the approval
     asked   timestamptz not null,
     until   timestamptz not null,
-    given   jsonb       not null default '[]',             -- who, why, when and word of each approval
-    refused jsonb,                                         -- the same of a rejection
+    given   jsonb       not null default '[]',             -- approver, note, time and ID (`word`) of each approval
+    refused jsonb,                                         -- the same for a rejection
     state   text        not null check (state in ('waiting', 'granted', 'used', 'rejected', 'expired'))
 );
 
-select add_column('gate', 'past', 'text[] not null default ''{}''');  -- the words on earlier questions of this key
+select add_column('gate', 'past', 'text[] not null default ''{}''');  -- decision IDs of earlier requests for this key
 
 create index if not exists gate_waiting on gate (saga) where state = 'waiting';
 
@@ -28,17 +28,17 @@ create or replace function is_late(this gate) returns boolean language sql volat
     select this.state in ('waiting', 'granted') and this.until <= clock_timestamp()
 $$;
 
--- The key of the question whether a saga is undone after the fact: keys have no namespace.
+-- The key of the approval request for an undo after completion. Keys have no namespace prefix.
 create or replace function undo_question(saga_id text) returns text language sql immutable as $$
     select substr(saga_id, strpos(saga_id, '/') + 1) || '/undo'
 $$;
 
--- Whether this may be asked now: a step's question while the saga is open, an undo's when it is committed.
+-- Whether approval can be requested: for a step while the saga is open, for an undo once it is committed.
 create or replace function may_be_asked(this saga, effect_key text) returns boolean language sql immutable as $$
     select this.state = case effect_key when undo_question(this.id) then 'committed' else 'open' end
 $$;
 
--- The end of each statement on a gate: the row, and a line with what is new in it.
+-- Write an approval request's row and a journal entry with its changes.
 create or replace function store_gate(line_event text, entered saga, this saga, was gate, become gate)
 returns jsonb language plpgsql as $$
 begin
@@ -52,14 +52,14 @@ begin
     return gate_answer(become);
 end $$;
 
--- The ids of the words on a question.
+-- The IDs of the decisions on an approval request.
 create or replace function words_on(this gate) returns text[] language sql immutable as $$
     select coalesce(array_agg(said ->> 'word'), '{}')
     from jsonb_array_elements(this.given || coalesce(this.refused, '[]')) as said
 $$;
 
--- Ask people. What stands already needs nobody; an answer to the same question of this run, or one that is not used
--- up, holds; a question that has changed, and one that another run has used up, is asked anew.
+-- Request approval. An applied effect needs none. An identical request is reused if it is still unconsumed or belongs
+-- to this run. A request that changed, or that another run consumed, starts over.
 create or replace function ask(
     saga_id text, caller_epoch int, effect_key text, asking_run text, asked_digest text, needed int,
     seconds float8, for_people jsonb
@@ -91,7 +91,7 @@ begin
     return store_gate('ask', entered, this, null, become);
 end $$;
 
--- What became of a question; one that nobody has answered in time has expired by this.
+-- Return the status of an approval request, marking it expired if its deadline has passed.
 create or replace function look_at_gate(saga_id text, caller_epoch int, effect_key text) returns jsonb
 language plpgsql as $$
 declare
@@ -108,8 +108,8 @@ begin
     return store_gate('expire', entered, entered, was, become);
 end $$;
 
--- A person's word. It is taken once by its id: said again because its answer was lost, it is answered by the state of
--- now, and opens no later question.
+-- Record a decision once per ID (`word`). A resend after a lost response returns the current status and never applies
+-- to a later request.
 create or replace function decide(
     saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text
 ) returns jsonb language plpgsql as $$
@@ -149,8 +149,8 @@ begin
     return store_gate('approve', entered, entered, was, become);
 end $$;
 
--- Use up an approval for the run that begins; its further attempts at the same effect use it, too. Answers with who
--- has given it, or with null where nobody has.
+-- Consume an approval for a run, which covers that run's retries of the same effect. Return the approvers, or null if
+-- there is no valid approval.
 create or replace function use_gate(effect_key text, begun_digest text, begun_run text) returns jsonb
 language plpgsql as $$
 declare
@@ -168,7 +168,7 @@ begin
     return was.given;
 end $$;
 
--- The questions that wait for people, oldest first.
+-- Pending approval requests, oldest first.
 create or replace function gates(prefix text, row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('gates', coalesce(jsonb_agg(found order by asked), '[]'))
     from (

@@ -1,6 +1,7 @@
--- How a statement starts (enter) and ends (store), and the journal's chain of hashes.
+-- Shared helpers: each write starts with `enter` and ends with `store`, which extends the journal's hash chain. In all
+-- scripts, `entered` and `this` are the saga row before and after a change, and `was` and `become` the effect row.
 
--- Lock the saga's row, and make it if there is none. An epoch of null comes from whoever may always report.
+-- Lock the saga's row, creating it if necessary. A null epoch skips the ownership check.
 create or replace function enter(saga_id text, caller_epoch int) returns saga language plpgsql as $$
 declare
     this saga;
@@ -17,7 +18,7 @@ begin
     return this;
 end $$;
 
--- A record with nothing in it; its key is null until there is a row.
+-- An effect with default values. A null key means that it has no row yet.
 create or replace function blank_effect() returns effect language sql immutable as $$
     select jsonb_populate_record(null::effect, jsonb_build_object(
         'tool', '', 'version', 0, 'digest', '', 'fenced', false, 'attempt', 0, 'unproven', '{}'::int[],
@@ -25,7 +26,7 @@ create or replace function blank_effect() returns effect language sql immutable 
         'dirty', false))
 $$;
 
--- The record of a key, or a blank one. A key belongs to one saga for ever.
+-- Return the effect for a key, or a blank one. A key belongs to one saga permanently.
 create or replace function find_effect(saga_id text, effect_key text) returns effect language plpgsql as $$
 declare
     was effect;
@@ -60,7 +61,7 @@ create or replace function in_seconds(seconds float8) returns timestamptz langua
     select clock_timestamp() + make_interval(secs => seconds)
 $$;
 
--- When each attempt of which it is not known what it did has landed; those of before version 4 have one moment together.
+-- The in-flight deadline ("landing") of each attempt with an unknown outcome. Before version 4 they shared one.
 create or replace function landings_of(e effect) returns jsonb language sql stable as $$
     select jsonb_object_agg(n, coalesce(e.landings -> n::text, to_jsonb(e.landing))) from unnest(e.unproven) as n
 $$;
@@ -69,7 +70,7 @@ create or replace function last_landing(e effect) returns timestamptz language s
     select coalesce(max(value::timestamptz), '-infinity') from jsonb_each_text(e.landings)
 $$;
 
--- The effect with an attempt that may still land within so many seconds from now.
+-- Return the effect with an attempt's in-flight deadline set to `seconds` from now.
 create or replace function may_land(e effect, attempt_n int, seconds float8) returns effect
 language plpgsql as $$
 begin
@@ -78,7 +79,7 @@ begin
     return e;
 end $$;
 
--- The effect with one attempt less of which it is not known what it did.
+-- Return the effect with an attempt removed from those whose outcome is unknown.
 create or replace function has_landed(e effect, attempt_n int) returns effect language plpgsql as $$
 begin
     e.unproven := array_remove(e.unproven, attempt_n);
@@ -122,13 +123,13 @@ begin
     where key = become.key;
 end $$;
 
--- A saga is not what its state says once an effect stands that was believed gone, or one happened twice.
+-- Whether a finished saga must unwind because an effect believed absent has appeared or was applied twice.
 create or replace function reopened(this saga, was effect, become effect) returns boolean
 language sql immutable as $$
     select case this.state
         when 'closed' then become.state in ('applied', 'in_doubt')
         when 'sealed' then become.state = 'applied' and (was.state <> 'applied' or become.dirty)
-        -- In a later epoch a part of it is being undone: then only what was believed gone counts.
+        -- A later epoch means a partial undo, in which only effects believed absent count.
         when 'committed' then become.state = 'applied' and (become.dirty
             or was.state in ('absent', 'undone', 'resolved') or (this.epoch = 0 and was.state <> 'applied'))
         else false
@@ -141,13 +142,13 @@ create or replace function nothing_stands(saga_id text) returns boolean language
         where saga = saga_id and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt'))
 $$;
 
--- What a line says of the saga; the first one says all of it.
+-- The saga columns for a journal entry: all of them in the first entry, then only the changes.
 create or replace function saga_changes(entered saga, this saga) returns jsonb language sql immutable as $$
     select case when entered.n = 0 then to_jsonb(this) - 'n' - 'head'
                 else changes(to_jsonb(entered), to_jsonb(this) - 'n' - 'head') end
 $$;
 
--- The end of every statement that changes something: the record, the saga, and one line that says what changed.
+-- Write the effect, the saga and one journal entry with the changes.
 create or replace function store(
     line_event text, entered saga, this saga, was effect, become effect, detail jsonb default '{}'
 ) returns saga language plpgsql as $$

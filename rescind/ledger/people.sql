@@ -1,8 +1,8 @@
--- What needs a person, and a person's word on it.
+-- Unresolved effects and operator decisions.
 
--- The effects of one saga that need a person, newest first: since when, and how they came to it.
+-- A saga's unresolved effects, newest first, each with its cause and the time it became unresolved.
 create or replace function open_saga(saga_id text, row_limit int) returns jsonb language sql stable as $$
-    with handed as (  -- every time that an effect was handed to a person
+    with handed as (  -- the journal entries that escalated an effect to an operator
         select body ->> 'key' as key, min(at) as since, (array_agg(body ->> 'outcome' order by n desc))[1] as outcome
         from journal
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
@@ -33,7 +33,7 @@ create or replace function open_effects(saga_id text, row_limit int) returns jso
     select jsonb_build_object('saga', open_saga(saga_id, row_limit))
 $$;
 
--- The sagas of one namespace (or of all) that need a person, oldest first.
+-- Sagas with unresolved effects, in one namespace or all, oldest first.
 create or replace function desk(prefix text, row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(open_saga(id, row_limit) order by started), '[]'))
     from (
@@ -49,14 +49,14 @@ $$;
 create or replace function resolved_state(state text, verdict text) returns text language sql immutable as $$
     select case
         when verdict = 'retry' and state = 'stuck' then 'applied'
-        when verdict = 'retry' and state = 'in_doubt' then 'in_doubt'  -- to be asked again
+        when verdict = 'retry' and state = 'in_doubt' then 'in_doubt'  -- until it is looked up again
         when verdict in ('done', 'waive') and state in ('stuck', 'in_doubt') then 'resolved'
         when verdict = 'confirm' and state = 'in_doubt' then 'applied'
         when verdict = 'absent' and state = 'in_doubt' then 'absent'
     end
 $$;
 
--- A word is taken once, by its id: said again because its answer was lost, it is answered by the state of now.
+-- Whether a decision ID (`word`) is already recorded. A resend after a lost response returns the current state.
 create or replace function word_taken(saga_id text, effect_key text, word text) returns boolean
 language sql stable as $$
     select exists (
@@ -89,7 +89,7 @@ begin
         become.found := was.unproven <> '{}';
     elsif become.state = 'resolved' then
         become.dirty := false;
-        -- Where the lookup still finds what was done by hand, it is not called clean.
+        -- A manual undo counts as residue if the lookup still finds the effect.
         become.restoration := jsonb_build_object(
             'grade', case when verdict = 'done' and not disagrees then 'equivalent' else 'residue' end,
             'detail', concat_ws('; ',

@@ -1,4 +1,4 @@
--- Statements of the sweeper and of the undo after the fact, and the look back at an earlier saga of a workflow id.
+-- Functions for the sweeper, for undo after completion, and for checking earlier sagas of a workflow ID.
 
 create index if not exists saga_in_part on saga (id) where part <> '{}';
 
@@ -24,9 +24,9 @@ begin
     return enter(saga_id, null);
 end $$;
 
--- `extent`: 'unfinished' takes no committed saga, 'whole' takes one too, 'part' takes only one, and leaves it committed.
--- What an earlier claim of a part has left stays on record beside it, and the sweeper undoes it afterwards.
--- Where `agreed` is given, it is the digest of what people have to have agreed to; that is used up.
+-- `extent`: 'unfinished' rejects a committed saga, 'whole' accepts one, and 'part' requires one and keeps it committed.
+-- Keys left by an earlier partial undo stay recorded, and the sweeper undoes them later. `agreed`, if given, is the
+-- digest of the approval that the claim consumes.
 create or replace function claim(
     saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text
 ) returns jsonb language plpgsql as $$
@@ -35,7 +35,7 @@ declare
     this saga := entered;
 begin
     if this.epoch = caller_epoch + 1 and this.owner = who then
-        return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);  -- the reply was lost
+        return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);  -- resent after a lost response
     end if;
     perform enter(saga_id, caller_epoch);
     if this.state = 'closed' then
@@ -59,18 +59,18 @@ begin
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
 end $$;
 
--- JSON that is small enough to be looked through; null where it is not.
+-- Return the value, or null if it is larger than 64 kB.
 create or replace function if_small(value jsonb) returns jsonb language sql immutable as $$
     select case when pg_column_size(value) <= 65536 then value end
 $$;
 
--- How long ago the saga was sealed last, in seconds; null if it never was.
+-- Seconds since the saga was last sealed, or null if it never was.
 create or replace function since_seal(saga_id text) returns float8 language sql stable as $$
     select extract(epoch from clock_timestamp() - max(at))::float8
     from journal where saga = saga_id and event = 'seal'
 $$;
 
--- A saga with what each of its effects did.
+-- A saga and its effects, with the data for an undo after completion.
 create or replace function outline(saga_id text) returns jsonb language sql stable as $$
     select jsonb_build_object(
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part, 'since_seal', since_seal(s.id),
@@ -83,7 +83,7 @@ create or replace function outline(saga_id text) returns jsonb language sql stab
     from saga as s where s.id = saga_id
 $$;
 
--- The ids of one namespace's sagas that the sweeper has to look at, from `after` on; each third reads its own index.
+-- The IDs after `after` of the sagas to sweep in one namespace. Each branch of the union uses its own index.
 create or replace function unfinished_ids(namespace_id text, after text, row_limit int) returns setof text
 language sql stable as $$
     (select id from saga
@@ -103,7 +103,7 @@ language sql stable as $$
     order by 1 limit row_limit
 $$;
 
--- What the sweeper has to know of these sagas.
+-- The state and effect counts that the sweeper needs for these sagas.
 create or replace function looked_at(ids text[]) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.saga collate "C"), '[]'))
     from (
@@ -125,8 +125,8 @@ language sql stable as $$
     select looked_at(array(select unfinished_ids(namespace_id, after, row_limit)))
 $$;
 
--- The ids of other namespaces with unfinished sagas, at which no sweeper has looked for so many seconds; the index is
--- read once for each namespace.
+-- The IDs of other namespaces that have unfinished sagas and were not swept in the last `seconds`. The index is read
+-- once per namespace.
 create or replace function unattended(namespace_id text, seconds float8) returns jsonb language sql stable as $$
     with recursive spaces (space) as (
         select (select split_part(id, '/', 1) from saga where state in ('open', 'sealed', 'unwinding') order by id limit 1)
@@ -141,15 +141,15 @@ create or replace function unattended(namespace_id text, seconds float8) returns
         where w.namespace = space and w.looked_at > clock_timestamp() - make_interval(secs => seconds))
 $$;
 
--- Whether an effect is in doubt in another saga of the same workflow id, whose row is 'namespace/workflow/run' too.
+-- Whether another saga with the same workflow ID has an effect in doubt. IDs are 'namespace/workflow/run'.
 create or replace function sibling_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
 declare
-    -- Everything up to the last slash; a workflow id may have slashes of its own, a run's id has none.
+    -- Everything up to the last slash. A workflow ID can contain slashes, but a run ID cannot.
     beginning text := left(saga_id, -length(substring(saga_id from '[^/]*$')));
 begin
     return exists (
         select from effect
         where saga >= beginning collate "C" and saga < (left(beginning, -1) || '0') collate "C"
-          and state in ('stuck', 'in_doubt') and state = 'in_doubt'  -- the first names the index
+          and state in ('stuck', 'in_doubt') and state = 'in_doubt'  -- the first test selects the partial index
           and strpos(substr(saga, length(beginning) + 1), '/') = 0 and saga <> saga_id);
 end $$;

@@ -1,15 +1,15 @@
--- Is this the ledger that Temporal remembers? Each look of the sweeper counts on here, and Temporal carries the count.
+-- Detects a restore from backup. Each sweep increments a counter here, and Temporal keeps a copy of the count.
 
 create table if not exists watermark (
     namespace text   collate "C" primary key,
-    n         bigint not null default 0,  -- looks of the sweeper
-    behind    bigint,                     -- what Temporal remembers, while this ledger is behind it
-    said_by   text,                       -- who brought it in step last, and when
+    n         bigint not null default 0,  -- number of sweeps
+    behind    bigint,                     -- Temporal's count, while the ledger is behind
+    said_by   text,                       -- who last marked the ledger as in sync, and when
     said_at   timestamptz
 );
 select add_column('watermark', 'looked_at', 'timestamptz not null default clock_timestamp()');
 
--- Compare with what Temporal remembers (null: nothing), and count on if this is a look; nothing counts while behind.
+-- Compare with Temporal's count (null if it has none). A sweep (`is_look`) increments the count unless it is behind.
 create or replace function compare_watermark(namespace_id text, remembered bigint, is_look boolean) returns jsonb
 language plpgsql as $$
 declare
@@ -36,7 +36,7 @@ create or replace function bring_in_step(namespace_id text, who text) returns js
     select jsonb_build_object('n', (select n from done))
 $$;
 
--- How a statement starts that lets somebody act, or believes that nobody did.
+-- Like `enter`, but fails while the ledger is behind. For functions that admit an attempt or assume that none ran.
 create or replace function enter_in_step(saga_id text, caller_epoch int) returns saga language plpgsql as $$
 begin
     if exists (select from watermark where namespace = split_part(saga_id, '/', 1) and behind is not null) then
@@ -45,9 +45,9 @@ begin
     return enter(saga_id, caller_epoch);
 end $$;
 
--- A workflow has called for an effect of which this restored ledger knows no end: it may have lost an attempt. Where it
--- still has what was there before, that is one more attempt that has not reported. Otherwise nobody can tell: a lookup
--- that compares with what was there before would say "absent" of an effect that stands.
+-- Record that a restored ledger may have lost an attempt of an effect with no final outcome. With a before-image, add
+-- an unreported attempt. Without one, mark the effect in doubt, because a lookup that relies on the before-image could
+-- report an applied effect as absent.
 create or replace function mistrust(saga_id text, effect_key text, place int[], late float8, why text)
 returns jsonb language plpgsql as $$
 declare

@@ -18,7 +18,7 @@ begin
               'outline', 'open_effects', 'desk', 'version', 'serves', 'sweep', 'looked_at', 'list_sagas', 'sagas_of', 'open_tools', 'show',
               'on_record', 'compare_watermark', 'bring_in_step', 'mistrust', 'unattended', 'ask', 'look_at_gate', 'decide', 'gates')
     loop
-        -- Nothing that a caller makes in a schema of its own is ever found before ours.
+        -- A fixed search_path prevents a caller's own objects from shadowing the ledger's.
         execute format('alter function %s security definer set search_path = pg_catalog, rescind, pg_temp',
                        signature);
         execute format('grant execute on function %s to rescind_worker', signature);

@@ -1,4 +1,4 @@
--- Statements on the whole saga, by the workflow that owns it: seal, unwind, report.
+-- Saga-level functions for the owning workflow: seal, unwind and report.
 
 create or replace function standing_keys_digest(saga_id text) returns text language sql stable as $$
     select encode(sha256(coalesce(
@@ -30,14 +30,14 @@ begin
     return jsonb_build_object('answer', 'sealed');
 end $$;
 
--- An effect as an unwinding needs it, without what it was asked for and what it has answered.
+-- The columns of an effect that an unwind needs, without the request and result.
 create or replace function in_short(e effect) returns jsonb language sql immutable as $$
     select jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
         'state', e.state, 'changed', e.changed)
 $$;
 
 
--- Answers with the newest effects that stand, so many at most; with all of them where the limit is null.
+-- Start unwinding and return the newest outstanding effects. A null limit returns all of them.
 create or replace function unwind(saga_id text, caller_epoch int, row_limit int) returns jsonb
 language plpgsql as $$
 declare
@@ -64,7 +64,7 @@ begin
             order by seq desc, key desc limit row_limit) as e));
 end $$;
 
--- The effects that stand of a part of an open saga, with no-ops undone by this; `place` is the part's own.
+-- Return the outstanding effects under the position prefix `place` of an open saga, marking no-ops as undone.
 create or replace function part(saga_id text, caller_epoch int, place int[]) returns jsonb language plpgsql as $$
 declare
     this saga := enter(saga_id, caller_epoch);
@@ -83,7 +83,7 @@ begin
           and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')));
 end $$;
 
--- Which of these keys have no row.
+-- Return the keys that have no row.
 create or replace function missing(keys text[]) returns jsonb language sql stable as $$
     select jsonb_build_object('missing', coalesce(jsonb_agg(k order by k), '[]'))
     from unnest(keys) as k

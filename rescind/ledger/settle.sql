@@ -1,4 +1,4 @@
--- Settling: let nobody act any more, wait until everybody has landed, and then believe the lookup.
+-- Settling: block new attempts, wait for the in-flight deadline, then record the lookup's verdict.
 
 create or replace function tombstone(saga_id text, effect_key text, place int[]) returns effect
 language plpgsql as $$
@@ -46,7 +46,7 @@ declare
     become effect := was;
 begin
     if verdict not in ('applied', 'absent', 'in_doubt') then
-        raise '"%" is no verdict on an effect that is settled. Nothing was changed.', verdict
+        raise '"%" is not a valid verdict for settling an effect. Nothing was changed.', verdict
             using errcode = 'RS003';
     elsif not was.fenced then
         raise 'Effect % is not fenced, so it cannot be settled. Nothing was changed.', effect_key

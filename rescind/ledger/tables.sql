@@ -1,4 +1,4 @@
--- A row per saga, a row per effect, and which changes of their states are legal.
+-- The saga, effect and journal tables, and the triggers that enforce legal state transitions.
 
 create table saga (
     id       text collate "C" primary key,  -- namespace id / workflow id / first run id
@@ -7,8 +7,8 @@ create table saga (
     owner    text,
     report   jsonb,
     started  timestamptz not null default clock_timestamp(),
-    n        bigint      not null default 0,             -- lines in the journal
-    head     bytea       not null default ''::bytea      -- hash of the last one
+    n        bigint      not null default 0,             -- number of journal entries
+    head     bytea       not null default ''::bytea      -- hash of the last entry
 ) with (fillfactor = 70);
 
 create index saga_unfinished on saga (id) where state in ('open', 'sealed', 'unwinding');
@@ -24,17 +24,17 @@ create table effect (
     digest       text        not null default '',
     request      jsonb,
     state        text        not null,
-    fenced       boolean     not null default false,       -- no new attempt is let through
+    fenced       boolean     not null default false,       -- new attempts are blocked
     attempt      int         not null default 0,           -- number of the last attempt
-    unproven     int[]       not null default '{}',        -- attempts that have not reported
-    landing      timestamptz not null default '-infinity', -- when the last of them has landed
-    before       jsonb,                                    -- what was there; JSON null: nothing was
+    unproven     int[]       not null default '{}',        -- attempts whose outcome is unknown
+    landing      timestamptz not null default '-infinity', -- their latest in-flight deadline
+    before       jsonb,                                    -- before-image; JSON null means that nothing existed
     result       jsonb,
     changed      boolean     not null default true,
-    found        boolean     not null default false,       -- seen by a lookup; its maker has not reported
+    found        boolean     not null default false,       -- found by a lookup; the attempt has not reported
     undo_try     int         not null default 0,
     undo_landing timestamptz not null default '-infinity',
-    dirty        boolean     not null default false,       -- it happened twice: one more undo is due
+    dirty        boolean     not null default false,       -- applied twice, so it needs another undo
     restoration  jsonb,
     error        text
 ) with (fillfactor = 70);
@@ -42,8 +42,8 @@ create table effect (
 create index effect_order on effect (saga, seq);
 create index effect_for_people on effect (saga) where state in ('stuck', 'in_doubt');
 
--- legal_effect_change and legal_saga_change are made by the installer from the tables in rescind/records/_states.py;
--- '' stands for: there was no row.
+-- The installer generates legal_effect_change and legal_saga_change from rescind/protocol/_states.py. The state ''
+-- means that the row did not exist.
 create function check_transition() returns trigger language plpgsql as $$
 declare
     before text := case when tg_op = 'UPDATE' then old.state else '' end;
@@ -80,7 +80,7 @@ create table journal (
 
 create function refuse_change() returns trigger language plpgsql as $$
 begin
-    raise 'The journal is only ever added to; % is refused. Nothing was changed.', lower(tg_op)
+    raise 'The journal is append-only; % is not allowed. Nothing was changed.', lower(tg_op)
         using errcode = 'RS003';
 end $$;
 

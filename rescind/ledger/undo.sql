@@ -1,4 +1,4 @@
--- The undo wrapper's statements: undo_begin before the compensation, undo_finish after it, give_up in the end.
+-- Functions for the undo activity: `undo_begin` before the compensation, `undo_finish` after it, `give_up` if stuck.
 
 create or replace function nothing_to_undo() returns jsonb language sql immutable as $$
     select '{"grade": "nothing", "detail": null}'::jsonb
@@ -8,16 +8,16 @@ create or replace function is_no_op(was effect) returns boolean language sql imm
     select was.state = 'applied' and not was.changed and not was.dirty and was.unproven = '{}'
 $$;
 
--- Whether a person has decided, and something of it is left: it was let stand, or the lookup says so.
+-- Whether an operator resolved the effect with residue: it was waived, or the lookup still found it.
 create or replace function is_left(was effect) returns boolean language sql immutable as $$
     select was.state = 'resolved' and coalesce(was.restoration ->> 'grade' = 'residue', false)
 $$;
 
--- People speak when the unwinding is over; who unwinds after that, in the same epoch, is a run that was reset.
+-- Operators act only after the unwind has ended, so a later unwind in the same epoch comes from a reset workflow.
 create or replace function refuse_left(this saga, was effect) returns void language plpgsql as $$
 begin
     if this.epoch = 0 and is_left(was) then
-        raise 'The unwinding is over, and a person has decided what is left of %. Nothing was changed.', was.key
+        raise 'The unwind has ended, and an operator has resolved % with residue. Nothing was changed.', was.key
             using errcode = 'RS003';
     end if;
 end $$;
@@ -30,7 +30,7 @@ begin
     return was;
 end $$;
 
--- How long an attempt or an earlier try may still act.
+-- Seconds in which a forward attempt or an earlier undo attempt may still be in flight.
 create or replace function undo_busy(was effect) returns float8 language sql volatile as $$
     select greatest(
         case when was.unproven <> '{}' then seconds_until(was.landing) else 0 end,
@@ -49,7 +49,7 @@ declare
     answer jsonb;
 begin
     perform refuse_left(this, was);
-    -- Whoever speaks in a later epoch of a committed saga has claimed a part of it.
+    -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
     if (this.state = 'committed' and this.epoch = 0) or (this.state = 'sealed' and not whole) then
         return refused('saga_committed', 'saga', this.state);
     elsif whole and this.state in ('open', 'sealed') then
@@ -87,7 +87,7 @@ begin
     return answer;
 end $$;
 
--- Taken from anyone, whatever the epoch; a conflict, an end for good or a failure only from the last try.
+-- Accepted from any caller in any epoch. Conflicts and failures count only if they come from the latest attempt.
 create or replace function undo_finish(
     saga_id text, effect_key text, attempt_n int, try_outcome text, restoration_body jsonb, error_text text
 ) returns jsonb language plpgsql as $$
@@ -111,7 +111,7 @@ begin
         become.error := error_text;
     elsif try_outcome in ('failed', 'unmade') and is_last and was.state = 'undoing' then
         become.error := error_text;
-        if try_outcome = 'unmade' and isfinite(was.undo_landing) then  -- not the same report once more
+        if try_outcome = 'unmade' and isfinite(was.undo_landing) then  -- ignore a duplicate report
             become.undo_unmade := coalesce(was.undo_unmade, 0) + 1;
         end if;
     end if;
@@ -131,7 +131,7 @@ declare
 begin
     if was.state in ('applied', 'undoing') then
         if entered.state in ('sealed', 'committed') and entered.epoch = 0 then
-            raise 'Saga % is %, so none of its effects is given up. Nothing was changed.', saga_id, entered.state
+            raise 'Saga % is %, so its effects cannot be marked stuck. Nothing was changed.', saga_id, entered.state
                 using errcode = 'RS003';
         end if;
         become.state := 'stuck';

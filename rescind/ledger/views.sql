@@ -1,6 +1,6 @@
--- What people read (views) and what programs read (functions, for roles that may see no table).
+-- Read access: views for operators, and functions for workers, whose role cannot read the tables.
 
--- Each saga's effects are counted by themselves, so that whoever asks for twenty sagas waits for no other.
+-- The lateral join counts effects per saga, so that a query for a few sagas does not scan the others.
 create or replace view sagas as
 select s.id, s.state, s.epoch, s.owner, s.started, s.report, counted.*
 from saga as s cross join lateral (
@@ -13,7 +13,7 @@ from saga as s cross join lateral (
 create or replace view effects as
 select saga, seq, key, tool, version, state, fenced, attempt, unproven, landing, changed, dirty, undo_try,
     request, before, result, restoration, error,
-    found as recovered_by_lookup  -- a lookup says that it took effect; the attempt that made it has not reported
+    found as recovered_by_lookup  -- a lookup found the effect, and the attempt that applied it has not reported
 from effect;
 
 create or replace view standing as
@@ -26,18 +26,18 @@ select saga, n, at, event, body, encode(hash, 'hex') as hash,
     coalesce((body -> 'effect' -> 'found')::boolean, false) as recovered_by_lookup
 from journal;
 
--- Which versions of workers these functions serve: none that one of them calls is dropped or takes something else.
+-- The supported worker versions. No function that they call may be dropped or change its signature.
 create or replace function serves() returns jsonb language sql stable as $$
     select jsonb_build_object('first', 3, 'last', max(v.version)) from rescind.installed as v
 $$;
 
--- What workers of version 3 ask, which start with exactly this answer.
+-- Version 3 workers call this at startup and require exactly this result.
 create or replace function version() returns jsonb language sql immutable as $$
     select '{"version": 3}'::jsonb
 $$;
 
--- The ids of the newest sagas whose id begins like this. Those of one workflow are few and found by their ids, before those
--- of other workflows whose ids go on behind a slash; of a whole namespace the newest are found by their age.
+-- The IDs of the newest sagas with this prefix. A workflow's few sagas are found by ID range and sorted before those of
+-- workflow IDs that continue after a slash. For a whole namespace, the start time index is used.
 create or replace function newest_ids(prefix text, row_limit int) returns setof text language plpgsql stable as $$
 begin
     if prefix like '%/%/' then
@@ -50,8 +50,8 @@ begin
     end if;
 end $$;
 
--- What a list says of these sagas. They are asked for by an array, since the planner takes a function's rows for many and
--- would count every saga's effects.
+-- Summaries of the given sagas. The IDs are passed as an array, because the planner overestimates the rows of a
+-- set-returning function and would count the effects of every saga.
 create or replace function listed(ids text[], row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.started desc), '[]'))
     from (
@@ -64,7 +64,7 @@ create or replace function list_sagas(prefix text, row_limit int) returns jsonb 
     select listed(array(select newest_ids(prefix, row_limit)), row_limit)
 $$;
 
--- The sagas of one workflow id, newest first, in whichever namespaces; the index is read once for each namespace.
+-- The sagas of one workflow ID in all namespaces, newest first. The index is read once per namespace.
 create or replace function sagas_of(workflow_id text, row_limit int) returns jsonb language sql stable as $$
     with recursive spaces (space) as (
         select (select split_part(id, '/', 1) from saga order by id limit 1)
@@ -75,7 +75,7 @@ create or replace function sagas_of(workflow_id text, row_limit int) returns jso
         select newest_ids(space || '/' || workflow_id || '/', row_limit) from spaces where space is not null), row_limit)
 $$;
 
--- The tools of what needs a person, and of what stands of unfinished sagas; each half reads its own index.
+-- The tools of unresolved effects and of unfinished sagas' outstanding effects. Each branch uses its own index.
 create or replace function open_tools(namespace_id text) returns jsonb language sql stable as $$
     select jsonb_build_object('tools', coalesce(jsonb_agg(found order by tool, version), '[]'))
     from (
@@ -100,7 +100,7 @@ create or replace function show(saga_id text) returns jsonb language sql stable 
                         order by n), '[]') from journal where saga = saga_id))
 $$;
 
--- Whole sagas with the text of their journals as it is hashed; also one whose row is gone while it has lines.
+-- Complete sagas with their journal text as it is hashed, including sagas that have journal entries but no row.
 create or replace function on_record(prefix text, after text, row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.id collate "C"), '[]'))
     from (

@@ -1,4 +1,4 @@
-"""What the unwinding could not finish by itself: a durable workflow for each saga that needs a person."""
+"""Reconciliation: one durable workflow for each saga with steps that are stuck or in doubt."""
 
 from rescind.protocol._system_workflows import Reconciled, reconciliation_id
 from rescind.reconciliation._alerts import Alert, AlertChannel, OpenLine, Pace, Severity

@@ -1,4 +1,4 @@
-"""The activities of a reconciliation as a whole: look what is open, alert, and write its end down."""
+"""Reconciliation activities: list unresolved steps, record decisions, send alerts and store the final report."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from rescind.ledger._report import report_of
 from rescind.protocol._keys import key_of
 from rescind.protocol._messages import SagaOrder, reversal_of
 from rescind.protocol._states import PersonsVerdict, RecordState, SagaState
+from rescind.reconciliation._alert_dispatch import ALERT, AlertOrder
 from rescind.reconciliation._alerts import Alerting
 from rescind.reconciliation._messages import OpenStep, Verb, WhatIsOpen, WordOrder, WordTaken, not_taken
-from rescind.reconciliation._reconciler import ALERT, CLOSE, LOOK, TAKE_WORD, AlertOrder
+from rescind.reconciliation._reconciler import CLOSE, LOOK, TAKE_WORD
 from rescind.worker._attempt import Attempt, refuse_to_store
 from rescind.worker._call import call_of
 from rescind.worker._failures import words_of
@@ -30,81 +31,83 @@ from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
 from rescind.worker._search_attributes import is_shown
 
 _LONGEST = 600
-"""Characters of an error that travel; all of it is in the ledger."""
+"""Limit for errors in activity results. The ledger keeps the full text."""
 
 
-def reconciliation_activities(toolbox: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
-    """The activities that a worker registers for reconciliations."""
+def reconciliation_activities(runtime: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
+    """Return the reconciliation activities for a worker to register."""
 
     @activity.defn(name=LOOK.name)
-    async def look(order: SagaOrder) -> WhatIsOpen:
-        return await _look(toolbox, alerting, order)
+    async def look(params: SagaOrder) -> WhatIsOpen:
+        return await _look(runtime, alerting, params)
 
     @activity.defn(name=TAKE_WORD.name)
-    async def take_word(order: WordOrder) -> WordTaken:
-        return await to_its_end(TakenWord(toolbox, order).run())
+    async def take_word(params: WordOrder) -> WordTaken:
+        return await to_its_end(TakenWord(runtime, params).run())
 
     @activity.defn(name=ALERT.name)
-    async def alert(order: AlertOrder) -> None:
-        channel = next((each for each in alerting.channels if each.name == order.channel), None)
+    async def alert(params: AlertOrder) -> None:
+        channel = next(
+            (candidate for candidate in alerting.channels if candidate.name == params.channel), None
+        )
         if channel is None:  # a worker of another application, or of another deployment
             raise ApplicationError(
-                f"this worker has no alert channel {order.channel!r}", type="NoSuchChannel"
+                f"this worker has no alert channel {params.channel!r}", type="NoSuchChannel"
             )
-        await channel.send(order.alert)
+        await channel.send(params.alert)
 
     @activity.defn(name=CLOSE.name)
-    async def close(order: SagaOrder) -> None:
-        view = await toolbox.ledger.show(toolbox.saga(order.saga))
+    async def close(params: SagaOrder) -> None:
+        view = await runtime.ledger.show(runtime.saga(params.saga))
         if view is not None and view.state is SagaState.CLOSED:
-            with suppress(TakenOver):  # somebody has reopened it in this moment, and ends it
-                await toolbox.ledger.report(view.id, view.epoch, report_of(view).model_dump(mode="json"))
+            with suppress(TakenOver):  # the new owner writes the final report
+                await runtime.ledger.report(view.id, view.epoch, report_of(view).model_dump(mode="json"))
 
     return (look, take_word, alert, close)
 
 
-async def _look(toolbox: Toolbox, alerting: Alerting, order: SagaOrder) -> WhatIsOpen:
-    found = await toolbox.ledger.open_effects(toolbox.saga(order.saga))
-    if found is None:
+async def _look(runtime: Toolbox, alerting: Alerting, params: SagaOrder) -> WhatIsOpen:
+    saga = await runtime.ledger.open_effects(runtime.saga(params.saga))
+    if saga is None:
         raise ApplicationError(
-            f"the ledger has no saga {order.saga}; nothing was done. If it was restored from an older copy, bring it "
-            "up to date first",
+            f"the ledger has no saga {params.saga}; nothing was changed. If the ledger was restored from a backup, "
+            "run `rescind restored` first",
             type="NoSuchSaga",
             non_retryable=True,
         )
     return WhatIsOpen(
-        state=found.state,
-        epoch=found.epoch,
-        error=found.error and found.error[:_LONGEST],
-        failed_at=found.failed_at,
-        total=found.total,
-        steps=[_open_step(toolbox, order, effect) for effect in found.effects],
+        state=saga.state,
+        epoch=saga.epoch,
+        error=saga.error and saga.error[:_LONGEST],
+        failed_at=saga.failed_at,
+        total=saga.total,
+        steps=[_open_step(runtime, params, effect) for effect in saga.effects],
         channels=[channel.name for channel in alerting.channels],
         pace=alerting.pace,
         shown=await is_shown(activity.client()),
     )
 
 
-def _open_step(toolbox: Toolbox, order: SagaOrder, effect: OpenEffect) -> OpenStep:
-    tool = toolbox.catalogue.get(effect.tool)
-    known = effect.error or "no reason known"
-    reversal, how = reversal_of(tool) if tool else None, effect.how
-    if tool and reversal and effect.state is RecordState.STUCK and tool.stands(effect.request):
-        reversal, how = reversal.model_copy(update={"compensate": None}), HowOpen.UNTRIED
+def _open_step(runtime: Toolbox, params: SagaOrder, effect: OpenEffect) -> OpenStep:
+    tool = runtime.catalogue.get(effect.tool)
+    reason = effect.error or "reason unknown"
+    undo_spec, cause = reversal_of(tool) if tool else None, effect.how
+    if tool and undo_spec and effect.state is RecordState.STUCK and tool.stands(effect.request):
+        undo_spec, cause = undo_spec.model_copy(update={"compensate": None}), HowOpen.UNTRIED
     if tool is None:
-        known = f"{known}; the worker that looked does not know the tool {effect.tool!r}"
+        reason = f"{reason}; the tool {effect.tool!r} is not registered on this worker"
     return OpenStep(
-        step=effect.key.removeprefix(key_of(order.saga, "")),
+        step=effect.key.removeprefix(key_of(params.saga, "")),
         seq=effect.seq,
         tool=effect.tool,
-        summary=toolbox.in_words(effect.tool, effect.request),
+        summary=runtime.in_words(effect.tool, effect.request),
         state=effect.state,
-        how=how,
+        how=cause,
         since=effect.since,
-        known=known[:_LONGEST],
+        known=reason[:_LONGEST],
         undo_try=effect.undo_tries,
         tries=tool.undo_retries.tries if tool else 1,
-        reversal=reversal,
+        reversal=undo_spec,
         has_lookup=tool is not None and tool.lookup is not None,
     )
 
@@ -119,107 +122,108 @@ _VERDICTS = {
 
 
 _ASKED = frozenset({Verb.RESOLVE, Verb.CONFIRM, Verb.ABSENT})
-"""What the lookup has something to say to; a retry asks it itself, and what may stay is not in question."""
+"""A retry runs its own lookup, and a waiver does not depend on one."""
 
 
 _MANY = 10_000
 
 
 class TakenWord:
-    """One person's word on one effect."""
+    """Applies one operator decision to one effect."""
 
-    def __init__(self, toolbox: Toolbox, order: WordOrder) -> None:
-        self.toolbox, self.order = toolbox, order
-        self.tool = toolbox.catalogue.get(order.tool)
+    def __init__(self, runtime: Toolbox, params: WordOrder) -> None:
+        self.toolbox, self.order = runtime, params
+        self.tool = runtime.catalogue.get(params.tool)
 
     async def run(self) -> WordTaken:
-        """Ask, and put the word on record.
-
-        Raises:
-            ApplicationError: Of type `NotTaken` where it does not fit; nothing was changed.
-        """
+        """Check the decision against the lookup and record it. Fail with `NotTaken` if it is not allowed."""
         saga = await self.toolbox.ledger.open_effects(self.toolbox.saga(self.order.saga), _MANY)
         if saga is None:
             raise not_taken(f"the ledger has no saga {self.order.saga}")
-        effect = next((each for each in saga.effects if each.key == self.order.key), None)
-        found = await self._found(effect) if effect and self.order.verb in _ASKED else None
-        at = EffectAddress(saga.id, saga.epoch, self.order.key, self.order.seq)
-        return await self._resolve(at, found)
+        effect = next((candidate for candidate in saga.effects if candidate.key == self.order.key), None)
+        lookup_result = await self._found(effect) if effect and self.order.verb in _ASKED else None
+        address = EffectAddress(saga.id, saga.epoch, self.order.key, self.order.seq)
+        return await self._resolve(address, lookup_result)
 
-    async def _resolve(self, at: EffectAddress, found: Found | None) -> WordTaken:
-        verb, word, info = self.order.verb, self.order.word, activity.info()
-        seen = None if found is None else _seen(verb, found)
+    async def _resolve(self, address: EffectAddress, lookup_result: Found | None) -> WordTaken:
+        action, decision, info = self.order.verb, self.order.word, activity.info()
+        observation = None if lookup_result is None else _seen(action, lookup_result)
         try:
             resolved = await self.toolbox.ledger.resolve(
-                at,
-                _VERDICTS[verb],
-                who=word.who,
-                note=word.note,
-                result=self._result(found) if verb is Verb.CONFIRM else None,
+                address,
+                _VERDICTS[action],
+                who=decision.who,
+                note=decision.note,
+                result=self._result(lookup_result) if action is Verb.CONFIRM else None,
                 word=f"{info.workflow_run_id}/{info.activity_id}",
-                seen=seen,
+                seen=observation,
             )
-        except TakenOver as error:  # the next attempt reads the epoch anew
+        except TakenOver as error:  # the retry reads the new epoch
             raise ApplicationError(str(error), type="TakenOverMeanwhile") from error
         match resolved:
             case Wait(wait=wait):
                 raise not_taken(
-                    f"an attempt of {self.order.step} may still land for {wait:.0f} s; say it again then"
+                    f"an attempt of {self.order.step} may be in flight for another {wait:.0f} s; try again after that"
                 )
             case Refused(state=state):
-                raise not_taken(f"{self.order.step} is {state.value.replace('_', ' ')} by now")
+                raise not_taken(f"{self.order.step} is now {state.value.replace('_', ' ')}")
             case state:
                 return WordTaken(
-                    state=state, seen=seen and seen.words, disagrees=seen is not None and seen.disagrees
+                    state=state,
+                    seen=observation and observation.words,
+                    disagrees=observation is not None and observation.disagrees,
                 )
 
     async def _found(self, effect: OpenEffect) -> Found | None:
-        """What the lookup says; None where there is none. What it raises is no answer, and said as such."""
+        """Return the lookup's result, `Unknown` if it fails, or None if the tool has no lookup."""
         tool = self.tool
         if tool is None or tool.lookup is None:
             return None
-        ends = deadline(tool.undo_timeout)
+        ends_at = deadline(tool.undo_timeout)
         try:
             call = call_of(tool, self.order.key, effect.request)
-            attempt = Attempt(effect.before, refuse_to_store, ends, asyncio.get_running_loop())
-            found = await self.toolbox.look_up(tool, call, attempt, limit=tool.undo_timeout)
-        except Exception as error:  # noqa: BLE001  (whatever a lookup raises is no answer)
-            return Unknown(why=f"it did not answer: {type(error).__name__}: {words_of(error)}")
-        if self.order.verb is Verb.ABSENT and isinstance(found, Applied):
+            attempt = Attempt(effect.before, refuse_to_store, ends_at, asyncio.get_running_loop())
+            lookup_result = await self.toolbox.look_up(tool, call, attempt, limit=tool.undo_timeout)
+        except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
+            return Unknown(why=f"it failed with {type(error).__name__}: {words_of(error)}")
+        if self.order.verb is Verb.ABSENT and isinstance(lookup_result, Applied):
             raise not_taken(
-                f"{self.order.step} can't be declared absent: its lookup finds it. Say confirm, and it is undone"
+                f"{self.order.step} cannot be declared absent: the lookup finds the effect. Run `rescind confirm` to "
+                "have it undone"
             )
-        return found
+        return lookup_result
 
-    def _result(self, found: Found | None) -> JsonValue:
-        """The result to compensate with, checked against the tool's model."""
+    def _result(self, lookup_result: Found | None) -> JsonValue:
+        """Return the result to pass to the compensation, validated against the tool's model."""
         if self.tool is None:
             raise not_taken(
-                f"no worker knows the tool {self.order.tool!r}, so no result of it can be checked"
+                f"cannot validate the result: the tool {self.order.tool!r} is not registered on this worker"
             )
-        plain = self.order.word.result
-        if plain is None and isinstance(found, Applied):
-            return written(self.tool, found.result).value  # where it has no form in JSON, the undo asks again
-        if plain is None:
+        supplied = self.order.word.result
+        if supplied is None and isinstance(lookup_result, Applied):
+            return written(self.tool, lookup_result.result).value  # if not serializable, the undo looks it up
+        if supplied is None:
             raise not_taken(
-                f"confirm needs the result of {self.order.step}, since no lookup finds one; say --result, as JSON"
+                f"confirm needs the result of {self.order.step} because no lookup found it; pass it as JSON with "
+                "--result"
             )
         try:
-            result = self.tool.result_type.model_validate_json(to_json(plain))
+            result = self.tool.result_type.model_validate_json(to_json(supplied))
         except ValidationError as error:
             name = self.tool.result_type.__name__
             problems = "; ".join(
-                f"{'.'.join(map(str, each['loc'])) or 'all of it'}: {each['msg']}" for each in error.errors()
+                f"{'.'.join(map(str, detail['loc'])) or 'result'}: {detail['msg']}"
+                for detail in error.errors()
             )
-            raise not_taken(f"the result is no {name}: {problems}") from None
+            raise not_taken(f"the result is not a valid {name}: {problems}") from None
         return written(self.tool, result).value
 
 
-def _seen(verb: Verb, found: Found) -> Seen:
-    match found:
+def _seen(action: Verb, lookup_result: Found) -> Seen:
+    match lookup_result:
         case Applied():
-            return Seen("its lookup still finds it", disagrees=verb is Verb.RESOLVE)
+            return Seen("the lookup still finds the effect", disagrees=action is Verb.RESOLVE)
         case Absent():
-            return Seen("its lookup finds nothing of it", disagrees=verb is Verb.CONFIRM)
-        case Unknown(why=why):
-            return Seen(f"its lookup can't tell: {fit(why)}")
+            return Seen("the lookup does not find the effect", disagrees=action is Verb.CONFIRM)
+        case Unknown(why=reason):
+            return Seen(f"the lookup was inconclusive: {fit(reason)}")

@@ -1,4 +1,4 @@
-"""What people are told while something needs them, and the channels by which they are told."""
+"""Alert models, the alert channel protocol and the alert and retry schedule."""
 
 from __future__ import annotations
 
@@ -12,18 +12,27 @@ from pydantic import BaseModel, ConfigDict, Field
 from rescind.protocol._system_workflows import why_undone
 
 MOST = 30
-"""Effects or questions that one alert names; further ones are counted."""
+"""Maximum number of steps or findings listed in an alert. The rest are only counted."""
 
 
 class Severity(StrEnum):
-    """How bad it is: HIGH while something is stuck or in doubt, CRITICAL while an effect stands that has no undo."""
+    """Alert severity: CRITICAL if an irreversible step is still applied, otherwise HIGH."""
 
     HIGH = "high"
     CRITICAL = "critical"
 
 
 class OpenLine(BaseModel):
-    """One effect in an alert: what it is, since when it needs a person, what is known, and what to do."""
+    """An unresolved step in an alert.
+
+    Attributes:
+        step: The step ID.
+        summary: A one-line description of the step.
+        how: Why the step is unresolved, such as "undo failed".
+        since: When the step first needed an operator.
+        known: The last error, or why the outcome is unknown.
+        to_do: The suggested action.
+    """
 
     model_config = ConfigDict(frozen=True)
 
@@ -36,13 +45,13 @@ class OpenLine(BaseModel):
 
 
 class SweepQuestion(BaseModel):
-    """What the sweeper can't decide by itself.
+    """A sweep finding: a problem that the sweeper cannot resolve automatically.
 
     Attributes:
-        key: The same at every look that asks it.
-        what: What happened.
-        world: In what state the world is now.
-        to_do: What a person can do.
+        key: Identifies the finding across sweeps.
+        what: The problem.
+        world: The resulting state of the external systems.
+        to_do: The suggested action.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -54,25 +63,25 @@ class SweepQuestion(BaseModel):
 
     @property
     def text(self) -> str:
-        """All of it in plain words."""
-        return f"{self.what}\n  the world: {self.world}\n  to do: {self.to_do}"
+        """The finding as plain text."""
+        return f"{self.what}\n state: {self.world}\n action: {self.to_do}"
 
 
 class Alert(BaseModel):
-    """What is told of one saga that needs a person, or of what the sweeper asks.
+    """A notification about a saga that needs an operator, or about sweep findings.
 
     Attributes:
-        key: The same at every attempt to tell this alert: of the form of a call's key.
-        number: 1 for the first alert, and so on; 0 is the last word, that nothing is open any more.
-        severity: How bad it is.
-        reference: What the business calls the case; the workflow's id where the saga was not given anything.
-        saga: Workflow id and first run id, joined by '/', as the commands take it; None with questions.
-        error: Why the saga failed, in the provider's own words.
+        key: An idempotency key, the same for every delivery attempt of this alert.
+        number: The sequence number, from 1. The final all-clear has number 0.
+        severity: The alert's severity.
+        reference: The saga's business reference, by default the workflow ID.
+        saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
+        error: The provider's message for the error that failed the saga.
         failed_at: The step that failed.
-        total: How many effects need a person, or how many questions are open.
-        effects: The newest of them.
-        questions: What the sweeper asks, the oldest question first.
-        closed: What became of those that are closed, a line for each.
+        total: The number of unresolved steps or open findings.
+        effects: The newest unresolved steps.
+        questions: The sweep findings, oldest first.
+        closed: One line for each step that has been resolved.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -91,28 +100,28 @@ class Alert(BaseModel):
 
     @property
     def headline(self) -> str:
-        """One line: the case, and that it needs a person or does not any more."""
+        """A one-line summary with the reference and the number of unresolved items."""
         if not self.number:
-            return f"{self.reference}: nothing is open any more"
-        what = "question" if self.questions else "step"
-        counted = f"1 {what}" if self.total == 1 else f"{self.total} {what}s"
-        return f"{self.severity.value.upper()}: {self.reference} needs a person: {counted} open"
+            return f"{self.reference}: all resolved"
+        noun = "finding" if self.questions else "step"
+        count = f"1 {noun}" if self.total == 1 else f"{self.total} {noun}s"
+        return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved"
 
     @property
     def text(self) -> str:
-        """The whole alert in plain words."""
+        """The full alert as plain text."""
         lines = [self.headline + "."]
         if self.error:
-            lines.append(f"Why: {why_undone(self.failed_at, self.error)}")
-        for each in self.effects:
+            lines.append(f"Cause: {why_undone(self.failed_at, self.error)}")
+        for effect in self.effects:
             lines += [
                 "",
-                f"- {each.step} ({each.summary}): {each.how}, since {each.since:%Y-%m-%d %H:%M} UTC",
-                f"  known: {each.known}",
-                f"  to do: {each.to_do}",
+                f"- {effect.step} ({effect.summary}): {effect.how}, since {effect.since:%Y-%m-%d %H:%M} UTC",
+                f"  details: {effect.known}",
+                f"  action: {effect.to_do}",
             ]
-        for question in self.questions:
-            lines += ["", f"- {question.text}"]
+        for finding in self.questions:
+            lines += ["", f"- {finding.text}"]
         if more := self.total - len(self.effects) - len(self.questions):
             lines += ["", f"And {more} more."]
         if self.closed:
@@ -124,20 +133,20 @@ class Alert(BaseModel):
 
 @runtime_checkable
 class AlertChannel(Protocol):
-    """One way to reach people; an application passes its own to the plugin.
+    """A destination for alerts. Implement this protocol and pass instances to the plugin.
 
-    `send` runs in an activity of the application's worker, so it may use any client. When it raises it is tried
-    again for a while; what it does not manage to send is logged, and holds up neither the other channels nor the
-    reconciliation. It may be called twice for one alert, with the same `alert.key`.
+    `send` runs in an activity on the application's worker, so it can use any client. If it raises, it is retried for
+    `Pace.alert_for`. A failed delivery is logged and blocks neither other channels nor the reconciliation. `send` may
+    be called more than once with the same `alert.key`.
     """
 
     @property
     def name(self) -> str:
-        """What the channel is called, one name in the application; it stays the same across deployments."""
+        """The channel's name, unique in the application and stable across deployments."""
         ...
 
     async def send(self, alert: Alert) -> None:
-        """Tell people of it."""
+        """Deliver the alert."""
         ...
 
 
@@ -145,18 +154,18 @@ Wait: TypeAlias = Annotated[timedelta, Field(ge=timedelta(milliseconds=100))]
 
 
 class Pace(BaseModel):
-    """The schedule of a reconciliation; the first alert goes out at once.
+    """The alert and retry schedule of a reconciliation.
 
-    With the defaults people are told at once, after 15 minutes, after another hour and then daily; a failed undo is
-    tried again after 1, 5, 15 and 60 minutes and then every 6 hours, so at most 8 times on the first day and 4 times
-    on each further one.
+    The first alert is sent immediately. By default, reminders follow after 15 minutes, after another hour and then
+    daily. A failed undo is retried after 1, 5, 15 and 60 minutes and then every 6 hours: at most 8 times on the first
+    day and 4 times a day after that.
 
     Attributes:
-        alerts: The waits before the second alert, the third, and so on.
-        alert_every: The wait before each further one.
-        retries: The waits before the first try by itself, the second, and so on.
-        retry_every: The wait before each further one.
-        alert_for: How long a channel that fails is tried for one alert.
+        alerts: The delays before the second alert, the third, and so on.
+        alert_every: The delay between alerts once `alerts` is exhausted.
+        retries: The delays before the first automatic retry, the second, and so on.
+        retry_every: The delay between retries once `retries` is exhausted.
+        alert_for: How long to retry the delivery of one alert on a failing channel.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -173,17 +182,17 @@ class Pace(BaseModel):
     alert_for: Wait = timedelta(minutes=10)
 
     def before_alert(self, number: int) -> timedelta:
-        """The wait after the alert of this number, from 1."""
+        """Return the delay between alert `number` (counted from 1) and the next alert."""
         return self.alerts[number - 1] if number <= len(self.alerts) else self.alert_every
 
     def before_retry(self, number: int) -> timedelta:
-        """The wait before the try of this number, from 1."""
+        """Return the delay before retry `number` (counted from 1)."""
         return self.retries[number - 1] if number <= len(self.retries) else self.retry_every
 
 
 @dataclass(frozen=True)
 class Alerting:
-    """How people are told of what needs them: by which channels, and how often."""
+    """A worker's alert channels and schedule."""
 
     channels: tuple[AlertChannel, ...] = ()
     pace: Pace = field(default_factory=Pace)

@@ -1,4 +1,4 @@
-"""How a reconciliation is opened: by the workflow that could not undo everything, or by a client."""
+"""Starts a reconciliation from a Temporal client."""
 
 from __future__ import annotations
 
@@ -21,42 +21,38 @@ from rescind.protocol._system_workflows import (
 async def ensure_reconciliation(
     client: Client, saga: str, *, reference: str | None = None
 ) -> WorkflowHandle[object, Reconciled]:
-    """Open a saga's reconciliation from a client, or tell the open one to look again.
+    """Start a saga's reconciliation, or signal the running one to reload its unresolved steps.
 
     Args:
-        client: A client of the saga's namespace, with the plugin or with Pydantic's data converter.
-        saga: Workflow id and first run id, joined by '/'.
-        reference: What the business calls the case.
+        client: A client for the saga's namespace, with the plugin or the Pydantic data converter.
+        saga: The saga ID, `<workflow ID>/<first run ID>`.
+        reference: A business reference to show in alerts.
 
     Raises:
-        temporalio.service.RPCError: The server does not answer.
+        temporalio.service.RPCError: The server is unavailable.
     """
-    order = ReconcileOrder(saga=saga, task_queue=await queue_of(client, saga), reference=reference)
+    params = ReconcileOrder(saga=saga, task_queue=await queue_of(client, saga), reference=reference)
     return await client.start_workflow(
         RECONCILE,
-        order,
+        params,
         id=reconciliation_id(saga),
         task_queue=OPERATIONS_QUEUE,
         result_type=Reconciled,
         id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
         start_signal=LOOK_AGAIN,
-        static_summary=summary(order),
+        static_summary=summary(params),
         static_details=details_of_reconciliation(saga),
     )
 
 
 async def queue_of(client: Client, saga: str) -> str | None:
-    """The task queue of the workflow that had the saga; None where Temporal has forgotten it.
-
-    Raises:
-        temporalio.service.RPCError: The server does not answer.
-    """
-    workflow_id, _, run = saga.rpartition("/")
+    """Return the task queue of the saga's workflow, or None if Temporal no longer has the workflow."""
+    workflow_id, _, run_id = saga.rpartition("/")
     try:
-        described = await client.get_workflow_handle(workflow_id, run_id=run).describe()
+        description = await client.get_workflow_handle(workflow_id, run_id=run_id).describe()
     except RPCError as error:
         if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
             return None
         raise
-    return described.task_queue
+    return description.task_queue

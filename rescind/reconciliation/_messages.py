@@ -1,4 +1,4 @@
-"""What travels between a reconciliation, its activities and the people who speak to it."""
+"""Payloads of the reconciliation workflow, and validation of operator actions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rescind.reconciliation._alerts import Pace
 
 
 class Verb(StrEnum):
-    """What a person can say of an effect, by the Update of this name."""
+    """An operator action on an unresolved step. Each value is the name of an Update."""
 
     RETRY = "retry"
     RESOLVE = "resolve"
@@ -31,21 +31,21 @@ class _Case(BaseModel):
 
 
 class OpenStep(_Case):
-    """One effect that needs a person.
+    """A step that needs an operator.
 
     Attributes:
-        step: The step's name and number.
-        seq: Its place in the saga's order.
+        step: The step ID.
+        seq: The step's position in the saga.
         tool: The tool's name.
-        summary: The step in words.
+        summary: A one-line description of the step.
         state: `stuck` or `in_doubt`.
-        how: How it came to need a person.
-        since: When it first did.
-        known: The last error, in the provider's own words, or why nobody can tell.
-        undo_try: Tries to undo it so far, without those that came too late to call anything.
-        tries: Tries that a person's retry may take.
-        reversal: How it is settled and undone; None when the worker does not know the tool.
-        has_lookup: Whether its tool has a lookup.
+        how: Why the step is unresolved.
+        since: When the step first needed an operator.
+        known: The provider's last error, or why the outcome is unknown.
+        undo_try: Undo attempts so far, excluding those that made no call.
+        tries: Attempts allowed for one manual retry.
+        reversal: How to settle and undo the step, or None if the tool is not registered.
+        has_lookup: Whether the tool has a lookup.
     """
 
     step: str
@@ -63,13 +63,13 @@ class OpenStep(_Case):
 
     @property
     def is_irreversible(self) -> bool:
-        """Whether it stands and its tool has no undo."""
-        known = self.reversal is not None and self.reversal.compensate is None
-        return known and self.state is RecordState.STUCK
+        """Whether the step is applied and has no compensation."""
+        has_no_undo = self.reversal is not None and self.reversal.compensate is None
+        return has_no_undo and self.state is RecordState.STUCK
 
     @property
     def goes_on_by_itself(self) -> bool:
-        """Whether it is tried again without a person: failed undos and lookups are, conflicts and refusals are not."""
+        """Whether the step is retried on a schedule. Failed undos and lookups are; conflicts and rejections are not."""
         if self.reversal is None or self.how in (HowOpen.CONFLICT, HowOpen.FINAL):
             return False
         if self.state is RecordState.IN_DOUBT:
@@ -78,28 +78,28 @@ class OpenStep(_Case):
 
     @property
     def can(self) -> tuple[Verb, ...]:
-        """What a person can say of it."""
-        words: tuple[Verb, ...] = (Verb.RESOLVE, Verb.WAIVE)
+        """The actions that an operator can take on the step."""
+        actions: tuple[Verb, ...] = (Verb.RESOLVE, Verb.WAIVE)
         if self.state is RecordState.IN_DOUBT:
-            words = (*((Verb.CONFIRM,) if self.reversal else ()), Verb.ABSENT, *words)
-            return (Verb.RETRY, *words) if self.reversal and self.has_lookup else words
+            actions = (*((Verb.CONFIRM,) if self.reversal else ()), Verb.ABSENT, *actions)
+            return (Verb.RETRY, *actions) if self.reversal and self.has_lookup else actions
         can_retry = self.reversal is not None and self.reversal.compensate is not None
-        return (Verb.RETRY, *words) if can_retry else words
+        return (Verb.RETRY, *actions) if can_retry else actions
 
 
 class WhatIsOpen(_Case):
-    """What is open of one saga, and how the worker that looked wants it handled.
+    """A saga's unresolved steps and the alert settings of the worker that read them.
 
     Attributes:
         state: The saga's state in the ledger.
-        epoch: Its present epoch.
-        error: Why it failed.
-        failed_at: Where.
-        total: How many effects need a person.
-        steps: The newest of them, newest first.
+        epoch: The saga's current epoch.
+        error: Why the saga failed.
+        failed_at: The step that failed.
+        total: The number of unresolved steps.
+        steps: The newest unresolved steps, newest first.
         channels: The names of the worker's alert channels.
-        pace: Its schedule.
-        shown: Whether the namespace has the search attribute by which the Web UI's list shows that a person is needed.
+        pace: The worker's alert and retry schedule.
+        shown: Whether the `RescindState` search attribute is available.
     """
 
     state: SagaState
@@ -114,13 +114,13 @@ class WhatIsOpen(_Case):
 
 
 class Word(BaseModel):
-    """What a person says of one effect; the argument of each Update.
+    """An operator's decision on one step: the argument of every reconciliation Update.
 
     Attributes:
-        step: The step's name and number, `create_bucket#1`.
-        who: Who says it; taken on trust and kept in the journal.
-        note: Why, or what was done; `resolve` and `waive` need one.
-        result: With `confirm`: the tool's result, as JSON; by default what the lookup finds.
+        step: The step ID, such as `create_bucket#1`.
+        who: The operator's name. It is recorded in the journal and not authenticated.
+        note: The reason, or what was done. Required for `resolve` and `waive`.
+        result: For `confirm`, the tool's result as JSON. Defaults to the lookup's result.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -132,13 +132,13 @@ class Word(BaseModel):
 
 
 class Answer(_Case):
-    """What became of an effect by a person's word.
+    """The result of a reconciliation Update.
 
     Attributes:
-        step: The step.
-        state: Its state now.
-        words: The same in words.
-        disagreement: What the lookup says against it, which is in the journal, too.
+        step: The step ID.
+        state: The step's new state.
+        words: A message that describes the outcome.
+        disagreement: The lookup's finding if it contradicts the decision. Also recorded in the journal.
     """
 
     step: str
@@ -148,14 +148,14 @@ class Answer(_Case):
 
 
 class WordOrder(EffectOrder):
-    """Asks the ledger to take a person's word, after the lookup was asked."""
+    """Input of the activity that records an operator's action (`verb`) and decision (`word`)."""
 
     verb: Verb
     word: Word
 
 
 class WordTaken(_Case):
-    """The word is on record; `seen` is what the lookup said, if it was asked."""
+    """The step's state after a decision. `seen` is the lookup's finding, if a lookup ran."""
 
     state: RecordState
     seen: str | None = None
@@ -164,23 +164,26 @@ class WordTaken(_Case):
 
 _TO_DO: Mapping[HowOpen, str] = {
     HowOpen.IN_DOUBT: (
-        "find out at the provider whether it took effect; then say confirm (with its result: it is undone) or absent"
+        "check with the provider whether the step took effect, then run confirm (with its result, to undo it) or "
+        "absent"
     ),
     HowOpen.CONFLICT: (
-        "only a person can tell whether it may be undone: look at what is known; then say retry, or undo it by hand "
-        "and say resolve, or waive"
+        "review the conflict and decide whether the undo is safe, then run retry, or undo the step manually and run "
+        "resolve, or run waive"
     ),
     HowOpen.FINAL: (
-        "another try is of no use as things are: look at the provider; then say retry, or undo it by hand and say "
-        "resolve, or waive"
+        "the error is not retryable: check the provider, then run retry, or undo the step manually and run resolve, "
+        "or run waive"
     ),
     HowOpen.FAILED: (
-        "it is tried again by itself; say retry when the provider is back, or undo it by hand and say resolve, or waive"
+        "the undo is retried automatically; run retry once the provider recovers, or undo the step manually and run "
+        "resolve, or run waive"
     ),
-    HowOpen.UNTRIED: "it can't be undone: make it good by hand and say resolve, or waive",
+    HowOpen.UNTRIED: "the step cannot be undone: correct it manually and run resolve, or run waive",
 }
 
 
+# Alert channels receive these labels as `OpenLine.how` and may compare them.
 _IN_WORDS: Mapping[HowOpen, str] = {
     HowOpen.IN_DOUBT: "in doubt",
     HowOpen.CONFLICT: "conflict",
@@ -193,64 +196,56 @@ _IN_WORDS: Mapping[HowOpen, str] = {
 _NOTED = (Verb.RESOLVE, Verb.WAIVE)
 
 
-def to_do(how: HowOpen) -> str:
-    """What a person can do about an effect that came to need one in this way."""
-    return _TO_DO[how]
+def to_do(cause: HowOpen) -> str:
+    """Return the operator instructions for a step that is unresolved for this cause."""
+    return _TO_DO[cause]
 
 
-def in_words(how: HowOpen) -> str:
-    """How an effect came to need a person, in two words."""
-    return _IN_WORDS[how]
+def in_words(cause: HowOpen) -> str:
+    """Return a short label for why a step is unresolved."""
+    return _IN_WORDS[cause]
 
 
-def not_taken(why: str) -> ApplicationError:
-    """A person's word is not taken; nothing was changed by it."""
-    return ApplicationError(f"{why}. Nothing was changed", type="NotTaken", non_retryable=True)
+def not_taken(reason: str) -> ApplicationError:
+    """Build the failure for a rejected operator action."""
+    return ApplicationError(f"{reason}. Nothing was changed", type="NotTaken", non_retryable=True)
 
 
-def heard(verb: Verb, said: object) -> Word:
-    """A person's word as they sent it, checked.
-
-    Raises:
-        ApplicationError: It is not what the Update takes; the message names every problem.
-    """
-    word = word_of(Word, verb, said, not_taken)
-    if verb in _NOTED and word.note is None:
-        raise not_taken(f"{verb} needs a note: what was done, or why it may stay")
-    if verb is not Verb.CONFIRM and word.result is not None:
-        raise not_taken(f"{verb} takes no result; to give one, say confirm")
-    return word
+def heard(action: Verb, payload: object) -> Word:
+    """Parse an Update argument. Raise an ApplicationError that lists every problem if it is invalid."""
+    decision = word_of(Word, action, payload, not_taken)
+    if action in _NOTED and decision.note is None:
+        raise not_taken(f"{action} needs a note that explains what was done or why the effect can remain")
+    if action is not Verb.CONFIRM and decision.result is not None:
+        raise not_taken(f"{action} takes no result; use confirm to provide one")
+    return decision
 
 
-def fitting(verb: Verb, word: Word, steps: list[OpenStep], closed: Mapping[str, str]) -> OpenStep:
-    """The open effect that is spoken of.
-
-    Raises:
-        ApplicationError: There is none of this name, or the word does not fit its state; the message says what does.
-    """
-    found = next((each for each in steps if each.step == word.step), None)
-    if found is None:
-        if word.step in closed:
-            raise not_taken(f"{word.step} is not open any more: {closed[word.step]}")
-        names = ", ".join(each.step for each in steps) or "nothing"
-        raise not_taken(f"no open step is called {word.step!r}; open: {names}")
-    if verb not in found.can:
+def fitting(action: Verb, decision: Word, steps: list[OpenStep], closed: Mapping[str, str]) -> OpenStep:
+    """Return the step that a decision names. Raise ApplicationError if it is missing or disallows the action."""
+    step = next((candidate for candidate in steps if candidate.step == decision.step), None)
+    if step is None:
+        if decision.step in closed:
+            raise not_taken(f"{decision.step} is already closed: {closed[decision.step]}")
+        names = ", ".join(candidate.step for candidate in steps) or "none"
+        raise not_taken(f"no unresolved step is named {decision.step!r}; unresolved steps: {names}")
+    if action not in step.can:
         raise not_taken(
-            f"{verb} does not fit {word.step}, which is {found.state.value.replace('_', ' ')} ({in_words(found.how)}); "
-            f"possible: {', '.join(found.can)}"
+            f"{action} is not allowed for {decision.step}, which is {step.state.value.replace('_', ' ')} "
+            f"({in_words(step.how)}); allowed actions: {', '.join(step.can)}"
         )
-    return found
+    return step
 
 
-def said(verb: Verb, word: Word, state: RecordState) -> str:
-    """What became of an effect by a person's word."""
-    by = f"by {word.who}{f': {word.note}' if word.note else ''}"
-    match verb:
+def said(action: Verb, decision: Word, state: RecordState) -> str:
+    """Describe the outcome of an operator action."""
+    attribution = f"by {decision.who}{f': {decision.note}' if decision.note else ''}"
+    match action:
         case Verb.RESOLVE:
-            return f"resolved {by}"
+            return f"resolved {attribution}"
         case Verb.WAIVE:
-            return f"left standing {by}"
+            return f"waived {attribution}"
         case Verb.ABSENT:
-            return f"declared absent {by}"
+            return f"declared absent {attribution}"
         case _:
-            return f"{state.value.replace('_', ' ')} after a {verb} {by}"
+            return f"{state.value.replace('_', ' ')} after a {action} {attribution}"

@@ -1,4 +1,4 @@
-"""The search attributes by which open reconciliations are found."""
+"""Registers Rescind's search attributes."""
 
 from __future__ import annotations
 
@@ -25,36 +25,34 @@ NAMES = (SAGA.name, SEVERITY.name, WAITS_FOR.name, STATE.name)
 
 
 _COMFORT = {WAITS_FOR.name, STATE.name}
-"""Without these every saga and every reconciliation goes on; only a search and the Web UI's list know less."""
+"""Sagas and reconciliations run without these. Only searches and the Web UI's workflow list use them."""
 
 
 LONGEST = 255
-"""Bytes of a keyword's value, which some stores refuse to exceed."""
+"""Some visibility stores reject longer keyword values."""
 
 
 _CLOUD = (".tmprl.cloud", ".api.temporal.io")
-"""What is in the addresses of Temporal Cloud."""
 
 
 _LOG = logging.getLogger(__name__)
 
 
 _VISIBLE_WITHIN = 20
-"""Looks, half a second apart, until what was registered can be used."""
 
 
 class SearchAttributesMissing(RescindError):
-    """The namespace has not the search attributes that Rescind needs, and they could not be registered."""
+    """Required search attributes are missing from the namespace and could not be registered."""
 
 
 async def ensure_search_attributes(client: Client) -> None:
-    """Register the search attributes that are missing in the client's namespace; several may do so at once.
+    """Register any missing search attributes in the client's namespace. Safe to call concurrently.
 
-    Where a server does not say which there are, a warning is logged and they are taken to be there.
+    If the server does not allow listing attributes, log a warning and assume that they exist.
 
     Raises:
-        SearchAttributesMissing: They are missing and may not be registered. The message has the command.
-        temporalio.service.RPCError: The server does not answer.
+        SearchAttributesMissing: Registration failed. The message includes the command to run.
+        temporalio.service.RPCError: The server is unavailable.
     """
     try:
         missing = await _missing(client)
@@ -62,8 +60,8 @@ async def ensure_search_attributes(client: Client) -> None:
         if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
             raise
         _LOG.warning(
-            "whether the namespace has the search attributes %s can't be told (%s); where it has not, reconciliations "
-            "wait, and sagas that wait for approval are not found by a search. To make them: %s",
+            "cannot check whether the namespace has the search attributes %s (%s). Without them, reconciliations are "
+            "blocked and searches do not find sagas that await approval. To register them, run: %s",
             ", ".join(NAMES),
             error.message,
             _command(client, list(NAMES)),
@@ -78,19 +76,15 @@ async def ensure_search_attributes(client: Client) -> None:
 
 
 async def missing_attributes(client: Client) -> tuple[list[str], str]:
-    """The search attributes that the client's namespace lacks, and the command that makes them.
-
-    Raises:
-        temporalio.service.RPCError: The server does not say which there are.
-    """
+    """Return the missing search attributes and the command that registers them. Raise RPCError if listing fails."""
     missing = await _missing(client)
     return missing, _command(client, missing)
 
 
 async def _missing(client: Client) -> list[str]:
     request = ListSearchAttributesRequest(namespace=client.namespace)
-    known = await client.operator_service.list_search_attributes(request, retry=True)
-    return [name for name in NAMES if name not in known.custom_attributes]
+    registered = await client.operator_service.list_search_attributes(request, retry=True)
+    return [name for name in NAMES if name not in registered.custom_attributes]
 
 
 async def _register(client: Client, missing: list[str], command: str) -> None:
@@ -103,8 +97,8 @@ async def _register(client: Client, missing: list[str], command: str) -> None:
     except RPCError as error:
         if error.status is not RPCStatusCode.ALREADY_EXISTS and _COMFORT.issuperset(missing):
             _LOG.warning(
-                "the namespace %r has no search attribute %s, so that the Web UI's list does not show which sagas "
-                "wait, are undone or need a person; it could not be registered: %s. To make it: %s",
+                "the namespace %r has no search attribute %s, so the Web UI cannot list which sagas are waiting, "
+                "undone or need an operator. Registration failed: %s. To register manually, run: %s",
                 client.namespace,
                 " and no ".join(missing),
                 error.message,
@@ -113,9 +107,9 @@ async def _register(client: Client, missing: list[str], command: str) -> None:
             return
         if error.status is not RPCStatusCode.ALREADY_EXISTS:
             raise SearchAttributesMissing(
-                f"the namespace {client.namespace!r} has no search attribute {' and no '.join(missing)}, by which open "
-                f"reconciliations are found, and they could not be registered: {error.message}. No worker was started. "
-                f"Have somebody who may do it run: {command}"
+                f"the namespace {client.namespace!r} has no search attribute {' and no '.join(missing)}, which "
+                f"reconciliations require, and registration failed: {error.message}. No worker was started. Ask an "
+                f"administrator to run: {command}"
             ) from error
     for _ in range(_VISIBLE_WITHIN):
         if not set(missing) & set(await _missing(client)):
@@ -125,8 +119,8 @@ async def _register(client: Client, missing: list[str], command: str) -> None:
 
 def _command(client: Client, missing: list[str]) -> str:
     if any(
-        cloud in client.service_client.config.target_host for cloud in _CLOUD
-    ):  # it has no OperatorService
+        domain in client.service_client.config.target_host for domain in _CLOUD
+    ):  # Temporal Cloud has no OperatorService
         attributes = " ".join(f"--search-attribute {name}=Keyword" for name in missing)
         return f"tcld namespace search-attributes add --namespace {client.namespace} {attributes}"
     names = " ".join(f"--name {name} --type Keyword" for name in missing)

@@ -1,4 +1,4 @@
-"""The durable workflow of one saga that needs a person: it looks, alerts, tries again, and takes people's word."""
+"""The reconciliation workflow and its Update, signal and query handlers."""
 
 from __future__ import annotations
 
@@ -12,50 +12,49 @@ from rescind.reconciliation._messages import Answer, Verb, WhatIsOpen, fitting, 
 from rescind.reconciliation._reconciler import Reconciliation
 
 OPEN = "rescind_open"
-"""The query that answers with what is open."""
 
 
 @workflow.defn(name=RECONCILE)
 class Reconcile:
-    """Brings what one unwinding left behind to an end; it outlives the saga, and ends when nothing is open.
+    """Resolves the steps that an unwind left stuck or in doubt. It outlives the saga's workflow.
 
-    It alerts at once and on a schedule, tries failed undos again by itself, and takes an Update for each effect:
-    `retry`, `resolve`, `waive`, `confirm`, `absent`, each with a `Word`. Terminating it changes nothing in the world:
-    what is open stays on record, and the sweeper opens another one.
+    The workflow sends alerts, retries failed undos and accepts the Updates `retry`, `resolve`, `waive`, `confirm` and
+    `absent`, each with a `Word`. Terminating it has no external effect: the steps stay unresolved in the ledger and the
+    sweeper starts a new reconciliation.
     """
 
     @workflow.init
-    def __init__(self, order: ReconcileOrder) -> None:
-        self._order = order
-        self._room = Reconciliation(order)
+    def __init__(self, params: ReconcileOrder) -> None:
+        self._order = params
+        self._room = Reconciliation(params)
         self._woken = False
 
     @workflow.run
-    async def run(self, order: ReconcileOrder) -> Reconciled:
-        """Go on until nothing is open."""
-        room = self._room
+    async def run(self, params: ReconcileOrder) -> Reconciled:
+        """Run until no step is unresolved."""
+        reconciler = self._room
         while True:
             self._woken = False
-            case = await room.look()
-            if not case.steps:
+            status = await reconciler.look()
+            if not status.steps:
                 if self._may_end():
                     break
                 await workflow.wait_condition(lambda: self._woken or workflow.all_handlers_finished())
                 continue
-            room.alert_if_due()
-            if await room.retry_if_due():
+            reconciler.alert_if_due()
+            if await reconciler.retry_if_due():
                 continue
             if self._is_long():
-                await room.hush()
-                workflow.continue_as_new(order.model_copy(update={"progress": room.progress}))
-            await self._sleep(room.until_due())
-        await room.close()
-        return Reconciled(saga=order.saga, closed=room.progress.closed)
+                await reconciler.hush()
+                workflow.continue_as_new(params.model_copy(update={"progress": reconciler.progress}))
+            await self._sleep(reconciler.until_due())
+        await reconciler.close()
+        return Reconciled(saga=params.saga, closed=reconciler.progress.closed)
 
-    async def _sleep(self, seconds: timedelta) -> None:
+    async def _sleep(self, duration: timedelta) -> None:
         try:
             await workflow.wait_condition(
-                lambda: self._woken, timeout=seconds, timeout_summary="until the next alert, or try"
+                lambda: self._woken, timeout=duration, timeout_summary="wait for the next alert or retry"
             )
         except TimeoutError:
             return
@@ -65,72 +64,72 @@ class Reconcile:
 
     def _is_long(self) -> bool:
         info = workflow.info()
-        long = info.is_continue_as_new_suggested() or (
+        is_history_long = info.is_continue_as_new_suggested() or (
             info.get_current_history_length() >= self._order.longest_history
         )
-        return long and workflow.all_handlers_finished() and not self._woken
+        return is_history_long and workflow.all_handlers_finished() and not self._woken
 
     @workflow.signal(name=LOOK_AGAIN)
     def look_again(self) -> None:
-        """Somebody has worked on the saga: read anew what is open."""
+        """Reload the unresolved steps because the saga has changed."""
         self._woken = True
 
     @workflow.query(name=OPEN)
     def what_is_open(self) -> WhatIsOpen | None:
-        """What is open, as of the last look."""
+        """Return the unresolved steps as of the last refresh."""
         return self._room.case
 
     @workflow.update
-    async def retry(self, word: JsonValue) -> Answer:
-        """Try to undo it now; one in doubt is looked up again."""
-        return await self._take(Verb.RETRY, word)
+    async def retry(self, decision: JsonValue) -> Answer:
+        """Retry the undo now. A step in doubt is looked up first."""
+        return await self._take(Verb.RETRY, decision)
 
     @retry.validator
-    def _refuse_retry(self, word: JsonValue) -> None:
-        self._refuse(Verb.RETRY, word)
+    def _refuse_retry(self, decision: JsonValue) -> None:
+        self._refuse(Verb.RETRY, decision)
 
     @workflow.update
-    async def resolve(self, word: JsonValue) -> Answer:
-        """It was undone by hand; the lookup is asked, and what it says against it is recorded and answered."""
-        return await self._take(Verb.RESOLVE, word)
+    async def resolve(self, decision: JsonValue) -> Answer:
+        """Mark the step as undone manually. If the lookup disagrees, that is recorded and returned."""
+        return await self._take(Verb.RESOLVE, decision)
 
     @resolve.validator
-    def _refuse_resolve(self, word: JsonValue) -> None:
-        self._refuse(Verb.RESOLVE, word)
+    def _refuse_resolve(self, decision: JsonValue) -> None:
+        self._refuse(Verb.RESOLVE, decision)
 
     @workflow.update
-    async def waive(self, word: JsonValue) -> Answer:
-        """It may stay; the saga is never called clean."""
-        return await self._take(Verb.WAIVE, word)
+    async def waive(self, decision: JsonValue) -> Answer:
+        """Leave the effect in place. The saga is reported as not fully undone."""
+        return await self._take(Verb.WAIVE, decision)
 
     @waive.validator
-    def _refuse_waive(self, word: JsonValue) -> None:
-        self._refuse(Verb.WAIVE, word)
+    def _refuse_waive(self, decision: JsonValue) -> None:
+        self._refuse(Verb.WAIVE, decision)
 
     @workflow.update
-    async def confirm(self, word: JsonValue) -> Answer:
-        """It took effect, with this result; it is undone."""
-        return await self._take(Verb.CONFIRM, word)
+    async def confirm(self, decision: JsonValue) -> Answer:
+        """Confirm that the step took effect with the given result, and undo it."""
+        return await self._take(Verb.CONFIRM, decision)
 
     @confirm.validator
-    def _refuse_confirm(self, word: JsonValue) -> None:
-        self._refuse(Verb.CONFIRM, word)
+    def _refuse_confirm(self, decision: JsonValue) -> None:
+        self._refuse(Verb.CONFIRM, decision)
 
     @workflow.update
-    async def absent(self, word: JsonValue) -> Answer:
-        """It took no effect."""
-        return await self._take(Verb.ABSENT, word)
+    async def absent(self, decision: JsonValue) -> Answer:
+        """Declare that the step had no effect."""
+        return await self._take(Verb.ABSENT, decision)
 
     @absent.validator
-    def _refuse_absent(self, word: JsonValue) -> None:
-        self._refuse(Verb.ABSENT, word)
+    def _refuse_absent(self, decision: JsonValue) -> None:
+        self._refuse(Verb.ABSENT, decision)
 
-    def _refuse(self, verb: Verb, said: JsonValue) -> None:
-        word, case = heard(verb, said), self._room.case
-        if case is not None:  # before the first look nobody knows what is open; the handler looks
-            fitting(verb, word, case.steps, self._room.progress.closed)
+    def _refuse(self, action: Verb, payload: JsonValue) -> None:
+        decision, status = heard(action, payload), self._room.case
+        if status is not None:  # before the first refresh, only the handler can check this
+            fitting(action, decision, status.steps, self._room.progress.closed)
 
-    async def _take(self, verb: Verb, said: JsonValue) -> Answer:
-        answer = await self._room.take(verb, heard(verb, said))
+    async def _take(self, action: Verb, payload: JsonValue) -> Answer:
+        result = await self._room.take(action, heard(action, payload))
         self._woken = True
-        return answer
+        return result

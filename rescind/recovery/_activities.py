@@ -1,4 +1,4 @@
-"""The activities of the undo after the fact and of the sweeper."""
+"""Activities for undo after completion and for the sweeper."""
 
 from __future__ import annotations
 
@@ -27,35 +27,35 @@ from rescind.worker._search_attributes import is_shown
 _SOON = timedelta(seconds=5)
 
 
-def recovery_activities(toolbox: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
-    """The activities that a worker registers for them."""
+def recovery_activities(runtime: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
+    """Return the recovery activities for a worker to register."""
 
     @activity.defn(name=TAKE_OVER.name)
-    async def take_over(order: UndoSagaOrder) -> TakenSaga:
-        taken = await TakeOver(toolbox, order).run()
-        return taken.model_copy(update={"shown": await is_shown(activity.client())})
+    async def take_over(params: UndoSagaOrder) -> TakenSaga:
+        claim = await TakeOver(runtime, params).run()
+        return claim.model_copy(update={"shown": await is_shown(activity.client())})
 
     @activity.defn(name=LOOK_AT_PAGE.name)
-    async def sweep(order: PageOrder) -> Swept:
+    async def sweep(params: PageOrder) -> Swept:
         client, info = activity.client(), activity.info()
-        swept = await to_its_end(PageLook(toolbox, client, order, alerting).run())
-        if order.quiet:
-            await _delete(client, order.quiet)
-        if not swept.is_quiet or info.workflow_id is None or info.workflow_run_id is None:
-            return swept
-        this = QuietLook(workflow_id=info.workflow_id, run_id=info.workflow_run_id)
-        return swept.model_copy(update={"quiet": this})
+        result = await to_its_end(PageLook(runtime, client, params, alerting).run())
+        if params.quiet:
+            await _delete(client, params.quiet)
+        if not result.is_quiet or info.workflow_id is None or info.workflow_run_id is None:
+            return result
+        current_run = QuietLook(workflow_id=info.workflow_id, run_id=info.workflow_run_id)
+        return result.model_copy(update={"quiet": current_run})
 
     @activity.defn(name=PREVIEW.name)
-    async def preview(order: PreviewOrder) -> Preview:
-        return await Foresight(toolbox, order).run()
+    async def preview(params: PreviewOrder) -> Preview:
+        return await Foresight(runtime, params).run()
 
     return (take_over, sweep, preview)
 
 
-async def _delete(client: Client, look: QuietLook) -> None:
-    """Take a look's workflow out of the list; where the server does not allow it, its retention does that."""
-    execution = WorkflowExecution(workflow_id=look.workflow_id, run_id=look.run_id)
+async def _delete(client: Client, sweep_run: QuietLook) -> None:
+    """Delete a sweep's workflow execution. If the server disallows that, retention removes it later."""
+    execution = WorkflowExecution(workflow_id=sweep_run.workflow_id, run_id=sweep_run.run_id)
     request = DeleteWorkflowExecutionRequest(namespace=client.namespace, workflow_execution=execution)
     with suppress(RPCError):
         await client.workflow_service.delete_workflow_execution(request, timeout=_SOON)

@@ -1,4 +1,4 @@
-"""What a workflow's history tells of its saga's steps, where neither a worker nor the ledger can be asked."""
+"""Rebuilds a saga's steps from workflow history, for when neither a worker nor the ledger is available."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ from rescind.protocol._saga_activities import GIVE_UP
 from rescind.protocol._states import GONE, RecordState
 
 _QUICK = (QUICK + SLACK).total_seconds()
-"""What an attempt of a quick step may take at most."""
 
 
 _LOCAL_ACTIVITY = "core_local_activity"
@@ -33,13 +32,7 @@ M = TypeVar("M", bound=BaseModel)
 
 @dataclass(slots=True)
 class ToldStep:
-    """A step that a workflow has called for.
-
-    Attributes:
-        order: What was called for.
-        start_to_close: The seconds that an attempt may take.
-        report: What became of it, as far as the history tells.
-    """
+    """A step found in a history: its activity input, its timeout in seconds and its last known state."""
 
     order: EffectOrder
     start_to_close: float
@@ -47,19 +40,19 @@ class ToldStep:
 
 
 async def steps_in_history(handle: WorkflowHandle[Any, Any], converter: DataConverter) -> list[ToldStep]:
-    """The steps of one run, those of its child sagas that it has undone included, in the order of their start.
+    """Return the steps of one run in start order, including child saga steps that the run undid.
 
     Raises:
-        temporalio.service.RPCError: The server does not answer.
+        temporalio.service.RPCError: The server is unavailable.
     """
-    story = _Story(converter)
+    parser = _Story(converter)
     async for event in handle.fetch_history_events():
-        await story.hear(event)
-    return list(story.steps.values())
+        await parser.hear(event)
+    return list(parser.steps.values())
 
 
 class _Story:
-    """What the events have told so far; an activity's order says of which step it is, and what is asked."""
+    """Folds history events into step states. An activity's input identifies the step and the operation."""
 
     def __init__(self, converter: DataConverter) -> None:
         self.steps: dict[str, ToldStep] = {}
@@ -71,14 +64,14 @@ class _Story:
             case "activity_task_scheduled_event_attributes":
                 await self._scheduled(event)
             case "activity_task_completed_event_attributes":
-                done = event.activity_task_completed_event_attributes
-                await self._completed(done.scheduled_event_id, done.result.payloads)
+                completed = event.activity_task_completed_event_attributes
+                await self._completed(completed.scheduled_event_id, completed.result.payloads)
             case "activity_task_failed_event_attributes":
-                lost = event.activity_task_failed_event_attributes
-                await self._failed(lost.scheduled_event_id, lost.failure)
+                failed = event.activity_task_failed_event_attributes
+                await self._failed(failed.scheduled_event_id, failed.failure)
             case "activity_task_timed_out_event_attributes":
-                late = event.activity_task_timed_out_event_attributes
-                await self._failed(late.scheduled_event_id, late.failure)
+                timed_out = event.activity_task_timed_out_event_attributes
+                await self._failed(timed_out.scheduled_event_id, timed_out.failure)
             case "marker_recorded_event_attributes":
                 await self._marked(event)
             case _:
@@ -86,106 +79,119 @@ class _Story:
 
     async def _scheduled(self, event: HistoryEvent) -> None:
         scheduled = event.activity_task_scheduled_event_attributes
-        order = await self._order(scheduled.input.payloads)
-        if order is None or not order.seq:  # a read-only step has no place in the order, and no record
+        params = await self._order(scheduled.input.payloads)
+        if params is None or not params.seq:  # read-only steps have no position and no record
             return
-        self._orders[event.event_id] = (scheduled.activity_type.name, order)
-        is_first = type(order) is EffectOrder and order.step not in self.steps  # a quick step is settled
-        if isinstance(order, ForwardOrder) or is_first:
+        self._orders[event.event_id] = (scheduled.activity_type.name, params)
+        is_first = type(params) is EffectOrder and params.step not in self.steps  # settling a quick step
+        if isinstance(params, ForwardOrder) or is_first:
             seconds = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
-            await self._begun(event, order, RecordState.INTENDED, seconds)
-        elif isinstance(order, UndoOrder):
-            self._turn(order, RecordState.UNDOING)
+            await self._begun(event, params, RecordState.INTENDED, seconds)
+        elif isinstance(params, UndoOrder):
+            self._turn(params, RecordState.UNDOING)
 
     async def _begun(
-        self, event: HistoryEvent, order: EffectOrder, state: RecordState, seconds: float, **known: Any
+        self, event: HistoryEvent, params: EffectOrder, state: RecordState, seconds: float, **fields: Any
     ) -> None:
-        """Take in a step by the first event about it."""
-        summary = await self._plain(event.user_metadata.summary) or order.tool
-        report = StepReport(step=order.step, tool=order.tool, summary=summary, state=state, **known)
-        self.steps[order.step] = ToldStep(order, seconds, report)
+        summary = await self._plain(event.user_metadata.summary) or params.tool
+        report = StepReport(step=params.step, tool=params.tool, summary=summary, state=state, **fields)
+        self.steps[params.step] = ToldStep(params, seconds, report)
 
     async def _marked(self, event: HistoryEvent) -> None:
-        """Hear of a quick step, or of its undo: the marker of its local activity has its id and what it came to."""
+        """Process the local activity marker of a quick step or of its undo."""
         marker = event.marker_recorded_event_attributes
-        if marker.marker_name != _LOCAL_ACTIVITY:  # a patch, or another SDK's
+        if marker.marker_name != _LOCAL_ACTIVITY:  # a patch marker, or one from another SDK
             return
         result = marker.details["result"].payloads if "result" in marker.details else ()
-        answer = await self._read(result, StepAnswer)
-        if answer and answer.order:
-            await self._begun(event, answer.order, answer.state, _QUICK, **_known(answer))
-        elif "data" in marker.details and not answer:
-            done = json.loads(marker.details["data"].payloads[0].data)
+        step_result = await self._read(result, StepAnswer)
+        if step_result and step_result.order:
+            await self._begun(event, step_result.order, step_result.state, _QUICK, **_known(step_result))
+        elif "data" in marker.details and not step_result:
+            marker_data = json.loads(marker.details["data"].payloads[0].data)
             restoration = await self._read(result, Restoration)
-            left = await self._read(marker.failure.application_failure_info.details.payloads, FailedAttempt)
-            if undone := self.steps.get(done["activity_id"].rpartition("/undo")[0]):
+            failed_attempt = await self._read(
+                marker.failure.application_failure_info.details.payloads, FailedAttempt
+            )
+            if undone := self.steps.get(marker_data["activity_id"].rpartition("/undo")[0]):
                 if restoration:
                     self._turn(undone.order, RecordState.UNDONE, restoration=restoration)
-            elif left and left.state in GONE:
-                order = EffectOrder(
-                    saga="", epoch=0, step=done["activity_id"], seq=(), tool=done["activity_type"]
+            elif failed_attempt and failed_attempt.state in GONE:
+                params = EffectOrder(
+                    saga="",
+                    epoch=0,
+                    step=marker_data["activity_id"],
+                    seq=(),
+                    tool=marker_data["activity_type"],
                 )
-                await self._begun(event, order, RecordState.ABSENT, _QUICK, error=first_words(marker.failure))
+                await self._begun(
+                    event, params, RecordState.ABSENT, _QUICK, error=first_words(marker.failure)
+                )
 
     async def _completed(self, scheduled: int, result: Sequence[Payload]) -> None:
-        activity, order = self._orders.get(scheduled, ("", None))
-        if order is None:
+        activity, params = self._orders.get(scheduled, ("", None))
+        if params is None:
             return
         if activity == GIVE_UP.name:
-            self._turn(order, RecordState.STUCK)
-        elif isinstance(order, UndoOrder):
-            self._turn(order, RecordState.UNDONE, restoration=await self._read(result, Restoration))
-        elif answer := await self._read(result, StepAnswer):
-            self._turn(order, answer.state, **_known(answer))
+            self._turn(params, RecordState.STUCK)
+        elif isinstance(params, UndoOrder):
+            self._turn(params, RecordState.UNDONE, restoration=await self._read(result, Restoration))
+        elif step_result := await self._read(result, StepAnswer):
+            self._turn(params, step_result.state, **_known(step_result))
 
     async def _failed(self, scheduled: int, failure: Failure) -> None:
-        _, order = self._orders.get(scheduled, ("", None))
-        if order is None:
+        _, params = self._orders.get(scheduled, ("", None))
+        if params is None:
             return
-        if not isinstance(order, ForwardOrder):
-            state = RecordState.STUCK if isinstance(order, UndoOrder) else RecordState.IN_DOUBT
+        if not isinstance(params, ForwardOrder):
+            state = RecordState.STUCK if isinstance(params, UndoOrder) else RecordState.IN_DOUBT
         else:
-            left = await self._read(failure.application_failure_info.details.payloads, FailedAttempt)
-            proven_empty = left is not None and left.state in GONE
-            state = RecordState.ABSENT if proven_empty else RecordState.INTENDED
-        self._turn(order, state, error=first_words(failure))
+            failed_attempt = await self._read(
+                failure.application_failure_info.details.payloads, FailedAttempt
+            )
+            had_no_effect = failed_attempt is not None and failed_attempt.state in GONE
+            state = RecordState.ABSENT if had_no_effect else RecordState.INTENDED
+        self._turn(params, state, error=first_words(failure))
 
-    def _turn(self, order: EffectOrder, state: RecordState, **known: Any) -> None:
-        if told := self.steps.get(order.step):
-            told.report = told.report.model_copy(update={"state": state, **known})
+    def _turn(self, params: EffectOrder, state: RecordState, **fields: Any) -> None:
+        if step := self.steps.get(params.step):
+            step.report = step.report.model_copy(update={"state": state, **fields})
 
     async def _order(self, payloads: Sequence[Payload]) -> EffectOrder | None:
-        """The order that an activity was given; each kind has a field that the others have not."""
-        plain = await self._decoded(payloads, dict[str, JsonValue]) if len(payloads) == 1 else None
-        if not plain:
+        """Decode an activity input, recognizing its type by a field that only that type has."""
+        payload = await self._decoded(payloads, dict[str, JsonValue]) if len(payloads) == 1 else None
+        if not payload:
             return None
-        kind = ForwardOrder if "request" in plain else UndoOrder if "whole" in plain else EffectOrder
+        model = ForwardOrder if "request" in payload else UndoOrder if "whole" in payload else EffectOrder
         try:
-            return kind.model_validate(plain)
+            return model.model_validate(payload)
         except ValidationError:
             return None
 
-    async def _read(self, payloads: Sequence[Payload], kind: type[M]) -> M | None:
-        """The one payload as this model; None where it is another's, or its codec is not ours."""
-        return await self._decoded(payloads, kind) if len(payloads) == 1 else None
+    async def _read(self, payloads: Sequence[Payload], model: type[M]) -> M | None:
+        """Decode a single payload, or return None if it has another type or an unknown codec."""
+        return await self._decoded(payloads, model) if len(payloads) == 1 else None
 
     async def _plain(self, payload: Payload) -> str | None:
         text: JsonValue = await self._decoded([payload], str)
         return text if isinstance(text, str) else None
 
-    async def _decoded(self, payloads: Sequence[Payload], kind: type[Any]) -> Any:
+    async def _decoded(self, payloads: Sequence[Payload], model: type[Any]) -> Any:
         try:
-            return (await self._converter.decode(payloads, [kind]))[0]
-        except Exception:  # noqa: BLE001  (another application's codec raises what it likes)
+            return (await self._converter.decode(payloads, [model]))[0]
+        except Exception:  # noqa: BLE001  (a custom codec may raise anything)
             return None
 
 
-def _known(answer: StepAnswer) -> dict[str, Any]:
-    return {"result": answer.result, "changed": answer.changed, "recovered_by_lookup": answer.recovered}
+def _known(step_result: StepAnswer) -> dict[str, Any]:
+    return {
+        "result": step_result.result,
+        "changed": step_result.changed,
+        "recovered_by_lookup": step_result.recovered,
+    }
 
 
 def first_words(failure: Failure) -> str:
-    """The words of the first failure in a chain of causes: mostly the provider's own."""
+    """Return the message of the root cause, which is usually the provider's."""
     while failure.HasField("cause"):
         failure = failure.cause
     return failure.message

@@ -1,4 +1,4 @@
-"""Brings a ledger that was restored from an older backup back in step with Temporal, before effects start again."""
+"""Resynchronizes a ledger with Temporal after a restore from an older backup."""
 
 from __future__ import annotations
 
@@ -13,63 +13,59 @@ from rescind.recovery._history import ToldStep, steps_in_history
 from rescind.worker._workflow_status import OwnerState, owner_of
 
 _CLOCKS = timedelta(minutes=10)
-"""By so much the clocks of Temporal and of the ledger differ at most."""
+"""Assumed upper bound on the skew between Temporal's clock and the ledger's."""
 
 
-_WHY = "the ledger was restored from an older backup; it may have been called in the time that was lost"
+_WHY = "the ledger was restored from an older backup; this step may have run after the backup was taken"
 
 
 async def mistrust_what_was_lost(client: Client, ledger: Ledger, namespace_id: str) -> dict[str, RecordState]:
-    """Mistrust what a restored ledger says of the steps that workflows have called for, where it knows no end of them.
+    """Mark the steps whose attempts may be missing from a restored ledger. Safe to run repeatedly.
 
-    Those are the steps of which it has no record, and those that it believes to be never called or proven empty: their
-    attempts, and what became of them, were lost with the newer ledger. Looked at are the workflows that run, and those
-    that closed since the ledger's newest saga began; what a completed one did is wanted and is left alone. Where a
-    history shows that a step is proven to have done nothing, or was undone, the ledger is believed.
-
-    It can be run again.
+    A step is marked if a workflow scheduled it and the ledger has no record, no outcome, or only attempts without
+    effect. The scan covers running workflows and those that closed after the ledger's newest saga started. It skips
+    completed workflows, whose effects are wanted, and steps that the history shows as undone or without effect.
 
     Args:
-        client: A client of the namespace, with the application's data converter.
+        client: A client for the namespace, with the application's data converter.
         ledger: The restored ledger.
-        namespace_id: The namespace's id.
+        namespace_id: The namespace ID.
 
     Returns:
-        The keys with their states: `in_doubt`, for a person, or `intended`, to be settled like a call whose reply was
-        lost.
+        The new state by effect key: `in_doubt` needs an operator, and `intended` is settled like a lost response.
 
     Raises:
-        temporalio.service.RPCError: The server does not answer; what was mistrusted until then stays so.
-        rescind.ledger.LedgerError: The ledger does not; the same holds.
+        temporalio.service.RPCError: The server is unavailable. Steps marked so far stay marked.
+        rescind.ledger.LedgerError: The ledger is unavailable. Steps marked so far stay marked.
     """
-    mistrusted: dict[str, RecordState] = {}
-    async for called in _called(client, await _last_known(ledger, namespace_id)):
-        order = called.order
-        at = EffectAddress(f"{namespace_id}/{order.saga}", order.epoch, order.key, order.seq)
-        state = await ledger.mistrust(at, late=called.start_to_close, why=_WHY)
+    marked: dict[str, RecordState] = {}
+    async for history_step in _called(client, await _last_known(ledger, namespace_id)):
+        step_ref = history_step.order
+        address = EffectAddress(f"{namespace_id}/{step_ref.saga}", step_ref.epoch, step_ref.key, step_ref.seq)
+        state = await ledger.mistrust(address, late=history_step.start_to_close, why=_WHY)
         if state is not None:
-            mistrusted[order.key] = state
-    return mistrusted
+            marked[step_ref.key] = state
+    return marked
 
 
 async def _last_known(ledger: Ledger, namespace_id: str) -> datetime:
-    """A time before which nothing can be missing in the ledger, by Temporal's clock."""
+    """Return a time, by Temporal's clock, up to which the ledger is complete."""
     newest = await ledger.sagas(f"{namespace_id}/", limit=1)
     return newest[0].started - _CLOCKS if newest else datetime.fromtimestamp(0, UTC)
 
 
 async def _called(client: Client, since: datetime) -> AsyncIterator[ToldStep]:
-    time = since.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    query = f"ExecutionStatus = 'Running' or (ExecutionStatus != 'Completed' and CloseTime >= '{time}')"
+    timestamp = since.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    query = f"ExecutionStatus = 'Running' or (ExecutionStatus != 'Completed' and CloseTime >= '{timestamp}')"
     async for run in client.list_workflows(query):
         handle = client.get_workflow_handle(run.id, run_id=run.run_id)
-        told = await steps_in_history(handle, client.data_converter)
+        history_steps = await steps_in_history(handle, client.data_converter)
         steps = [
-            step for step in told if step.report.state not in GONE
-        ]  # of one saga, as a workflow has no other
+            step for step in history_steps if step.report.state not in GONE
+        ]  # all from the workflow's single saga
         running = run.status is WorkflowExecutionStatus.RUNNING
         if running or (
             steps and (await owner_of(client, steps[0].order.saga)).fate is not OwnerState.COMPLETED
         ):
-            for called in steps:
-                yield called
+            for history_step in steps:
+                yield history_step

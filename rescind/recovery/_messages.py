@@ -1,4 +1,4 @@
-"""What travels between the workflows that take sagas over, and their activities."""
+"""Payloads shared by the recovery workflows and their activities."""
 
 from __future__ import annotations
 
@@ -12,16 +12,18 @@ from rescind.protocol._step_record import Counts, Record
 from rescind.protocol._system_workflows import UndoSagaOrder
 
 UNDO_REFUSED = "UndoRefused"
-"""The type of a failure that says: this is not undone, and nothing was touched."""
+"""The failure type of an undo that was rejected before it changed anything."""
 
 
 SHOWN = 1500
-"""Steps in a preview at most: some 500 kB, which Temporal carries."""
+"""About 500 kB, which is within Temporal's payload limit."""
 
 
-def undo_refused(why: str) -> ApplicationError:
-    """An undo that was not begun."""
-    return ApplicationError(f"not undone: {why}. Nothing was touched", type=UNDO_REFUSED, non_retryable=True)
+def undo_refused(reason: str) -> ApplicationError:
+    """Build the failure for an undo that was rejected before it started."""
+    return ApplicationError(
+        f"not undone: {reason}. Nothing was changed", type=UNDO_REFUSED, non_retryable=True
+    )
 
 
 class _Order(BaseModel):
@@ -29,18 +31,18 @@ class _Order(BaseModel):
 
 
 class TakenSaga(_Order):
-    """A saga that was taken over, or what has to be agreed to before.
+    """A claimed saga, or the steps that need approval before it can be claimed.
 
     Attributes:
-        epoch: The claim's; None where nothing was claimed, since nothing of the saga stands, or nobody has agreed yet.
-        records: Those of the saga's records that are to be taken back by this run, and those that a report lists.
-        beyond: How many others there are.
-        take_back: The steps that are to be taken back by this run.
-        more: Whether there are further ones, for the next run.
-        critical: The steps that a second person has to agree to, in words; nothing was claimed then.
+        epoch: The claim's epoch, or None if nothing is outstanding or approval is pending.
+        records: The records that this run undoes or that the report lists.
+        beyond: Counts of the remaining records.
+        take_back: The IDs of the steps that this run undoes.
+        more: Whether steps remain for the next run.
+        critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
         seen: The saga's epoch before the claim.
-        beside: What has run in the saga's block and has no undo, so far as its workflow can still be asked.
-        shown: Whether the namespace has the search attribute by which the Web UI's list shows what becomes of it.
+        beside: Untracked calls in the saga's block, if its workflow can still be queried.
+        shown: Whether the `RescindState` search attribute is available.
     """
 
     epoch: int | None

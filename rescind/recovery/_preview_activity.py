@@ -1,4 +1,4 @@
-"""The activity that foresees an undo: windows, what can't be undone, and what the lookups find."""
+"""The activity that previews an undo: undo windows, irreversible steps and lookup results."""
 
 from __future__ import annotations
 
@@ -30,45 +30,46 @@ from rescind.worker._runtime import Toolbox, deadline
 from rescind.worker._workflow_status import OwnerState, owner_of
 
 _ASKED = 100
-"""Lookups asked at most, of the newest steps; the others are shown without."""
+"""Only the newest steps are looked up. The rest are listed without a lookup result."""
 
 
 _AT_ONCE = 5
 
 
 _PATIENCE = timedelta(seconds=10)
-"""For one lookup at most; what does not answer by then is shown as such."""
 
 
 class Foresight:
-    """One look at what an undo would do."""
+    """Computes the dry run of an undo."""
 
-    def __init__(self, toolbox: Toolbox, order: PreviewOrder) -> None:
-        self.toolbox, self.order = toolbox, order
+    def __init__(self, runtime: Toolbox, params: PreviewOrder) -> None:
+        self.toolbox, self.order = runtime, params
         self._at_once = asyncio.Semaphore(_AT_ONCE)
 
     async def run(self) -> Preview:
-        """Foresee it; nothing is written."""
+        """Return the preview without writing anything."""
         saga = await self.toolbox.ledger.outline(self.toolbox.saga(self.order.saga))
         if saga is None:
             raise ApplicationError(
                 f"the ledger has no saga {self.order.saga}", type="NoSuchSaga", non_retryable=True
             )
-        asked_for = self._asked_for(saga)
-        todo = [effect for effect in asked_for if effect.state in STANDING and not effect.no_op]
-        if not todo:
+        requested = self._asked_for(saga)
+        outstanding = [effect for effect in requested if effect.state in STANDING and not effect.no_op]
+        if not outstanding:
             return await self._already(saga)
-        refused = await self._refused(saga, todo)
+        rejection = await self._refused(saga, outstanding)
         steps = await asyncio.gather(
             *(
-                self._step(saga, effect, ask=number < _ASKED and refused is None)
-                for number, effect in enumerate(reversed(todo[-SHOWN:]))
+                self._step(saga, effect, ask=number < _ASKED and rejection is None)
+                for number, effect in enumerate(reversed(outstanding[-SHOWN:]))
             )
         )
         others = [
-            self._name(effect) for effect in saga.effects if effect.state in STANDING and effect not in todo
+            self._name(effect)
+            for effect in saga.effects
+            if effect.state in STANDING and effect not in outstanding
         ]
-        return Preview(state=saga.state, refused=refused, steps=steps, untouched=others[-SHOWN:])
+        return Preview(state=saga.state, refused=rejection, steps=steps, untouched=others[-SHOWN:])
 
     def _asked_for(self, saga: SagaOutline) -> Sequence[EffectOutline]:
         if self.order.step is None:
@@ -89,18 +90,18 @@ class Foresight:
         assert view is not None  # noqa: S101  (a saga's row is never removed)
         return Preview(state=saga.state, already=report_of(view))
 
-    async def _refused(self, saga: SagaOutline, todo: Sequence[EffectOutline]) -> str | None:
-        if late := over(self.toolbox.catalogue, saga, todo):
-            return f"the time to undo it is over: {'; '.join(late)}"
+    async def _refused(self, saga: SagaOutline, outstanding: Sequence[EffectOutline]) -> str | None:
+        if expired := over(self.toolbox.catalogue, saga, outstanding):
+            return f"the undo window has expired: {'; '.join(expired)}"
         if not saga.epoch:
             owner = await owner_of(activity.client(), self.order.saga)
             if owner.fate is OwnerState.RUNNING:
-                return "its workflow is running; cancel that, and it undoes its steps itself"
+                return "the workflow is running; cancel it to undo its steps"
             completed = saga.state is SagaState.SEALED and owner.fate is OwnerState.COMPLETED
         else:
             completed = False
         if self.order.step is not None and saga.state is not SagaState.COMMITTED and not completed:
-            return f"only a committed saga can be undone in part, and it is {saga.state.value}"
+            return f"only a committed saga can be partially undone, and this one is {saga.state.value}"
         return None
 
     async def _step(self, saga: SagaOutline, effect: EffectOutline, *, ask: bool) -> UndoPreview:
@@ -119,29 +120,29 @@ class Foresight:
         if tool is None or tool.lookup is None or effect.request is None or not ask:
             return preview
         async with self._at_once:
-            found, conflict = await self._found(effect, tool)
-        return preview.model_copy(update={"found": found, "conflict": conflict})
+            finding, conflict = await self._found(effect, tool)
+        return preview.model_copy(update={"found": finding, "conflict": conflict})
 
     async def _found(self, effect: EffectOutline, tool: AnyTool) -> tuple[str, bool]:
-        """What the lookup says, and whether the undo has to expect a conflict."""
+        """Return a description of the lookup's result and whether the undo should expect a conflict."""
         limit = min(tool.undo_timeout, _PATIENCE)
         attempt = Attempt(effect.before, refuse_to_store, deadline(limit), asyncio.get_running_loop())
         try:
             call = call_of(tool, effect.key, effect.request)
             async with asyncio.timeout(limit.total_seconds()):
-                answer = await self.toolbox.look_up(tool, call, attempt, limit=limit)
-        except Exception as error:  # noqa: BLE001  (whatever a lookup raises is no answer, and is shown)
-            return f"its lookup did not answer: {type(error).__name__}: {words_of(error)}"[:300], False
-        match answer:
+                lookup_result = await self.toolbox.look_up(tool, call, attempt, limit=limit)
+        except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)
+            return f"the lookup failed: {type(error).__name__}: {words_of(error)}"[:300], False
+        match lookup_result:
             case Absent():
-                return "nothing of it is found any more, or it is somebody else's by now", False
-            case Unknown(why=why):
-                return f"its lookup can't tell: {fit(why)}"[:300], False
+                return "no longer exists, or now has another owner", False
+            case Unknown(why=reason):
+                return f"the lookup was inconclusive: {fit(reason)}"[:300], False
             case Applied(result=result):
                 changed = _differences(effect.result, written(tool, result).value)
                 if changed and effect.state is RecordState.APPLIED:
-                    return f"it is there, and was changed since: {', '.join(changed)}", True
-                return "it is there", False
+                    return f"exists, but was changed since: {', '.join(changed)}", True
+                return "exists", False
 
     def _name(self, effect: EffectOutline) -> str:
         return effect.key.removeprefix(key_of(self.order.saga, ""))
@@ -153,20 +154,20 @@ def _stays(effect: EffectOutline, tool: AnyTool) -> bool:
 
 def _left(effect: EffectOutline, tool: AnyTool | None) -> str | None:
     if tool is None:
-        return f"the worker knows no tool {effect.tool!r}; a person has to undo it"
+        return f"the tool {effect.tool!r} is not registered on the worker; an operator must undo the step"
     if tool.compensate is None:
-        return "it is a point of no return and stays"
+        return "the step is irreversible"
     if tool.stands(effect.request):
-        return "it stays, as its request says"
+        return "the request specifies that the effect is kept"
     if effect.state is RecordState.IN_DOUBT:
-        return f"nobody can tell whether it took effect: {effect.error or 'no reason known'}; a person has to decide"
+        return f"outcome unknown: {effect.error or 'no reason recorded'}; an operator must decide"
     if effect.version > tool.version:
         return f"it was written by version {effect.version} of the tool, and the worker has {tool.version}"
     return None
 
 
 def _differences(before: JsonValue, now: JsonValue) -> list[str]:
-    """The fields of a result that are not as they were, apart from whether the call changed anything."""
+    """Return the names of the result fields that differ, ignoring `changed`."""
     if not isinstance(before, dict) or not isinstance(now, dict):
         return []
     return [name for name in before if name != "changed" and name in now and before[name] != now[name]]
@@ -176,45 +177,41 @@ _SHORTEST = 3
 
 
 _SMALLEST = 1000
-"""Shorter strings and smaller numbers are too common to point at anything."""
+"""Shorter strings and smaller numbers are too common to identify a resource."""
 
 
 class ForeseenStep(Protocol):
-    """What is known of a step."""
+    """The data of a step that is needed to detect dependencies."""
 
     @property
     def key(self) -> str:
-        """Its key."""
+        """The effect key."""
         ...
 
     @property
     def request(self) -> JsonValue:
-        """What was asked for."""
+        """The tool's request."""
         ...
 
     @property
     def result(self) -> JsonValue:
-        """What came of it."""
+        """The tool's result."""
         ...
 
 
 def with_dependents(steps: Sequence[ForeseenStep], key: str) -> list[str]:
-    """The keys of a step and of the later ones that used its result, and theirs, in the saga's order.
+    """Return `key` and the keys of all later steps that depend on its result, transitively and in saga order.
 
-    A step used another's result when a value that came up with that result, and not before it in the saga, occurs in
-    its request: a string of at least three characters, whole or between other characters than letters, digits,
-    '_' and '-'; or a number of at least 1,000. That may find a step too many, where two only have a name in common,
-    and does not see what the workflow's code made of a result; so it is shown before anything is undone.
-
-    Args:
-        steps: The saga's steps, in its order.
-        key: The key of the one that is to be undone.
+    A step depends on a result if its request contains a value that first appeared in that result: a number of at least
+    1,000, or a string of at least three characters that is not adjacent to a letter, digit, '_' or '-'. This heuristic
+    can match unrelated steps that share a name and misses values that workflow code transformed, so the selection is
+    shown before anything is undone.
     """
     chosen = {key}
-    for place, step in enumerate(steps):
+    for index, step in enumerate(steps):
         if step.key in chosen:
-            values = _told_by(step) - _known_before(steps[:place])
-            chosen |= {later.key for later in steps[place + 1 :] if values and _names(later.request, values)}
+            values = _told_by(step) - _known_before(steps[:index])
+            chosen |= {later.key for later in steps[index + 1 :] if values and _names(later.request, values)}
     return [step.key for step in steps if step.key in chosen]
 
 
@@ -223,11 +220,11 @@ def _told_by(step: ForeseenStep) -> set[str]:
 
 
 def _known_before(steps: Iterable[ForeseenStep]) -> set[str]:
-    return {value for step in steps for part in (step.request, step.result) for value in _telling(part)}
+    return {value for step in steps for payload in (step.request, step.result) for value in _telling(payload)}
 
 
 def _telling(value: JsonValue) -> Iterator[str]:
-    """The values in it that can point at something, as text."""
+    """Yield, as text, the values that are distinctive enough to identify a resource."""
     for leaf in _leaves(value):
         if isinstance(leaf, str) and len(leaf) >= _SHORTEST:
             yield leaf
@@ -237,16 +234,16 @@ def _telling(value: JsonValue) -> Iterator[str]:
 
 def _names(request: JsonValue, values: set[str]) -> bool:
     alternatives = "|".join(re.escape(value) for value in sorted(values, key=len, reverse=True))
-    named = re.compile(rf"(?<![\w-])(?:{alternatives})(?![\w-])")
-    return any(named.search(str(leaf)) for leaf in _leaves(request) if not isinstance(leaf, bool))
+    pattern = re.compile(rf"(?<![\w-])(?:{alternatives})(?![\w-])")
+    return any(pattern.search(str(leaf)) for leaf in _leaves(request) if not isinstance(leaf, bool))
 
 
 def _leaves(value: JsonValue) -> Iterator[str | int | float | bool]:
     if isinstance(value, dict):
-        for each in value.values():
-            yield from _leaves(each)
+        for item in value.values():
+            yield from _leaves(item)
     elif isinstance(value, list):
-        for each in value:
-            yield from _leaves(each)
+        for item in value:
+            yield from _leaves(item)
     elif value is not None:
         yield value

@@ -1,4 +1,4 @@
-"""What an undo would do, without doing it: the workflow that a person asks first."""
+"""The workflow that previews an undo without changing anything."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LONGEST = timedelta(minutes=2)
 
 
 class PreviewOrder(BaseModel):
-    """Asks what the undo of a saga would do, or of a step of it with those that used its result."""
+    """Selects what to preview: a whole saga, or one step and the steps that depend on it."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -34,17 +34,17 @@ class UndoPreview(BaseModel):
     """One step that would be undone.
 
     Attributes:
-        step: The step's name and number.
+        step: The step ID.
         tool: The tool's name.
-        summary: The step in words.
-        state: Its state now.
-        risk: The tool's risk; None where nobody knows the tool.
-        undo: What its undo does, in the tool's own words.
-        window_left: Seconds in which it can still be undone; None is for ever.
-        found: What its lookup says now; None where it was not asked.
-        conflict: Whether the lookup finds the world changed since.
-        left: Why it would be left standing; None where it would not.
-        stays: Whether that is known beforehand and for good: the tool has no undo for it.
+        summary: A one-line description of the step.
+        state: The step's current state.
+        risk: The tool's risk, or None if the tool is not registered.
+        undo: The tool's description, if the step can be undone.
+        window_left: Seconds left in the undo window, or None if unlimited.
+        found: The lookup's finding, or None if no lookup ran.
+        conflict: Whether the lookup found that the resource has changed since.
+        left: Why the step would not be undone, or None if it would.
+        stays: Whether the step is applied and irreversible.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -63,14 +63,14 @@ class UndoPreview(BaseModel):
 
 
 class Preview(BaseModel):
-    """What an undo would do.
+    """The dry run of an undo.
 
     Attributes:
         state: The saga's state.
-        refused: Why nothing would be undone; None where something would.
-        steps: The steps that would be undone, first undone first.
-        untouched: Standing steps that a part leaves alone.
-        already: The saga's report where nothing of what was asked for stands any more.
+        refused: Why the undo would be rejected, or None.
+        steps: The steps that would be undone, in undo order.
+        untouched: Outstanding steps that a partial undo would keep.
+        already: The saga's report, if none of the requested steps is outstanding.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -83,13 +83,13 @@ class Preview(BaseModel):
 
     @property
     def takes_agreement(self) -> bool:
-        """Whether it would wait for a second person."""
+        """Whether the undo would wait for a second approver."""
         committed = self.state in (SagaState.COMMITTED, SagaState.SEALED)
         return committed and any(step.risk == Risk.CRITICAL and not step.left for step in self.steps)
 
     @property
     def would_be_clean(self) -> bool:
-        """Whether nothing would be left, as far as it can be told."""
+        """Whether every selected step is expected to be undone."""
         return not any(step.left or step.conflict for step in self.steps)
 
 
@@ -100,12 +100,12 @@ PREVIEW = Errand(
 
 @workflow.defn(name=PREVIEW_UNDO)
 class PreviewUndo:
-    """Asks the ledger, Temporal and the tools' lookups; it changes nothing."""
+    """Previews an undo by reading the ledger, Temporal and the tools' lookups."""
 
     @workflow.run
-    async def run(self, order: PreviewOrder) -> Preview:
-        """Ask once."""
-        words = "what would its undo do?"
+    async def run(self, params: PreviewOrder) -> Preview:
+        """Return the preview."""
+        summary = "preview the undo"
         return await start_errand(
-            PREVIEW, order, "preview", words, queue=order.task_queue, schedule_to_close_timeout=_LONGEST
+            PREVIEW, params, "preview", summary, queue=params.task_queue, schedule_to_close_timeout=_LONGEST
         )

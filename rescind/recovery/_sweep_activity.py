@@ -1,4 +1,4 @@
-"""One look of the sweeper at the unfinished sagas: who owns each, and what is to be done about it."""
+"""The sweep activity: checks the workflow of each unfinished saga and recovers abandoned sagas."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import UndoSagaOrder, reconciliation_id, undo_id
 from rescind.reconciliation._alerts import Alerting, SweepQuestion
 from rescind.reconciliation._client import ensure_reconciliation
-from rescind.recovery._sweep_workflow import (
-    PageOrder,
-    Swept,
+from rescind.recovery._sweep_alerts import (
     TellOrder,
     held_up,
     ledger_behind,
@@ -33,6 +31,7 @@ from rescind.recovery._sweep_workflow import (
     stalled,
     unattended,
 )
+from rescind.recovery._sweep_workflow import PageOrder, Swept
 from rescind.recovery._undo_workflow import start_undo
 from rescind.worker._failures import words_of
 from rescind.worker._runtime import Toolbox
@@ -42,18 +41,17 @@ T = TypeVar("T")
 
 
 _AT_ONCE = 10
-"""Questions to Temporal that are open at a time."""
 
 
 _NAMED = 50
 
 
 _UNATTENDED = timedelta(hours=1)
-"""After this long without a look the unfinished sagas of another namespace are asked about."""
+"""Another namespace with unfinished sagas is reported if it has not been swept for this long."""
 
 
 _LONGEST = timedelta(minutes=4)
-"""After this long a look begins no further page, since its activity has five minutes."""
+"""A sweep starts no new page after this long, because its activity times out after five minutes."""
 
 
 _SWEEPER = "the sweeper"
@@ -68,7 +66,6 @@ _PASSING = (
 
 
 def _may_pass(error: Exception) -> bool:
-    """Whether the same may go well at the next look, without anybody doing anything."""
     return isinstance(error, LedgerUnavailable) or (isinstance(error, RPCError) and error.status in _PASSING)
 
 
@@ -87,35 +84,35 @@ class _Found:
 
 
 class PageLook:
-    """One look at the unfinished sagas, page after page; one that fails does not keep it from the others."""
+    """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others."""
 
     def __init__(
         self,
-        toolbox: Toolbox,
+        runtime: Toolbox,
         client: Client,
-        order: PageOrder,
+        params: PageOrder,
         alerting: Alerting,
         *,
         longest: timedelta = _LONGEST,
     ) -> None:
-        self.toolbox, self.client, self.order, self.alerting = toolbox, client, order, alerting
+        self.toolbox, self.client, self.order, self.alerting = runtime, client, params, alerting
         self.found = _Found()
         self.looks = 0
         self._ends = time.monotonic() + longest.total_seconds()
         self._at_once = asyncio.Semaphore(_AT_ONCE)
 
     async def run(self) -> Swept:
-        """Look, and do what is to be done about each saga; an older ledger is not touched."""
-        order = self.order
+        """Run the sweep. If the ledger is behind Temporal, only report that."""
+        params = self.order
         try:
             self.looks = await self.toolbox.ledger.compare(
-                self.toolbox.namespace_id, order.looks, is_look=True
+                self.toolbox.namespace_id, params.looks, is_look=True
             )
         except LedgerBehind as error:
-            behind = Swept(looks=order.looks or 0, next_after=order.after)  # Temporal keeps what it remembers
+            behind = Swept(looks=params.looks or 0, next_after=params.after)  # preserve Temporal's count
             self.found.questions.append(ledger_behind(error))
             return self._asked(behind, round_over=False)
-        next_after = await self._pages(order.after)
+        next_after = await self._pages(params.after)
         if self.found.many:
             self.found.questions.append(many_gone(self.found.gone, self.found.looked_at))
         self.found.questions += unattended(
@@ -124,7 +121,7 @@ class PageLook:
         return self._asked(self._told(next_after), round_over=not next_after)
 
     async def _pages(self, after: str) -> str:
-        """Look at page after page until the list or the time is over; answer with where the next look begins."""
+        """Sweep pages until none remain or time runs out. Return the cursor for the next sweep."""
         limit = self.order.sweeping.limit
         while True:
             page = await self.toolbox.ledger.sweep(self.toolbox.namespace_id, limit, after=after)
@@ -136,30 +133,30 @@ class PageLook:
                 return after
 
     async def _page(self, page: Sequence[Unfinished]) -> None:
-        found = self.found
+        tally = self.found
         owners = await self._each(self._owner, page)
         gone = [saga for saga, owner in owners.items() if owner.fate is OwnerState.GONE]
-        found.looked_at += len(page)
-        found.gone += [inner(saga.saga) for saga in gone]
-        found.many = found.many or self._too_many(len(gone), len(page))
-        await self._do(owners, gone if found.many else [])
+        tally.looked_at += len(page)
+        tally.gone += [inner(saga.saga) for saga in gone]
+        tally.many = tally.many or self._too_many(len(gone), len(page))
+        await self._do(owners, gone if tally.many else [])
 
-    def _too_many(self, gone: int, asked: int) -> bool:
-        return gone > self.order.sweeping.many_gone and gone > asked / 2
+    def _too_many(self, gone: int, total: int) -> bool:
+        return gone > self.order.sweeping.many_gone and gone > total / 2
 
-    async def _do(self, owners: Mapping[Unfinished, Owner], left_alone: Sequence[Unfinished]) -> None:
-        """Act on each saga as the ledger has it now: until it closed, its workflow went on after the page was read."""
+    async def _do(self, owners: Mapping[Unfinished, Owner], skipped: Sequence[Unfinished]) -> None:
+        """Reload and handle each saga, because its workflow may have advanced after the page was read."""
         closed: dict[str, tuple[Unfinished, Owner]] = {}
         for saga, owner in owners.items():
             if owner.fate is OwnerState.RUNNING:
                 self._running(saga, owner)
-            elif saga not in left_alone:
+            elif saga not in skipped:
                 closed[saga.saga] = saga, owner
 
-        async def act(now: Unfinished) -> None:
-            saga, owner = closed[now.saga]
-            if now.epoch == saga.epoch:  # else somebody has claimed it, and the next look asks who
-                await self._act(now, owner)
+        async def act(current: Unfinished) -> None:
+            saga, owner = closed[current.saga]
+            if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
+                await self._act(current, owner)
 
         if closed:
             await self._each(act, await self.toolbox.ledger.look_again(closed))
@@ -167,47 +164,46 @@ class PageLook:
     async def _each(
         self, work: Callable[[Unfinished], Awaitable[T]], sagas: Sequence[Unfinished]
     ) -> dict[Unfinished, T]:
-        """Do this for each saga, some at a time; answer with what came of those for which it could be done.
+        """Run `work` on each saga with bounded concurrency and return the successful results.
 
-        Raises:
-            Exception: It could be done for none of several, since a server is away: the look is tried again.
+        If there are several sagas and all fail transiently, a server is down: raise, so that the sweep is retried.
         """
 
         async def limited(saga: Unfinished) -> T:
             async with self._at_once:
                 return await work(saga)
 
-        answers = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
+        results = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
         failed = {
-            saga: each for saga, each in zip(sagas, answers, strict=True) if isinstance(each, Exception)
+            saga: result for saga, result in zip(sagas, results, strict=True) if isinstance(result, Exception)
         }
         if len(failed) > 1 and len(failed) == len(sagas) and all(map(_may_pass, failed.values())):
             raise next(iter(failed.values()))
         for saga, error in failed.items():
             self._not_done(saga, error)
         return {
-            saga: each
-            for saga, each in zip(sagas, answers, strict=True)
-            if not isinstance(each, BaseException)
+            saga: result
+            for saga, result in zip(sagas, results, strict=True)
+            if not isinstance(result, BaseException)
         }
 
     def _not_done(self, saga: Unfinished, error: Exception) -> None:
-        """Leave one saga to the next look; where that would meet the same, a person is asked."""
+        """Leave a saga to the next sweep, and add a finding unless the error is transient."""
         name = inner(saga.saga)
-        activity.logger.error("the sweeper could not look at %s: %s", name, words_of(error))
+        activity.logger.error("the sweeper could not process %s: %s", name, words_of(error))
         if not _may_pass(error):
             self.found.questions.append(not_looked_at(name, words_of(error)))
 
     async def _owner(self, saga: Unfinished) -> Owner:
-        """Who works on a saga: the workflow that had it, or from the first claim on the undo."""
+        """Describe the saga's own workflow or, once the saga has been claimed, its undo workflow."""
         if not saga.epoch:
             return await owner_of(self.client, inner(saga.saga))
         undo = await described(self.client, undo_id(inner(saga.saga)))
         running = undo is not None and undo.status is WorkflowExecutionStatus.RUNNING
         if running:
             return Owner(OwnerState.RUNNING, "being undone")
-        before = await owner_of(self.client, inner(saga.saga))
-        return Owner(OwnerState.CLOSED, "closed, and its undo has ended half-way", before.task_queue)
+        previous = await owner_of(self.client, inner(saga.saga))
+        return Owner(OwnerState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue)
 
     async def _act(self, saga: Unfinished, owner: Owner) -> None:
         match owner.fate:
@@ -244,7 +240,7 @@ class PageLook:
         await self._take_back(saga, owner)
 
     async def _take_back(self, saga: Unfinished, owner: Owner) -> None:
-        """Undo what can be undone; what can't is a reconciliation's; a saga of which nothing stands is closed."""
+        """Undo the saga, reconcile it if only unresolved steps remain, or close it if nothing is outstanding."""
         if saga.undoable:
             await self._undo(saga, owner)
         elif saga.needs_person:
@@ -254,57 +250,59 @@ class PageLook:
 
     async def _undo(self, saga: Unfinished, owner: Owner) -> None:
         name = inner(saga.saga)
-        why = f"its workflow is {owner.words}"
-        part = tuple(key.removeprefix(f"{name}/") for key in saga.part)
-        steps = part if saga.state is SagaState.COMMITTED else None
-        order = UndoSagaOrder(saga=name, who=_SWEEPER, why=why, steps=steps, task_queue=owner.task_queue)
-        await start_undo(self.client, order, join=True)
+        reason = f"its workflow is {owner.words}"
+        step_ids = tuple(key.removeprefix(f"{name}/") for key in saga.part)
+        steps = step_ids if saga.state is SagaState.COMMITTED else None
+        params = UndoSagaOrder(saga=name, who=_SWEEPER, why=reason, steps=steps, task_queue=owner.task_queue)
+        await start_undo(self.client, params, join=True)
         self.found.undoing.append(name)
-        activity.logger.warning("the saga %s is undone: %s", name, why)
+        activity.logger.warning("undoing saga %s: %s", name, reason)
 
     async def _reconcile(self, saga: Unfinished) -> None:
         name = inner(saga.saga)
-        there = await described(self.client, reconciliation_id(name))
-        if there is None or there.status is not WorkflowExecutionStatus.RUNNING:
+        existing = await described(self.client, reconciliation_id(name))
+        if existing is None or existing.status is not WorkflowExecutionStatus.RUNNING:
             await ensure_reconciliation(self.client, name)
             self.found.reconciling.append(name)
 
     async def _close(self, saga: Unfinished, owner: Owner) -> None:
         try:
-            why = f"{_SWEEPER}: its workflow is {owner.words}, and nothing of it stands"
-            claim = await self.toolbox.ledger.claim(saga.saga, saga.epoch, undo_id(inner(saga.saga)), why=why)
+            reason = f"{_SWEEPER}: its workflow is {owner.words}, and no step is outstanding"
+            claim = await self.toolbox.ledger.claim(
+                saga.saga, saga.epoch, undo_id(inner(saga.saga)), why=reason
+            )
             if isinstance(claim, Claimed):
                 await self.toolbox.ledger.unwind(saga.saga, claim.epoch)
                 self.found.closed += 1
         except TakenOver:
-            return  # somebody else has it since the page was read
+            return  # claimed after the page was read
 
     def _told(self, next_after: str) -> Swept:
-        found = self.found
+        tally = self.found
         return Swept(
             looks=self.looks,
             next_after=next_after,
-            looked_at=found.looked_at,
-            running=found.running,
-            promoted=found.promoted,
-            closed=found.closed,
-            undoing=found.undoing[:_NAMED],
-            reconciling=found.reconciling[:_NAMED],
-            stalled=found.stalled[:_NAMED],
+            looked_at=tally.looked_at,
+            running=tally.running,
+            promoted=tally.promoted,
+            closed=tally.closed,
+            undoing=tally.undoing[:_NAMED],
+            reconciling=tally.reconciling[:_NAMED],
+            stalled=tally.stalled[:_NAMED],
         )
 
-    def _asked(self, swept: Swept, *, round_over: bool) -> Swept:
-        """What people are asked after this look, and told now; it is always in the log, too."""
-        pace, before, questions = self.alerting.pace, self.order.asking, self.found.questions
+    def _asked(self, result: Swept, *, round_over: bool) -> Swept:
+        """Add the findings and any due alert to the result. The alert is always logged too."""
+        pace, previous, findings = self.alerting.pace, self.order.asking, self.found.questions
         sweeper = f"the sweeper of the namespace {self.client.namespace}"
-        asking, alert = before.after(questions, round_over=round_over).told(before, sweeper, pace)
+        alert_state, alert = previous.after(findings, round_over=round_over).told(previous, sweeper, pace)
         if alert is not None:
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
         channels = [channel.name for channel in self.alerting.channels]
-        return swept.model_copy(
+        return result.model_copy(
             update={
-                "questions": [question.text for question in questions[:_NAMED]],
-                "asking": asking,
+                "questions": [finding.text for finding in findings[:_NAMED]],
+                "asking": alert_state,
                 "ask": alert and TellOrder(alert=alert, channels=channels, limit=pace.alert_for),
             }
         )

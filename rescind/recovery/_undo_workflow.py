@@ -1,4 +1,4 @@
-"""The workflow that undoes a saga after the fact, from the ledger: the whole of it, or a part."""
+"""The workflow that undoes all or part of a saga from its ledger records."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from rescind.saga._system_workflows import open_reconciliation
 from rescind.saga._unwind import conclude, raise_outcome, take_back
 
 _STEP = "undo"
-"""The ledger's functions know a question about an undo by it."""
+"""Must match the key suffix in the ledger's SQL function `undo_question`."""
 
 
 _TOOL = "rescind.undo"
@@ -59,19 +59,19 @@ _WITHIN = timedelta(days=1)
 
 
 _NAMED = 30
-"""Critical steps that the question names; more are counted."""
 
 
 def critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
-    """The steps, in words, that stand, can be undone, and whose tool is critical; the newest first."""
-    found = [
+    """Summarize the outstanding, undoable steps of critical tools, newest first."""
+    # This text is hashed into the approval digest. Rewording it invalidates pending approvals.
+    summaries = [
         f"{effect.key.rpartition('/')[2]}: {in_words(effect.tool, effect.request)}"
         for effect in effects
         if effect.state in STANDING and not effect.no_op and _is_critical(catalogue, effect.tool)
     ]
-    found.reverse()
-    more = len(found) - _NAMED
-    return [*found[:_NAMED], f"and {more} more"] if more > 0 else found
+    summaries.reverse()
+    more = len(summaries) - _NAMED
+    return [*summaries[:_NAMED], f"and {more} more"] if more > 0 else summaries
 
 
 def _is_critical(catalogue: Catalogue, name: str) -> bool:
@@ -79,43 +79,44 @@ def _is_critical(catalogue: Catalogue, name: str) -> bool:
     return tool is not None and tool.risk is Risk.CRITICAL and tool.compensate is not None
 
 
-def digest(order: UndoSagaOrder, critical: list[str]) -> str:
-    """Of what people agree to; the claim uses up an approval of exactly this."""
-    return approval_digest(_TOOL, _request(order, critical), key_of(order.saga, _STEP))
+def digest(params: UndoSagaOrder, critical: list[str]) -> str:
+    """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
+    return approval_digest(_TOOL, _request(params, critical), key_of(params.saga, _STEP))
 
 
-def _request(order: UndoSagaOrder, critical: list[str]) -> dict[str, JsonValue]:
+def _request(params: UndoSagaOrder, critical: list[str]) -> dict[str, JsonValue]:
+    # Keys and values are hashed into the approval digest. Do not reword them.
     return {
-        "saga": order.saga,
-        "who": order.who,
-        "why": order.why,
+        "saga": params.saga,
+        "who": params.who,
+        "why": params.why,
         "critical": "\n".join(critical),
-        "steps": ", ".join(order.steps) if order.steps else "all of it",
+        "steps": ", ".join(params.steps) if params.steps else "all of it",
     }
 
 
-async def agree(stack: Stack, order: UndoSagaOrder, critical: list[str]) -> None:
-    """Return when somebody else than who has ordered the undo agrees to it, by the Update `approve`.
+async def agree(stack: Stack, params: UndoSagaOrder, critical: list[str]) -> None:
+    """Wait until an approver other than the requester sends the `approve` Update.
 
     Raises:
-        ApplicationError: Of type `UndoRefused`: it was rejected, or nobody has agreed in a day. Nothing was touched.
-        SagaTakenOver: Somebody else has the saga by now.
-        asyncio.CancelledError: The undo was cancelled. Nothing was touched.
+        ApplicationError: Type `UndoRefused` if the undo was rejected or not approved in a day. Nothing was changed.
+        SagaTakenOver: Another workflow has claimed the saga.
+        asyncio.CancelledError: The undo was cancelled. Nothing was changed.
     """
-    gates = Gates(stack, _WITHIN)
-    gates.listen()
+    approvals = Gates(stack, _WITHIN)
+    approvals.listen()
     record = Record(
         step=_STEP,
         seq=(),
         tool=_TOOL,
-        summary=f"undo {order.saga}",
-        request=_request(order, critical),
+        summary=f"undo {params.saga}",
+        request=_request(params, critical),
         started=workflow.now(),
     )
     stack.records.append(record)
-    asked_by = Opinion(step=_STEP, who=order.who, note=order.why[:NOTE].strip() or None)
+    asked_by = Opinion(step=_STEP, who=params.who, note=params.why[:NOTE].strip() or None)
     try:
-        await gates.wait(record, risk=Risk.CRITICAL, people=_PEOPLE, asked_by=asked_by)
+        await approvals.wait(record, risk=Risk.CRITICAL, people=_PEOPLE, asked_by=asked_by)
     except StepFailed as failed:
         stack.show(f"not undone: {record.error}")
         raise undo_refused(str(record.error)) from failed
@@ -124,18 +125,18 @@ async def agree(stack: Stack, order: UndoSagaOrder, critical: list[str]) -> None
 async def start_undo(
     client: Client, order: UndoSagaOrder, *, join: bool
 ) -> WorkflowHandle[object, SagaReport]:
-    """Start the workflow that undoes a saga; one at a time runs for each.
+    """Start the workflow that undoes a saga. Only one runs per saga at a time.
 
     Args:
-        client: A client of the saga's namespace.
-        order: What is to be undone.
-        join: Answer with the one that runs already, whatever it was asked for.
+        client: A client for the saga's namespace.
+        order: The saga and steps to undo.
+        join: If an undo is already running, return its handle, even if it has different input.
 
     Raises:
-        temporalio.exceptions.WorkflowAlreadyStartedError: One runs, and `join` is not set.
-        temporalio.service.RPCError: The server does not answer.
+        temporalio.exceptions.WorkflowAlreadyStartedError: An undo is running and `join` is False.
+        temporalio.service.RPCError: The server is unavailable.
     """
-    part = f", {len(order.steps)} steps of it" if order.steps is not None else ""
+    scope = f", {len(order.steps)} of its steps" if order.steps is not None else ""
     conflict = WorkflowIDConflictPolicy.USE_EXISTING if join else WorkflowIDConflictPolicy.FAIL
     return await client.start_workflow(
         UNDO_SAGA,
@@ -145,71 +146,74 @@ async def start_undo(
         result_type=SagaReport,
         id_conflict_policy=conflict,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        static_summary=short(in_markdown(f"undo {order.saga.rpartition('/')[0]}{part}")),
+        static_summary=short(in_markdown(f"undo {order.saga.rpartition('/')[0]}{scope}")),
         static_details=in_markdown(f"{order.who}: {order.why}"),
     )
 
 
 @workflow.defn(name=UNDO_SAGA)
 class UndoSaga:
-    """Claims a saga and takes it back with the same unwinding as the saga's own workflow.
+    """Claims a saga and unwinds it the same way as the saga's own workflow would.
 
-    It completes with the report when nothing of what was asked for stands any more, also when it was undone before.
-    It fails with `UndoIncomplete` where anything is left, with `UndoRefused` where nothing was touched, and with
-    `SagaTakenOver` where somebody else has the saga. A cancellation does not stop it half-way; while it waits for a
-    second person, it ends it.
+    The workflow returns the report once all requested steps are undone, even if they already were. It fails with
+    `UndoIncomplete` if an effect remains, `UndoRefused` if the undo never started, and `SagaTakenOver` if another
+    workflow claims the saga. Cancellation takes effect only while it waits for approval.
     """
 
     def __init__(self) -> None:
         self._stack: Stack | None = None
 
     @workflow.run
-    async def run(self, order: UndoSagaOrder) -> SagaReport:
+    async def run(self, params: UndoSagaOrder) -> SagaReport:
         """Undo one saga."""
-        taken = await undisturbed(_taken(order))
-        while taken.critical:
-            await self._agreed(order, taken)
-            taken = await undisturbed(_taken(order))
-        done = await undisturbed(self._undo(order, taken))
-        if isinstance(done, UndoSagaOrder):
-            workflow.continue_as_new(done)
-        return done
+        claim = await undisturbed(_taken(params))
+        while claim.critical:
+            await self._agreed(params, claim)
+            claim = await undisturbed(_taken(params))
+        outcome = await undisturbed(self._undo(params, claim))
+        if isinstance(outcome, UndoSagaOrder):
+            workflow.continue_as_new(outcome)
+        return outcome
 
     @workflow.query(name=QUERY)
     def report(self) -> SagaReport:
-        """What was taken back so far."""
+        """Return the progress of the undo."""
         if self._stack is None:
             return SagaReport(saga="", outcome=Outcome.RUNNING)
         return self._stack.report(Outcome.RUNNING)
 
-    async def _agreed(self, order: UndoSagaOrder, taken: TakenSaga) -> None:
-        self._stack = Stack.taken_over(order.saga, taken.seen, [], whole=False, queue=order.task_queue)
-        await agree(self._stack, order, taken.critical)
+    async def _agreed(self, params: UndoSagaOrder, claim: TakenSaga) -> None:
+        self._stack = Stack.taken_over(params.saga, claim.seen, [], whole=False, queue=params.task_queue)
+        await agree(self._stack, params, claim.critical)
 
-    async def _undo(self, order: UndoSagaOrder, taken: TakenSaga) -> SagaReport | UndoSagaOrder:
-        whole = order.steps is None
+    async def _undo(self, params: UndoSagaOrder, claim: TakenSaga) -> SagaReport | UndoSagaOrder:
+        whole = params.steps is None
         stack = Stack.taken_over(
-            order.saga, taken.epoch or 0, taken.records, whole=whole, queue=order.task_queue
+            params.saga, claim.epoch or 0, claim.records, whole=whole, queue=params.task_queue
         )
-        stack.beyond, stack.beside, stack.shown = taken.beyond, taken.beside, taken.shown
+        stack.beyond, stack.beside, stack.shown = claim.beyond, claim.beside, claim.shown
         self._stack = stack
         stack.show("being undone")
-        mine = [record for record in stack.newest_first() if record.step in taken.take_back]
-        known = [each for each in mine if each.step in order.let_stand and each.state is RecordState.APPLIED]
-        if known and not workflow.patched("rescind-lets-stand"):  # a worker of before has gone on without
-            known = []
-        await take_back(stack, [each for each in mine if each not in known])
-        for record in known:
-            await _let_stand(stack, order, record)
-        if taken.more:
-            return order.model_copy(update={"epoch": taken.epoch, "below": mine[-1].seq})
-        return await _concluded(stack, order, claimed=taken.epoch is not None)
+        to_undo = [record for record in stack.newest_first() if record.step in claim.take_back]
+        to_waive = [
+            candidate
+            for candidate in to_undo
+            if candidate.step in params.let_stand and candidate.state is RecordState.APPLIED
+        ]
+        if to_waive and not workflow.patched("rescind-lets-stand"):  # older histories did not waive
+            to_waive = []
+        await take_back(stack, [candidate for candidate in to_undo if candidate not in to_waive])
+        for record in to_waive:
+            await _let_stand(stack, params, record)
+        if claim.more:
+            return params.model_copy(update={"epoch": claim.epoch, "below": to_undo[-1].seq})
+        return await _concluded(stack, params, claimed=claim.epoch is not None)
 
 
-async def _taken(order: UndoSagaOrder) -> TakenSaga:
+async def _taken(params: UndoSagaOrder) -> TakenSaga:
     try:
         return await start_errand(
-            TAKE_OVER, order, "take-over", f"take over {order.saga}", queue=order.task_queue
+            TAKE_OVER, params, "take-over", f"take over {params.saga}", queue=params.task_queue
         )
     except ActivityError as error:
         if type_of_failure(error) == TAKEN_OVER:
@@ -218,72 +222,77 @@ async def _taken(order: UndoSagaOrder) -> TakenSaga:
 
 
 def _as_it_is(error: ActivityError) -> ApplicationError:
-    """The activity's refusal as the workflow's own."""
     return ApplicationError(deepest(error), type=type_of_failure(error), non_retryable=True)
 
 
-async def _let_stand(stack: Stack, order: UndoSagaOrder, record: Record) -> None:
-    """Close a point of no return by the word of the one who asked; where that is not taken, a person is asked."""
+async def _let_stand(stack: Stack, params: UndoSagaOrder, record: Record) -> None:
+    """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
     effect, queue = stack.order(record).model_dump(), stack.task_queue
-    word = Word(step=record.step, who=order.who, note=order.why[:NOTE].strip() or None)
-    words = f"{order.who} knows that it stays: {record.summary}"
+    decision = Word(step=record.step, who=params.who, note=params.why[:NOTE].strip() or None)
+    summary = f"waived by {params.who}: {record.summary}"
     try:
-        await start_errand(GIVE_UP, UndoOrder(**effect), f"{record.step}/give-up", words, queue=queue)
-        stack.turn(record, RecordState.STUCK, error="it is a point of no return and can't be undone")
-        waived = WordOrder(**effect, verb=Verb.WAIVE, word=word)
-        await start_errand(TAKE_WORD, waived, f"{record.step}/waive", words, queue=queue)
+        await start_errand(GIVE_UP, UndoOrder(**effect), f"{record.step}/give-up", summary, queue=queue)
+        stack.turn(record, RecordState.STUCK, error="the step is irreversible")
+        waived = WordOrder(**effect, verb=Verb.WAIVE, word=decision)
+        await start_errand(TAKE_WORD, waived, f"{record.step}/waive", summary, queue=queue)
     except ActivityError as error:
         if type_of_failure(error) == TAKEN_OVER:
             raise SagaTakenOver(deepest(error)) from error
-        workflow.logger.error("%s is left to a person: %s", record.step, deepest(error))
+        workflow.logger.error("%s needs an operator: %s", record.step, deepest(error))
         stack.turn(record, RecordState.STUCK, error=deepest(error))
         return
+    # Same wording as the detail that the ledger's SQL function `resolve` stores.
     record.restoration = Restoration(
-        grade=Grade.RESIDUE, detail=f"left standing, says {order.who}: {order.why}"
+        grade=Grade.RESIDUE, detail=f"left standing, says {params.who}: {params.why}"
     )
     stack.turn(record, RecordState.RESOLVED)
 
 
-async def _concluded(stack: Stack, order: UndoSagaOrder, *, claimed: bool) -> SagaReport:
-    report = await _reported(stack, order, claimed=claimed)
-    stays = {
-        each.step: each.summary
-        for each in stack.records
-        if each.step in order.let_stand and each.state is RecordState.RESOLVED
+async def _concluded(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> SagaReport:
+    report = await _reported(stack, params, claimed=claimed)
+    waived_steps = {
+        record.step: record.summary
+        for record in stack.records
+        if record.step in params.let_stand and record.state is RecordState.RESOLVED
     }
-    if not stays:
+    if not waived_steps:
         return report
     stack.list_as(Shown.NOT_CLEAN)
-    words = "; ".join(stays.values())
+    summary = "; ".join(waived_steps.values())
     steps = [
-        each.model_copy(update={"compensation": Compensation.FAILED}) if each.step in stays else each
-        for each in report.steps
+        step.model_copy(update={"compensation": Compensation.FAILED}) if step.step in waived_steps else step
+        for step in report.steps
     ]
     raise UndoIncomplete(
-        f"{report.error}. All is undone but what has no undo, and stays by the word of {order.who}: {words}",
+        f"{report.error}. All steps were undone except these irreversible ones, waived by {params.who}: {summary}",
         report.model_copy(update={"outcome": Outcome.LEFT, "steps": steps}),
     )
 
 
-async def _reported(stack: Stack, order: UndoSagaOrder, *, claimed: bool) -> SagaReport:
-    why = ApplicationError(f"{AFTER_THE_FACT}{order.who}: {order.why}", non_retryable=True)
+async def _reported(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> SagaReport:
+    cause = ApplicationError(f"{AFTER_THE_FACT}{params.who}: {params.why}", non_retryable=True)
     if claimed and stack.whole:
-        report = await conclude(stack, why)
+        report = await conclude(stack, cause)
         if report.outcome is Outcome.INCOMPLETE:
-            raise_outcome(report, why, why)
+            raise_outcome(report, cause, cause)
         return report
-    left = [record for record in stack.records if not is_clean(record)]
-    report = stack.report(Outcome.INCOMPLETE if left else Outcome.UNDONE, error=why.message, unwound=True)
-    stack.show("NOT clean: a person is needed" if left else "undone")
-    stack.list_as(Shown.NOT_CLEAN if left else Shown.UNDONE)
-    if left:
+    unresolved = [record for record in stack.records if not is_clean(record)]
+    report = stack.report(
+        Outcome.INCOMPLETE if unresolved else Outcome.UNDONE, error=cause.message, unwound=True
+    )
+    stack.show("NOT clean: needs an operator" if unresolved else "undone")
+    stack.list_as(Shown.NOT_CLEAN if unresolved else Shown.UNDONE)
+    if unresolved:
         await open_reconciliation(stack.saga, task_queue=stack.task_queue, reference=None)
-        raise UndoIncomplete(_left_in_words(left), report)
+        raise UndoIncomplete(_left_in_words(unresolved), report)
     return report
 
 
-def _left_in_words(left: list[Record]) -> str:
-    words = "; ".join(
-        f"{each.summary} is {each.state.value}: {each.error or 'no reason known'}" for each in left
+def _left_in_words(unresolved: list[Record]) -> str:
+    summary = "; ".join(
+        f"{record.summary} is {record.state.value}: {record.error or 'reason unknown'}"
+        for record in unresolved
     )
-    return f"The undo of a part is NOT complete, a person is needed for: {words}. The rest of the saga stands"
+    return (
+        f"The partial undo is NOT complete and needs an operator: {summary}. The other steps remain applied"
+    )

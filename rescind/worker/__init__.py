@@ -1,1 +1,1 @@
-"""Runs on the worker, around each tool's activity: begin in the ledger, call, finish in the ledger."""
+"""Activity wrappers that record each tool call in the ledger before and after it runs."""

@@ -1,4 +1,4 @@
-"""The activities that keep approvals in the ledger: ask, look, and take a person's word."""
+"""Activities that record approval requests and decisions in the ledger."""
 
 from __future__ import annotations
 
@@ -26,73 +26,79 @@ from rescind.worker._search_attributes import can_search, is_shown
 
 
 def approval_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
-    """What a worker registers for approvals."""
+    """Return the approval activities for a worker to register."""
 
     @activity.defn(name=ASK.name)
-    async def ask(order: AskOrder) -> Standing:
+    async def ask(params: AskOrder) -> Standing:
         info = activity.info()
-        shown = {
-            "step": order.step,
+        display = {
+            "step": params.step,
             "workflow": info.workflow_id,
-            "tool": order.tool,
-            "request": order.request,
+            "tool": params.tool,
+            "request": params.request,
         }
-        asked = toolbox.ledger.ask(
-            toolbox.address(order),
+        ledger_call = toolbox.ledger.ask(
+            toolbox.address(params),
             run=info.workflow_run_id or "",
-            digest=approval_digest(order.tool, order.request, order.key),
-            people=order.people,
-            seconds=order.seconds,
-            shown=shown,
+            digest=approval_digest(params.tool, params.request, params.key),
+            people=params.people,
+            seconds=params.seconds,
+            shown=display,
         )
-        answer = await _answered(asked, order)
+        status = await _answered(ledger_call, params)
         client = activity.client()
-        found = {"searchable": await can_search(client, WAITS_FOR, APPROVAL), "shown": await is_shown(client)}
-        return answer.model_copy(update=found)
+        attributes = {
+            "searchable": await can_search(client, WAITS_FOR, APPROVAL),
+            "shown": await is_shown(client),
+        }
+        return status.model_copy(update=attributes)
 
     @activity.defn(name=LOOK.name)
-    async def look(order: AskOrder) -> Standing:
-        return await _answered(toolbox.ledger.look_at_gate(toolbox.address(order)), order)
+    async def look(params: AskOrder) -> Standing:
+        return await _answered(toolbox.ledger.look_at_gate(toolbox.address(params)), params)
 
     @activity.defn(name=DECIDE.name)
-    async def decide(order: DecideOrder) -> Standing:
+    async def decide(params: DecideOrder) -> Standing:
         try:
-            answer = await toolbox.ledger.decide(
-                toolbox.address(order),
-                digest=order.digest,
-                verdict=order.verdict.value,
-                who=order.who,
-                note=order.note,
-                word=order.word,
+            status = await toolbox.ledger.decide(
+                toolbox.address(params),
+                digest=params.digest,
+                verdict=params.verdict.value,
+                who=params.who,
+                note=params.note,
+                word=params.word,
             )
         except TakenOver as error:
             return Standing(state=GateState.WAITING, refused=str(error))
-        if isinstance(answer, Refused):
-            return Standing(state=GateState.WAITING, refused=f"{order.step}: {answer.why.sentence}")
-        return _standing(answer)
+        if isinstance(status, Refused):
+            return Standing(state=GateState.WAITING, refused=f"{params.step}: {status.why.sentence}")
+        return _standing(status)
 
     return [ask, look, decide]
 
 
-async def _answered(asked: Awaitable[GateAnswer | Refused], order: AskOrder) -> Standing:
+async def _answered(ledger_call: Awaitable[GateAnswer | Refused], params: AskOrder) -> Standing:
     try:
-        answer = await asked
+        status = await ledger_call
     except TakenOver as error:
         raise taken_over(error) from error
-    if isinstance(answer, Refused):
-        raise refused_by_ledger(answer, order.step)
-    return _standing(answer)
+    if isinstance(status, Refused):
+        raise refused_by_ledger(status, params.step)
+    return _standing(status)
 
 
-def _standing(answer: GateAnswer) -> Standing:
-    why = {
-        GateState.REJECTED: answer.refused and f"rejected by {_in_words(answer.refused)}",
-        GateState.EXPIRED: "nobody approved it in time; its approval has expired",
-    }.get(answer.state)
+def _standing(status: GateAnswer) -> Standing:
+    reason = {
+        GateState.REJECTED: status.refused and f"rejected by {_in_words(status.refused)}",
+        GateState.EXPIRED: "the approval request has expired",
+    }.get(status.state)
     return Standing(
-        state=answer.state, given=[_in_words(each) for each in answer.given], why=why, left=answer.left
+        state=status.state,
+        given=[_in_words(decision) for decision in status.given],
+        why=reason,
+        left=status.left,
     )
 
 
-def _in_words(said: Said) -> str:
-    return f"{said.who}: {said.note}" if said.note else said.who
+def _in_words(decision: Said) -> str:
+    return f"{decision.who}: {decision.note}" if decision.note else decision.who

@@ -1,4 +1,4 @@
-"""What a tool's activity can ask of the attempt it runs in: remember, and how much time is left."""
+"""Attempt context for tool functions: before-images and the remaining time."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from rescind.contract._serialization import written
 
 @dataclass(slots=True)
 class Attempt:
-    """One attempt of a tool's activity, as the wrapper around it sees it.
+    """The context of one attempt of a tool's activity.
 
     Attributes:
-        before: The before-image that an attempt of this call stored, or None.
-        store: Writes the before-image to the ledger; answers with the one that counts.
-        ends: The time, on this process's monotonic clock in seconds, by which the provider has to have answered.
+        before: The before-image stored by an attempt of this call, if any.
+        store_before_image: Writes a before-image to the ledger and returns the authoritative one.
+        deadline: The `time.monotonic()` value by which the provider must respond.
         loop: The worker's event loop, for activities that run in a thread.
     """
 
@@ -36,25 +36,24 @@ _current: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("resci
 
 
 def enter(attempt: Attempt) -> None:
-    """Make this the attempt of the current context (and of the threads that are given a copy of it)."""
+    """Set the attempt for the current context and for threads that receive a copy of it."""
     _current.set(attempt)
 
 
 async def remember(before: Before) -> Before:
-    """Store what the call is going to overwrite, before it does; for `async def` activities.
+    """Store the state that the call is about to overwrite. Use this in `async def` activities.
 
-    The first image is kept while an earlier attempt is unproven, since a retry may be looking at its
-    own work; so go by the image that comes back, not by the one given. Outside a saga (a unit
-    test) the one given comes back.
+    Always continue with the returned image. While the outcome of an earlier attempt is unknown, the ledger keeps the
+    first image, because a retry may have read that attempt's write.
 
     Args:
         before: The before-image, a Pydantic model.
 
     Returns:
-        The stored image that counts.
+        The stored image, or `before` itself outside a saga, such as in a unit test.
 
     Raises:
-        rescind.ledger.EffectFenced: The saga has given this call up. Nothing was stored: do not act.
+        rescind.ledger.EffectFenced: The saga abandoned this call. Nothing was stored, and the tool must not act.
     """
     attempt = _current.get()
     if attempt is None:
@@ -64,7 +63,7 @@ async def remember(before: Before) -> Before:
 
 
 def remember_blocking(before: Before) -> Before:
-    """The same as `remember`, for `def` activities, which run in a thread."""
+    """Store a before-image from a synchronous (`def`) activity. See `remember`."""
     attempt = _current.get()
     if attempt is None:
         return before
@@ -74,10 +73,10 @@ def remember_blocking(before: Before) -> Before:
 
 
 def remembered(model: type[Before]) -> Before | None:
-    """The before-image that an attempt of this call stored earlier, or None; for lookups above all.
+    """Return the before-image stored by an attempt of this call, or None. Mainly useful in lookups.
 
     Args:
-        model: The model that was remembered.
+        model: The class of the stored image.
     """
     attempt = _current.get()
     if attempt is None or attempt.before is None:
@@ -86,10 +85,10 @@ def remembered(model: type[Before]) -> Before | None:
 
 
 def time_left(default: float = 10.0) -> float:
-    """Seconds until the attempt is given up; pass it to the client as its time-out.
+    """Return the seconds until the attempt's deadline, for use as a client timeout.
 
     Args:
-        default: What is answered outside a saga, in seconds.
+        default: The value to return outside a saga.
     """
     attempt = _current.get()
     return default if attempt is None else max(0.1, attempt.ends - time.monotonic())
@@ -99,10 +98,10 @@ async def _stored(attempt: Attempt, image: JsonValue) -> JsonValue:
     return await attempt.store(image)
 
 
-def _read(stored: JsonValue, like: Before) -> Before:
-    return type(like).model_validate_json(to_json(stored))
+def _read(stored: JsonValue, template: Before) -> Before:
+    return type(template).model_validate_json(to_json(stored))
 
 
 async def refuse_to_store(_: JsonValue) -> JsonValue:
-    """Stands in for the ledger where only a forward activity may remember."""
-    raise TypeError("a lookup remembers nothing; only a forward activity stores a before-image")
+    """Raise TypeError. Used as the storage callback of functions that may not call `remember`."""
+    raise TypeError("remember() is only available in the forward activity of a tool that is not read-only")

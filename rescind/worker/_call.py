@@ -1,4 +1,4 @@
-"""The call that a tool is given, made of what the workflow has ordered."""
+"""Builds the `Call` passed to a tool and runs the tool's precondition check."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ from rescind.worker._runtime import Toolbox
 M = TypeVar("M", bound=BaseModel)
 
 
-def read_as(model: type[M], plain: JsonValue) -> M:
-    """Plain data as a model.
+def read_as(model: type[M], value: JsonValue) -> M:
+    """Validate a JSON value against a model.
 
     Raises:
-        ValueError: It is not of that model, or a validator of the model has failed in another way: as JSON it may meet
-            a text where it knows a date.
+        ValueError: The value is invalid, or a validator crashed, for example on a string where it expects a date.
     """
     try:
-        return model.model_validate_json(to_json(plain))
+        return model.model_validate_json(to_json(value))
     except ValueError:
         raise
     except Exception as error:
@@ -38,11 +37,7 @@ def read_as(model: type[M], plain: JsonValue) -> M:
 
 
 def call_of(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
-    """Build the call that a tool is given, with its request read as the tool's model.
-
-    Raises:
-        ValueError: The request is not of that model.
-    """
+    """Build the `Call` for a tool. Raise ValueError if the request does not match the tool's model."""
     model = read_as(tool.request_type, request)
     call: Call[Any] = Call[tool.request_type].model_construct(  # type: ignore[name-defined]
         request=model, key=provider_key(key), undo_key=provider_undo_key(key)
@@ -50,39 +45,39 @@ def call_of(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
     return call
 
 
-def checked_call(tool: AnyTool, order: ForwardOrder) -> Call[Any]:
-    """The same for an order from a workflow, whose request may be of another version of the model.
+def checked_call(tool: AnyTool, params: ForwardOrder) -> Call[Any]:
+    """Build the `Call` from activity input, which may use another version of the request model.
 
     Raises:
-        ApplicationError: Of type `ContractBroken`; nothing was begun.
+        ApplicationError: Type `ContractBroken` if the request is invalid. The tool was not called.
     """
     try:
-        return call_of(tool, order.key, order.request)
+        return call_of(tool, params.key, params.request)
     except ValueError as error:
-        message = f"{tool.name}: the request does not fit its model; nothing was begun: {words_of(error)}"
+        message = f"{tool.name}: invalid request; the tool was not called: {words_of(error)}"
         raise contract_broken(message, state=None) from None
 
 
 async def ask_before_the_call(
-    tool: AnyTool, toolbox: Toolbox, call: Call[Any], attempt: Attempt, *, limit: timedelta
+    tool: AnyTool, runtime: Toolbox, call: Call[Any], attempt: Attempt, *, limit: timedelta
 ) -> timedelta:
-    """Ask the check, which may take half of the time that the attempt has; answers with how long it took.
+    """Run the tool's `check` with half of the attempt's timeout and return the elapsed time.
 
     Raises:
-        Refused: The call can't succeed any more.
-        NothingHappened: The world could not be asked; another attempt asks it again.
+        Refused: The call can no longer succeed.
+        NothingHappened: The check failed with a retryable error. The next attempt repeats it.
     """
-    assert tool.check is not None  # noqa: S101  (callers have looked)
-    half, asked = limit / 2, time.monotonic()
-    looking = dataclasses.replace(attempt, ends=attempt.ends - half.total_seconds())
+    assert tool.check is not None  # noqa: S101  (checked by the caller)
+    half, started = limit / 2, time.monotonic()
+    check_attempt = dataclasses.replace(attempt, ends=attempt.ends - half.total_seconds())
     try:
-        await toolbox.run(tool.check, call, looking, limit=half)
+        await runtime.run(tool.check, call, check_attempt, limit=half)
     except TooLate:
         raise
-    except Exception as error:  # noqa: BLE001  (whatever it raises, the call is not made)
+    except Exception as error:  # noqa: BLE001  (any error prevents the call)
         evidence = weigh(error, tool.proves)
-        said = f"{words_of(error)} (asked before the call, which was not made)"
+        message = f"{words_of(error)} (from the precondition check; the call was not made)"
         if evidence.try_again:
-            raise NothingHappened(said, retry_after=evidence.retry_after) from None
-        raise Refused(said) from None
-    return timedelta(seconds=time.monotonic() - asked)
+            raise NothingHappened(message, retry_after=evidence.retry_after) from None
+        raise Refused(message) from None
+    return timedelta(seconds=time.monotonic() - started)

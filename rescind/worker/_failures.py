@@ -1,4 +1,4 @@
-"""The failures that the activities around tools raise, each with the state of the record in its details."""
+"""Failures raised by the activity wrappers. Each carries the step's ledger state in its details."""
 
 import asyncio
 import random
@@ -18,15 +18,15 @@ from rescind.protocol._saga_activities import TAKEN_OVER
 from rescind.protocol._states import RecordState
 
 _SOON = 0.05
-"""Seconds added to a wait, so that the next attempt does not come a moment too early."""
+"""Added to a retry delay so that the next attempt does not start just before the deadline."""
 
 
 _LOOK_AGAIN = 5.0
-"""Seconds until the next look whether what is in flight has reported; of a long wait a sixtieth."""
+"""Polling interval for an attempt in flight. A long wait is polled at a sixtieth of its length instead."""
 
 
 _OUR_TYPES = frozenset({TAKEN_OVER, "ContractBroken", "ResultTooLarge", "KeyReused"})
-"""By these the workflow knows what has become of a step, so no tool's error goes by them."""
+"""The workflow infers a step's outcome from these failure types, so tool errors must not use them."""
 
 
 _KINDS = {
@@ -35,15 +35,15 @@ _KINDS = {
     Refusal.SAGA_CLOSED: TAKEN_OVER,
     Refusal.KEY_REUSED: "KeyReused",
 }
-"""By what type a refusal is known that is more than "not now"."""
+"""Ledger rejections that have their own failure type."""
 
 
 @contextmanager
 def as_an_error() -> Generator[None]:
-    """Make an ordinary error of all that a tool can raise, so that its attempt reports and the worker goes on.
+    """Convert a tool's `BaseException` to RuntimeError, so that the attempt is recorded and the worker survives.
 
-    `sys.exit()` would end the worker, which every other one that tries the call would follow; and who cancels a task
-    within a tool cancels no step. What ends the worker itself passes.
+    `sys.exit()` would otherwise stop every worker that retries the call, and a task cancelled inside a tool does not
+    cancel the step. Exceptions that shut down the worker itself propagate.
     """
     try:
         yield
@@ -54,22 +54,22 @@ def as_an_error() -> Generator[None]:
         if task is not None and task.cancelling():
             raise
         raise _ended_by(error) from None
-    except BaseException as error:  # noqa: BLE001  (it is none of `Exception`, so that nobody else would weigh it)
+    except BaseException as error:  # noqa: BLE001  (not an `Exception`, so nothing else would classify it)
         raise _ended_by(error) from None
 
 
 def _ended_by(error: BaseException) -> RuntimeError:
-    words = said(error)
-    return RuntimeError(f"it was ended by {type(error).__name__}{words and f': {words}'}")
+    message = said(error)
+    return RuntimeError(f"the tool was interrupted by {type(error).__name__}{message and f': {message}'}")
 
 
 @contextmanager
 def in_fit_words() -> Generator[None]:
-    """Give an error that leaves the block fit words, in place, since its type says what it proves.
+    """Sanitize the message of any exception raised in the block, in place because it is classified by its type.
 
-    Some clients put a whole answer into them, and a failure of 4 MB can't be reported to Temporal at all, so they are
-    cut; nor can half of a character, which a provider leaves that cuts a text. Others say nothing, as most do of a
-    time-out; Temporal would call that "Application error", so their type's name is put there.
+    Temporal cannot receive a 4 MB failure (some clients include the whole response) or a lone surrogate (left by
+    providers that truncate text). An empty message, common for timeouts, becomes the type name; Temporal would show
+    "Application error".
     """
     try:
         yield
@@ -79,35 +79,34 @@ def in_fit_words() -> Generator[None]:
 
 
 def _put_in_fit_words(error: BaseException) -> None:
-    """Do so with the error and all that it was made from."""
     seen: list[BaseException] = []
-    each: BaseException | None = error
-    while each is not None and each not in seen:
-        seen.append(each)
-        each.args = tuple(fit(arg) if isinstance(arg, str) else arg for arg in each.args)
-        if not said(each):
-            each.args = (_unsaid(each),)
-        each = each.__cause__ or each.__context__
+    current: BaseException | None = error
+    while current is not None and current not in seen:
+        seen.append(current)
+        current.args = tuple(fit(arg) if isinstance(arg, str) else arg for arg in current.args)
+        if not said(current):
+            current.args = (_unsaid(current),)
+        current = current.__cause__ or current.__context__
 
 
 def words_of(error: BaseException) -> str:
-    """What an error says, in fit words; its type's name where it says nothing."""
+    """Return the error's sanitized message, or its type name if the message is empty."""
     return fit(said(error)) or _unsaid(error)
 
 
 def _unsaid(error: BaseException) -> str:
-    """What stands for an error that says nothing: its type, or its cause where a tool only states what that proves."""
-    each = error
-    for each in causes(error):
-        if said(each):
-            return fit(said(each))
-        if not isinstance(each, StatedEvidence):
+    """Describe an error without a message by its type, or by its cause if it only wraps one to classify it."""
+    current = error
+    for current in causes(error):
+        if said(current):
+            return fit(said(current))
+        if not isinstance(current, StatedEvidence):
             break
-    return type(each).__name__
+    return type(current).__name__
 
 
 def weighed(error: BaseException, evidence: Evidence, state: RecordState) -> ApplicationError:
-    """A failed attempt, in the provider's own words."""
+    """Build the activity failure for a classified error, keeping the provider's message."""
     return ApplicationError(
         words_of(error),
         FailedAttempt(state=state),
@@ -118,15 +117,15 @@ def weighed(error: BaseException, evidence: Evidence, state: RecordState) -> App
 
 
 def kind_of(error: BaseException) -> str:
-    """The type by which callers and policies know an error: that of a tool's `ApplicationError`, or else its class."""
-    named = error.type if isinstance(error, ApplicationError) else None
-    return named if named and named not in _OUR_TYPES else type(error).__name__
+    """Return the failure type that callers and retry policies see: `ApplicationError.type` or the class name."""
+    declared_type = error.type if isinstance(error, ApplicationError) else None
+    return declared_type if declared_type and declared_type not in _OUR_TYPES else type(error).__name__
 
 
 def in_flight(wait: float) -> ApplicationError:
-    """An earlier attempt may still act for so many seconds; this one comes back before, since that one may report."""
+    """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
     return ApplicationError(
-        f"an earlier attempt has not reported and may still be in flight, for {wait:.1f} s at most; nothing was sent",
+        f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
         type="InFlight",
         next_retry_delay=timedelta(seconds=min(wait + _SOON, max(_LOOK_AGAIN, wait / 60))),
@@ -134,22 +133,22 @@ def in_flight(wait: float) -> ApplicationError:
 
 
 def overloaded(threads: int) -> ApplicationError:
-    """No thread is free for a `def` tool; nothing was begun, so that this counts for no try."""
+    """Build the failure for a full thread pool. It does not count against the tool's attempt limit."""
     return ApplicationError(
-        f"all {threads} threads of this worker are busy with other tools; nothing was begun, and it is tried again. "
-        "Give RescindPlugin more threads=..., or start another worker",
+        f"all {threads} threads of this worker are busy; the tool was not called and will be retried. Increase "
+        "RescindPlugin(threads=...) or start another worker",
         FailedAttempt(state=None),
         type="Overloaded",
-        next_retry_delay=timedelta(seconds=random.uniform(0.5, 1.5)),  # noqa: S311  (not all at once)
+        next_retry_delay=timedelta(seconds=random.uniform(0.5, 1.5)),  # noqa: S311  (jitter)
     )
 
 
 class TooLate(NothingHappened):
-    """An attempt came so late that its call could outlive it, by our own doing; it made none, and counts for no try."""
+    """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
 
 
 def lookup_failed(error: BaseException) -> ApplicationError:
-    """The lookup did not answer, and is asked again by the next attempt; nothing was decided."""
+    """Build the retryable failure for a lookup error. The step stays unsettled."""
     return ApplicationError(
         f"the lookup failed: {type(error).__name__}: {words_of(error)}",
         FailedAttempt(state=None),
@@ -158,10 +157,10 @@ def lookup_failed(error: BaseException) -> ApplicationError:
 
 
 def refused_by_ledger(refused: Refused, step: str) -> ApplicationError:
-    """The ledger does not let the attempt begin; nothing was sent to the provider."""
+    """Build the failure for an attempt that the ledger rejected. Nothing was sent to the provider."""
     state = refused.state if isinstance(refused.state, RecordState) else None
     return ApplicationError(
-        f"{step} was not begun: {refused.why.sentence} (it is {refused.state.value.replace('_', ' ')})",
+        f"{step} was not started: {refused.why.sentence} (state: {refused.state.value.replace('_', ' ')})",
         FailedAttempt(state=state),
         type=_KINDS.get(refused.why, "RefusedByLedger"),
         non_retryable=True,
@@ -169,7 +168,7 @@ def refused_by_ledger(refused: Refused, step: str) -> ApplicationError:
 
 
 def seal_refused(refused: Refused) -> ApplicationError:
-    """The ledger does not seal the saga; nothing was changed."""
+    """Build the failure for a seal that the ledger rejected."""
     return ApplicationError(
         f"the saga was not sealed: {refused.why.sentence}",
         FailedAttempt(state=None),
@@ -179,19 +178,19 @@ def seal_refused(refused: Refused) -> ApplicationError:
 
 
 def taken_over(error: TakenOver | IllegalTransition) -> ApplicationError:
-    """Somebody else has the saga, or has ended it; nothing was changed."""
+    """Build the failure for a saga that another workflow has claimed or finished."""
     return ApplicationError(str(error), FailedAttempt(state=None), type=TAKEN_OVER, non_retryable=True)
 
 
 def contract_broken(message: str, *, state: RecordState | None) -> ApplicationError:
-    """A request or a result does not fit the tool's models."""
+    """Build the failure for a request or result that does not match the tool's models."""
     return ApplicationError(message, FailedAttempt(state=state), type="ContractBroken", non_retryable=True)
 
 
 def too_large(tool: str) -> ApplicationError:
-    """The effect stands and its result can't travel through Temporal; it can be undone all the same."""
+    """Build the failure for an applied step whose result exceeds Temporal's payload limit."""
     return ApplicationError(
-        f"{tool} has acted and its result is too large for Temporal; the effect is on record and is undone",
+        f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone",
         FailedAttempt(state=RecordState.APPLIED),
         type="ResultTooLarge",
         non_retryable=True,
@@ -199,9 +198,9 @@ def too_large(tool: str) -> ApplicationError:
 
 
 def read_too_large(tool: str) -> ApplicationError:
-    """What was read can't travel through Temporal; nothing was changed by reading it."""
+    """Build the failure for a read-only result that exceeds Temporal's payload limit."""
     return ApplicationError(
-        f"{tool} has read more than Temporal carries; nothing was changed. Ask for less, or for a reference to it",
+        f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",
         FailedAttempt(state=RecordState.ABSENT),
         type="ResultTooLarge",
         non_retryable=True,

@@ -1,6 +1,6 @@
-"""The heartbeats of a step: a tool's own, from whatever thread, with details that Rescind's do not wipe.
+"""Automatic, thread-safe step heartbeats that preserve the tool's own heartbeat details.
 
-They also carry how many attempts have called nothing, since a tool that only reads has no ledger to count its tries in.
+Heartbeats also carry the number of attempts that made no call, because read-only tools have no ledger record.
 """
 
 from __future__ import annotations
@@ -19,12 +19,7 @@ from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterc
 
 @dataclass(slots=True)
 class _Beating:
-    """One attempt that heartbeats.
-
-    Attributes:
-        loop: The worker's event loop, on which heartbeats are sent.
-        details: The latest that the tool has given.
-    """
+    """The event loop that sends an attempt's heartbeats, and the tool's latest details."""
 
     loop: asyncio.AbstractEventLoop
     details: Sequence[Any] = ()
@@ -34,43 +29,41 @@ _beating: ContextVar[_Beating | None] = ContextVar("rescind_beating", default=No
 
 
 _idle: ContextVar[int] = ContextVar("rescind_idle", default=0)
-"""Earlier attempts of this activity that called nothing, by our own doing."""
+"""Number of earlier attempts in which the worker did not call the tool."""
 
 
 _IDLE = "rescind_idle"
 
 
 def try_number() -> int:
-    """The number of this attempt, without those that called nothing."""
+    """Return the attempt number, excluding attempts that made no call."""
     return activity.info().attempt - _idle.get()
 
 
 async def count_for_no_try() -> None:
-    """Let the attempts that come know that this one has called nothing."""
+    """Record in the heartbeat details that this attempt made no call."""
     _idle.set(_idle.get() + 1)
     activity.heartbeat(*activity.info().heartbeat_details)
-    await asyncio.sleep(0)  # it is sent by the event loop
+    await asyncio.sleep(0)  # let the event loop send the heartbeat
 
 
 @contextmanager
-def beating(*, by_itself: bool = False) -> Generator[None]:
-    """Heartbeat for as long as the block runs, where the activity was scheduled with heartbeats.
+def beating(*, manual: bool = False) -> Generator[None]:
+    """Send heartbeats while the block runs, if the activity has a heartbeat timeout.
 
     Args:
-        by_itself: The tool's function does, and Temporal gives it up where it stops.
+        manual: The tool sends its own heartbeats and should time out if it stops, so send none.
     """
     _beating.set(_Beating(asyncio.get_running_loop()))
     interval = activity.info().heartbeat_timeout
-    beats = (
-        asyncio.ensure_future(_heartbeats(interval.total_seconds() / 3))
-        if interval and not by_itself
-        else None
+    task = (
+        asyncio.ensure_future(_heartbeats(interval.total_seconds() / 3)) if interval and not manual else None
     )
     try:
         yield
     finally:
-        if beats:
-            beats.cancel()
+        if task:
+            task.cancel()
 
 
 async def _heartbeats(seconds: float) -> NoReturn:
@@ -80,14 +73,14 @@ async def _heartbeats(seconds: float) -> NoReturn:
 
 
 class StepHeartbeats(Interceptor):
-    """Carries the heartbeats of steps to the worker's event loop; those of other activities pass as they are.
+    """Forwards step heartbeats to the worker's event loop. Other activities are unaffected.
 
-    A step's activity is an `async def` around the tool's, which may be a `def` in a thread, where Temporal expects the
-    heartbeats of the former to come from the event loop.
+    The wrapper is an async activity, so Temporal expects its heartbeats on the event loop, but the wrapped tool may run
+    in a thread.
     """
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
-        """Stand between an activity and Temporal."""
+        """Wrap the next activity interceptor."""
         return _Inbound(next)
 
 
@@ -105,15 +98,15 @@ class _Outbound(ActivityOutboundInterceptor):
         self._info = dataclasses.replace(outbound.info(), heartbeat_details=details)
 
     def info(self) -> activity.Info:
-        """What Temporal says of the activity, with the tool's own details."""
+        """Return the activity info with only the tool's own heartbeat details."""
         return self._info
 
     def heartbeat(self, *details: Any) -> None:
-        """Send a heartbeat; one without details repeats the tool's latest."""
-        step = _beating.get()
-        if step is None:
+        """Send a heartbeat, repeating the latest details if none are given."""
+        state = _beating.get()
+        if state is None:
             self.next.heartbeat(*details)
             return
-        step.details = details or step.details
-        idle = [{_IDLE: _idle.get()}] if _idle.get() else []
-        step.loop.call_soon_threadsafe(self.next.heartbeat, *(*step.details, *idle))
+        state.details = details or state.details
+        marker = [{_IDLE: _idle.get()}] if _idle.get() else []
+        state.loop.call_soon_threadsafe(self.next.heartbeat, *(*state.details, *marker))

@@ -1,4 +1,4 @@
-"""A tool's answer as JSON: what goes on record is what the workflow and the undo read."""
+"""Serializes a tool's result to the JSON that the ledger, the workflow and the compensation all use."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from rescind.contract._serialization import without_computed
 from rescind.worker._failures import words_of
 
 _SHOWN = 500
-"""Characters of an answer without a form in JSON that people are shown."""
 
 
 _strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
@@ -22,12 +21,12 @@ _strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",",
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A tool's answer as it is written down.
+    """A tool's result after serialization.
 
     Attributes:
-        value: The answer as JSON; None where it has no form in JSON.
-        why: Why it can't be given to the workflow as the tool's result; None where it can.
-        size: Its bytes.
+        value: The JSON value, or None if the result is not JSON-serializable.
+        error: Why the result cannot be returned to the workflow, or None if it is valid.
+        size: The encoded size in bytes.
     """
 
     value: JsonValue
@@ -35,34 +34,33 @@ class Written:
     size: int = 0
 
 
-def written(tool: AnyTool | None, answer: object) -> Written:
-    """Write down what a tool has answered, whatever it is: the effect stands by now, so that this raises nothing.
+def written(tool: AnyTool | None, result: object) -> Written:
+    """Serialize and validate a result. Never raises, because the effect has already been applied.
 
-    JSON has no form for half of a character, which a provider leaves that cuts a text, for bytes that are no UTF-8, and
-    for NaN and infinities.
+    Lone surrogates, bytes that are not UTF-8, NaN and infinities are not JSON-serializable.
 
     Args:
-        tool: The tool; None where it is not known, and then the answer is not compared with its result's model.
-        answer: The answer, or the same as it is on record.
+        tool: The tool, or None to skip validation when the tool is unknown.
+        result: The tool's return value or its stored JSON form.
     """
     try:
-        value = to_jsonable_python(answer, round_trip=True, fallback=repr)
+        value = to_jsonable_python(result, round_trip=True, fallback=repr)
         value = value if tool is None else without_computed(tool.result_type, value)
         text = _strict(value).encode()
     except Exception as error:  # noqa: BLE001  (a tool's own serializer may raise anything)
         return Written(
-            None, f"answered something that has no form in JSON ({words_of(error)}): {_shown(answer)}"
+            None, f"returned a value that is not JSON-serializable ({words_of(error)}): {_shown(result)}"
         )
     try:
         if tool is not None:
             tool.result_type.model_validate_json(text)
-    except Exception as error:  # noqa: BLE001  (and so may its own validator)
-        return Written(value, f"answered something that is not its result: {words_of(error)}", len(text))
+    except Exception as error:  # noqa: BLE001  (a tool's own validator may raise anything)
+        return Written(value, f"returned an invalid result: {words_of(error)}", len(text))
     return Written(value, size=len(text))
 
 
-def _shown(answer: object) -> str:
+def _shown(result: object) -> str:
     try:
-        return fit(repr(answer)[:_SHOWN])
-    except Exception:  # noqa: BLE001  (a `repr` of the tool's own may raise anything, too)
-        return f"a {type(answer).__name__}"
+        return fit(repr(result)[:_SHOWN])
+    except Exception:  # noqa: BLE001  (a custom `repr` may raise anything)
+        return f"a {type(result).__name__}"

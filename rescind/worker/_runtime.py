@@ -1,4 +1,4 @@
-"""The worker's side: what every wrapper around a tool's activity shares, and how a tool's function is run."""
+"""Resources shared by the activity wrappers, and the invocation of tool functions."""
 
 from __future__ import annotations
 
@@ -36,26 +36,26 @@ Found: TypeAlias = Applied[Any] | Absent | Unknown
 
 disturbing: contextvars.ContextVar[Callable[[Callable[[Any], Any]], Callable[[Any], Any]] | None]
 disturbing = contextvars.ContextVar("rescind_disturbing", default=None)
-"""Puts trouble between the ledger and the world; only a test of a whole saga sets it."""
+"""Hook that injects faults between the ledger and the provider. Set only by saga tests."""
 
 
 _PATIENCE = SLACK.total_seconds() / 3
-"""Seconds for which an attempt waits for a thread; the rest of the slack is for the ledger."""
+"""How long an attempt waits for a thread. The rest of the timeout margin is reserved for the ledger."""
 
 
 UNDO_PAGE = 200
-"""Steps that one workflow run undoes at most: some 1,200 events of the 51,200 that Temporal allows a history."""
+"""Undoing this many steps takes about 1,200 of the 51,200 events that Temporal allows in a history."""
 
 
 class Toolbox:
-    """What the wrappers work with while the worker runs: the tools, the ledger, the threads.
+    """The tool catalogue, ledger client and thread pool of a running worker.
 
     Args:
-        catalogue: The tools.
+        catalogue: The registered tools.
         dsn: The ledger's connection string.
-        connections: Connections to the ledger at most.
-        threads: `def` activities of tools at most at a time; further ones come back when one is free.
-        page: Steps at most that one run undoes.
+        connections: Maximum number of ledger connections.
+        threads: Maximum number of concurrent synchronous tool activities. Further ones are retried later.
+        page: Maximum number of steps that one workflow run undoes.
     """
 
     def __init__(
@@ -81,12 +81,12 @@ class Toolbox:
 
     @asynccontextmanager
     async def opened(self, namespace_id: str) -> AsyncGenerator[Toolbox]:
-        """Open the ledger and the threads for one worker; several workers of one process share them.
+        """Open the ledger and the thread pool, or share them with another worker in this process.
 
         Raises:
-            rescind.ledger.LedgerError: The ledger can't be reached or is not installed. No activity was started.
+            rescind.ledger.LedgerError: The ledger is unreachable or not installed. No activity was started.
         """
-        async with self._opening:  # workers that start at once share, too
+        async with self._opening:  # workers may start concurrently
             await self._open(namespace_id)
         try:
             yield self
@@ -96,7 +96,7 @@ class Toolbox:
 
     async def _open(self, namespace_id: str) -> None:
         if self._users and namespace_id != self._namespace_id:
-            raise RuntimeError("one RescindPlugin serves one namespace; make another for the other namespace")
+            raise RuntimeError("one RescindPlugin serves one namespace; create a separate plugin for each")
         if not self._users:
             self._ledger = await self._reached()
             self._threads = ThreadPoolExecutor(self._thread_count, thread_name_prefix="rescind-tool")
@@ -106,7 +106,7 @@ class Toolbox:
     async def _reached(self) -> Ledger:
         if not self._dsn:
             raise LedgerUnavailable(
-                "the worker was not started: nobody says where its ledger is. Give RescindPlugin a ledger=..., set "
+                "Cannot start the worker: no ledger DSN is configured. Pass RescindPlugin(ledger=...), set "
                 "RESCIND_LEDGER_DSN, or run `rescind dev` in this folder",
                 ran=False,
             )
@@ -114,8 +114,8 @@ class Toolbox:
             return await Ledger(self._dsn, connections=self._connections).__aenter__()
         except LedgerUnavailable as error:
             raise LedgerUnavailable(
-                f"the worker was not started: its ledger does not answer at {_place(self._dsn)}. No activity was "
-                "started, and what is on record is as it was. Look at that server and at the plugin's ledger=...",
+                f"Cannot start the worker: the ledger is unreachable at {_place(self._dsn)}. No activity was started "
+                "and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
                 ran=False,
             ) from error
 
@@ -136,36 +136,38 @@ class Toolbox:
 
     @property
     def namespace_id(self) -> str:
-        """The id of the namespace that is served."""
+        """The ID of the worker's namespace."""
         if self._namespace_id is None:
             raise RuntimeError("the worker was not started through RescindPlugin.run_worker")
         return self._namespace_id
 
-    def saga(self, order_saga: str) -> str:
-        """The saga's id in the ledger: that of the workflow, within its namespace by its id."""
-        return f"{namespace_of(order_saga) or self._namespace_id}/{key_of(order_saga, '').removesuffix('/')}"
+    def saga(self, saga_id: str) -> str:
+        """Return the saga's ledger ID, which is prefixed with the namespace ID."""
+        return f"{namespace_of(saga_id) or self._namespace_id}/{key_of(saga_id, '').removesuffix('/')}"
 
     def in_words(self, tool: str, request: JsonValue) -> str:
-        """A step in words, as its workflow has said it: the ledger forgets in which order a request's fields are."""
-        known = self.catalogue.get(tool)
-        if known and isinstance(request, dict):
-            request = {name: request[name] for name in known.request_type.model_fields if name in request}
+        """Return the same step summary as the workflow, restoring the field order that jsonb discards."""
+        definition = self.catalogue.get(tool)
+        if definition and isinstance(request, dict):
+            request = {
+                name: request[name] for name in definition.request_type.model_fields if name in request
+            }
         return in_words(tool, request)
 
-    def address(self, order: EffectOrder) -> EffectAddress:
-        """The effect's address in the ledger."""
-        refuse_a_plain_call(order)
-        return EffectAddress(self.saga(order.saga), order.epoch, order.key, order.seq)
+    def address(self, params: EffectOrder) -> EffectAddress:
+        """Return the ledger address of a step's effect."""
+        refuse_a_plain_call(params)
+        return EffectAddress(self.saga(params.saga), params.epoch, params.key, params.seq)
 
     @asynccontextmanager
     async def place(self, tool: AnyTool) -> AsyncGenerator[None]:
-        """Keep a thread for an attempt of a tool with `def` activities; take it before anything is begun.
+        """Reserve a thread if the tool has synchronous functions. Call this before recording the attempt.
 
         Raises:
-            ApplicationError: Of type `Overloaded`: none was free in time. It counts for no try.
+            ApplicationError: Type `Overloaded` if no thread became free in time. The attempt is not counted.
         """
         functions = (tool.forward, tool.compensate, tool.lookup, tool.check)
-        if all(each is None or inspect.iscoroutinefunction(each) for each in functions):
+        if all(function is None or inspect.iscoroutinefunction(function) for function in functions):
             yield
             return
         try:
@@ -187,12 +189,12 @@ class Toolbox:
         *,
         limit: timedelta,
     ) -> Any:
-        """Run a tool's function, in a thread if it is a `def`, unless it is too late to begin.
+        """Run a tool function, in a thread if it is synchronous.
 
         Raises:
-            TooLate: The attempt came so late that it could outlive its time; nothing was called.
-            TimeoutError: An `async def` took longer than the limit; it was cut off.
-            Exception: What the function raises, with its words cut where they are too long to be reported.
+            TooLate: The call could overrun the attempt's deadline and was not made.
+            TimeoutError: An async function exceeded `limit` and was cancelled.
+            Exception: The function's own error, with a sanitized message.
         """
         _attempt.enter(attempt)
         with in_fit_words(), as_an_error(), _completed_here():
@@ -207,40 +209,34 @@ class Toolbox:
     async def look_up(
         self, tool: AnyTool, call: Call[Any], attempt: _attempt.Attempt, *, limit: timedelta
     ) -> Found:
-        """Ask a tool's lookup what became of a call.
-
-        Raises:
-            TypeError: It answered something that is no answer of a lookup.
-        """
-        assert tool.lookup is not None  # noqa: S101  (callers have looked)
-        answer: Found = await self.run(tool.lookup, call, attempt, limit=limit)
-        if not isinstance(cast("object", answer), Applied | Absent | Unknown):
-            raise TypeError(f"{tool.name}: its lookup answered {type(answer).__name__}")
-        return answer
+        """Run the tool's lookup. Raise TypeError if it returns an invalid type."""
+        assert tool.lookup is not None  # noqa: S101  (checked by the caller)
+        result: Found = await self.run(tool.lookup, call, attempt, limit=limit)
+        if not isinstance(cast("object", result), Applied | Absent | Unknown):
+            raise TypeError(
+                f"{tool.name}: the lookup returned {type(result).__name__}; expected Applied, Absent or Unknown"
+            )
+        return result
 
 
 def disturbed(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """The function that does or undoes what a tool is for, with the trouble around it that a test has planted."""
-    disturb = disturbing.get()
-    return disturb(function) if disturb else function
+    """Wrap a forward or compensation function with the fault injection hook, if a test has set one."""
+    inject_fault = disturbing.get()
+    return inject_fault(function) if inject_fault else function
 
 
-def refuse_a_plain_call(order: EffectOrder) -> None:
-    """Refuse a call from outside of a saga, which has no key and no place on record.
-
-    Raises:
-        ApplicationError: Of type `ContractBroken`; nothing was done.
-    """
-    if not order.saga:
+def refuse_a_plain_call(params: EffectOrder) -> None:
+    """Fail with `ContractBroken` if the call comes from outside a saga and so has no idempotency key."""
+    if not params.saga:
         raise contract_broken(
-            f"{activity.info().activity_type} belongs to a tool, and nothing was done: a workflow calls a tool by "
-            "`saga.step(...)`, and not by execute_activity. Outside of a saga call an activity of your own",
+            f"{activity.info().activity_type} belongs to a tool and was not run. Call tools with `saga.step(...)`, "
+            "not execute_activity. Outside a saga, use a regular activity",
             state=None,
         )
 
 
 def _place(dsn: str) -> str:
-    """Where a database is, without the password."""
+    """Return the host, port and database name, without the password."""
     parts = conninfo_to_dict(dsn)
     return (
         f"{parts.get('host', 'the default host')}:{parts.get('port', 5432)}, database {parts.get('dbname')}"
@@ -257,14 +253,14 @@ def _in_thread(
     _refuse_if_late(attempt, limit)
     try:
         return context.run(function, argument)
-    except StopIteration as error:  # of a `next(...)`; asyncio would never wake who waits for it
-        raise RuntimeError("it was ended by StopIteration") from error
+    except StopIteration as error:  # asyncio would never wake the awaiting task
+        raise RuntimeError("the tool was interrupted by StopIteration") from error
 
 
 def _completes_later() -> type[BaseException]:
     try:
         activity.raise_complete_async()
-    except BaseException as error:  # noqa: BLE001  (it is none of `Exception`, and has no public name)
+    except BaseException as error:  # noqa: BLE001  (not an `Exception`, and it has no public name)
         return type(error)
 
 
@@ -273,53 +269,50 @@ _COMPLETES_LATER = _completes_later()
 
 @contextmanager
 def _completed_here() -> Generator[None]:
-    """Refuse a function that leaves its result to somebody else, which the workflow could not tell from a step's."""
+    """Reject asynchronous completion: the workflow would mistake the external result for a step result."""
     try:
         yield
     except _COMPLETES_LATER:
         raise Unproven(
-            "it is to be completed from outside (`raise_complete_async`), for which no step of a saga can wait; "
-            "what it has begun may take effect. Declare no undo for it, or let it wait for its result itself"
+            "saga steps do not support asynchronous completion (`raise_complete_async`); the work already started "
+            "may still take effect. Declare no undo for this activity, or make it wait for its result"
         ) from None
 
 
 async def _within(limit: timedelta, work: Awaitable[T]) -> T:
-    """Cut work off after a time, and say so: the error of a time-out has no words of its own."""
-    clock = asyncio.timeout(limit.total_seconds())
+    """Await `work` with a timeout, adding a message to the otherwise empty TimeoutError."""
+    timeout = asyncio.timeout(limit.total_seconds())
     try:
-        async with clock:
+        async with timeout:
             return await work
     except TimeoutError:
-        if not clock.expired():
+        if not timeout.expired():
             raise
-        raise TimeoutError(f"it was cut off after {limit.total_seconds():g} s without an answer") from None
+        raise TimeoutError(f"the call timed out after {limit.total_seconds():g} s") from None
 
 
 def _refuse_if_late(attempt: _attempt.Attempt, limit: timedelta) -> None:
     if time.monotonic() + limit.total_seconds() > attempt.ends:
         raise TooLate(
-            "the attempt came too late to make the call within its time (the worker was stopped or overloaded); "
-            "the call was not made"
+            "the attempt started too late to meet its deadline (the worker was paused or overloaded); the call was "
+            "not made"
         )
 
 
 def limit_of(tool: AnyTool) -> timedelta:
-    """How long this attempt's calls may take, as the workflow has scheduled it: a plan may give a step another time.
-
-    Outside of a worker, where nothing is scheduled, it is the tool's own time.
-    """
+    """Return the call timeout that the workflow scheduled (a plan can override it), or else the tool's default."""
     scheduled = activity.info().start_to_close_timeout
     return scheduled - SLACK if scheduled and scheduled > SLACK else tool.timeout
 
 
 def deadline(limit: timedelta) -> float:
-    """The monotonic time by which an attempt that starts now has ended; take it before anything else."""
+    """Return the monotonic deadline of an attempt that starts now. Call this first in the attempt."""
     return time.monotonic() + (limit + SLACK).total_seconds()
 
 
 async def to_its_end(work: Coroutine[Any, Any, T], *, beats_itself: bool = False) -> T:
-    """Run an attempt to its end with heartbeats, whatever is cancelled: effect and record belong together."""
-    with beating(by_itself=beats_itself):
+    """Run an attempt to completion with heartbeats, ignoring cancellation so that its effect is recorded."""
+    with beating(manual=beats_itself):
         task = asyncio.ensure_future(work)
         while not task.done():
             with suppress(asyncio.CancelledError):

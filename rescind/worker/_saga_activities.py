@@ -1,4 +1,4 @@
-"""The activities of a saga as a whole: open its unwinding, give up a step, seal it, report it, look for a child."""
+"""Saga-level activities: begin an unwind, mark a step stuck, seal, store the report and poll a child."""
 
 from __future__ import annotations
 
@@ -38,68 +38,68 @@ from rescind.worker._search_attributes import is_shown
 from rescind.worker._workflow_status import OwnerState, owner_of
 
 
-def saga_activities(toolbox: Toolbox) -> Sequence[Any]:
-    """The activities that a worker registers for the sagas themselves."""
+def saga_activities(runtime: Toolbox) -> Sequence[Any]:
+    """Return the saga-level activities for a worker to register."""
 
     @activity.defn(name=OPEN_UNWIND.name)
-    async def open_unwind(order: SurveyOrder) -> Survey:
+    async def open_unwind(params: SurveyOrder) -> Survey:
         with _taken_over_is_final():
-            saga = toolbox.saga(order.saga)
-            standing = await toolbox.ledger.unwind(saga, order.epoch, limit=toolbox.page + 1)
-        lost = await toolbox.ledger.missing(key_of(order.saga, step) for step in order.expected.changes())
+            saga = runtime.saga(params.saga)
+            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.page + 1)
+        lost = await runtime.ledger.missing(key_of(params.saga, step) for step in params.expected.changes())
         return Survey(
-            standing=[_orphan(toolbox, order, effect) for effect in standing[: toolbox.page]],
-            more=len(standing) > toolbox.page,
-            lost=[_step(order, key) for key in lost],
+            standing=[_orphan(runtime, params, effect) for effect in outstanding[: runtime.page]],
+            more=len(outstanding) > runtime.page,
+            lost=[_step(params, key) for key in lost],
             shown=await is_shown(activity.client()),
         )
 
     @activity.defn(name=OPEN_PART.name)
-    async def open_part(order: PartOrder) -> Survey:
+    async def open_part(params: PartOrder) -> Survey:
         with _taken_over_is_final():
-            standing = await toolbox.ledger.part(toolbox.saga(order.saga), order.epoch, order.place)
+            outstanding = await runtime.ledger.part(runtime.saga(params.saga), params.epoch, params.place)
         return Survey(
-            standing=[_orphan(toolbox, order, effect) for effect in standing],
+            standing=[_orphan(runtime, params, effect) for effect in outstanding],
             shown=await is_shown(activity.client()),
         )
 
     @activity.defn(name=GIVE_UP.name)
-    async def give_up(order: UndoOrder) -> None:
+    async def give_up(params: UndoOrder) -> None:
         with _taken_over_is_final():
-            await toolbox.ledger.give_up(toolbox.address(order), _why_given_up(toolbox, order.tool))
+            await runtime.ledger.give_up(runtime.address(params), _why_given_up(runtime, params.tool))
 
     @activity.defn(name=SEAL)
-    async def seal(order: SealOrder) -> list[str]:
+    async def seal(params: SealOrder) -> list[str]:
         with _taken_over_is_final():
-            sealed = await toolbox.ledger.seal(toolbox.saga(order.saga), order.epoch, order.digest)
+            sealed = await runtime.ledger.seal(runtime.saga(params.saga), params.epoch, params.digest)
         if isinstance(sealed, Refused):
             raise seal_refused(sealed)
-        if order.final:
-            await toolbox.ledger.promote(toolbox.saga(order.saga))
-        return order.table
+        if params.final:
+            await runtime.ledger.promote(runtime.saga(params.saga))
+        return params.table
 
     @activity.defn(name=REPORT.name)
-    async def report(order: ReportOrder) -> list[str]:
+    async def report(params: ReportOrder) -> list[str]:
         with _taken_over_is_final():
-            await toolbox.ledger.report(toolbox.saga(order.saga), order.epoch, order.report)
-        return order.table
+            await runtime.ledger.report(runtime.saga(params.saga), params.epoch, params.report)
+        return params.table
 
     @activity.defn(name=DONE_BEFORE.name)
-    async def done_before(order: SagaOrder) -> DoneBefore:
-        workflow_id = order.saga.rpartition("/")[0]
-        known = await of_workflow(toolbox.ledger, toolbox.namespace_id, workflow_id)
-        done = (inner(saga.id) for saga in known if is_done(saga))
-        return DoneBefore(sagas=[saga for saga in done if saga != order.saga])
+    async def done_before(params: SagaOrder) -> DoneBefore:
+        workflow_id = params.saga.rpartition("/")[0]
+        summaries = await of_workflow(runtime.ledger, runtime.namespace_id, workflow_id)
+        committed = (inner(saga.id) for saga in summaries if is_done(saga))
+        return DoneBefore(sagas=[saga for saga in committed if saga != params.saga])
 
     @activity.defn(name=HAS_CLOSED.name)
-    async def has_closed(order: ChildOrder) -> bool:
-        return (await owner_of(activity.client(), order.child)).fate is not OwnerState.RUNNING
+    async def has_closed(params: ChildOrder) -> bool:
+        return (await owner_of(activity.client(), params.child)).fate is not OwnerState.RUNNING
 
     return (open_unwind, open_part, give_up, seal, report, done_before, has_closed)
 
 
-class _taken_over_is_final:  # noqa: N801  (used as a statement)
-    """Turns the ledger's word that the saga is not this run's into a failure that Temporal does not try again."""
+class _taken_over_is_final:  # noqa: N801  (used like a context manager function)
+    """Raises a non-retryable failure if the ledger reports that this run no longer owns the saga."""
 
     def __enter__(self) -> None: ...
 
@@ -108,26 +108,26 @@ class _taken_over_is_final:  # noqa: N801  (used as a statement)
             raise taken_over(error) from error
 
 
-def _why_given_up(toolbox: Toolbox, tool: str) -> str:
-    if tool in toolbox.catalogue:
-        return f"{tool} can't be undone: a person has to decide"
+def _why_given_up(runtime: Toolbox, tool: str) -> str:
+    if tool in runtime.catalogue:
+        return f"{tool} cannot be undone and needs an operator"
     return (
-        f"no tool {tool!r} is known to the worker that was asked to undo this: it may have been renamed or taken away. "
-        "Nothing was touched. Start a worker that knows it and have it retried, or undo it by hand"
+        f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed. Nothing was "
+        "changed. Start a worker that has the tool and run `rescind retry`, or undo the step manually"
     )
 
 
-def _step(order: SagaOrder, key: str) -> str:
-    return key.removeprefix(key_of(order.saga, ""))
+def _step(params: SagaOrder, key: str) -> str:
+    return key.removeprefix(key_of(params.saga, ""))
 
 
-def _orphan(toolbox: Toolbox, order: SagaOrder, effect: Standing) -> Orphan:
-    known = effect.tool in toolbox.catalogue
+def _orphan(runtime: Toolbox, params: SagaOrder, effect: Standing) -> Orphan:
+    is_registered = effect.tool in runtime.catalogue
     return Orphan(
-        step=_step(order, effect.key),
+        step=_step(params, effect.key),
         seq=effect.seq,
         tool=effect.tool,
         state=effect.state,
         changed=effect.changed,
-        reversal=reversal_of(toolbox.catalogue[effect.tool]) if known else None,
+        reversal=reversal_of(runtime.catalogue[effect.tool]) if is_registered else None,
     )

@@ -1,4 +1,4 @@
-"""Whether a workflow may say in the Web UI's list what its saga is."""
+"""Checks whether a search attribute is registered, so that a workflow can set it."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind.protocol._search_attributes import STATE, Shown
 
 _PATIENCE = timedelta(seconds=2)
-"""An undo does not wait for a list."""
+"""Kept short so that a slow visibility store does not delay an undo."""
 
 
 _BELIEVED_FOR = 30
-"""Seconds; in an outage many sagas are undone at once, and Temporal Cloud takes few searches a second."""
+"""Many sagas unwind at once during an outage, and Temporal Cloud rate-limits visibility queries."""
 
 
 _answers: WeakKeyDictionary[Client, tuple[float, bool]] = WeakKeyDictionary()
 
 
 async def is_shown(client: Client) -> bool:
-    """Whether the client's namespace has the search attribute."""
-    asked, answer = _answers.get(client, (0.0, False))
-    if not asked or time.monotonic() - asked > _BELIEVED_FOR:
-        answer = await _has_it(client)
-        _answers[client] = time.monotonic(), answer
-    return answer
+    """Return True if the client's namespace has the `RescindState` search attribute."""
+    checked_at, available = _answers.get(client, (0.0, False))
+    if not checked_at or time.monotonic() - checked_at > _BELIEVED_FOR:
+        available = await _has_it(client)
+        _answers[client] = time.monotonic(), available
+    return available
 
 
 async def _has_it(client: Client) -> bool:
@@ -42,10 +42,10 @@ async def _has_it(client: Client) -> bool:
 async def can_search(
     client: Client, attribute: SearchAttributeKey[str], value: str, *, within: timedelta | None = None
 ) -> bool:
-    """Whether a search by the attribute is answered; that takes no right to administrate the namespace.
+    """Return True if a visibility query on the attribute succeeds. This needs no admin permission.
 
     Raises:
-        temporalio.service.RPCError: The server does not answer.
+        temporalio.service.RPCError: The server is unavailable.
     """
     try:
         await client.count_workflows(f"{attribute.name} = '{value}'", rpc_timeout=within)

@@ -1,4 +1,4 @@
-"""Undoes a step that took effect: what runs around a tool's compensation."""
+"""Wraps a tool's compensation: record the undo attempt, compensate, record the outcome."""
 
 from __future__ import annotations
 
@@ -38,36 +38,36 @@ from rescind.worker._failures import (
 )
 from rescind.worker._runtime import Found, Toolbox, deadline, disturbed, to_its_end
 
-STANDS = "its request says that it is to stand, and nothing was done about it"
+STANDS = "the request specifies that the effect is kept, so no compensation was run"
 
 
 _TO_REPORT = timedelta(seconds=1)
-"""What a further call within one try leaves of its time, for the ledger."""
+"""Time that follow-up calls in an attempt leave for recording the outcome."""
 
 
 _SHORTEST = timedelta(milliseconds=100)
 
 
-def undo_activity(tool: AnyTool, toolbox: Toolbox) -> Any:
-    """The activity that a worker registers for a tool's compensation, under the same name."""
+def undo_activity(tool: AnyTool, runtime: Toolbox) -> Any:
+    """Return the wrapper that is registered under the name of the tool's compensation activity."""
 
     @activity.defn(name=activity_names(tool)["compensate"])
-    async def compensate(order: UndoOrder) -> Restoration:
-        return await to_its_end(_Undo(tool, toolbox, order).run())
+    async def compensate(params: UndoOrder) -> Restoration:
+        return await to_its_end(_Undo(tool, runtime, params).run())
 
     return compensate
 
 
 class _Undo:
-    """One try to undo one step."""
+    """One attempt to undo one step."""
 
-    def __init__(self, tool: AnyTool, toolbox: Toolbox, order: UndoOrder) -> None:
-        self.tool, self.toolbox, self.order = tool, toolbox, order
-        self.at = toolbox.address(order)
-        self.time = tool.undo_timeout * (2 if order.look_first else 1)
+    def __init__(self, tool: AnyTool, runtime: Toolbox, params: UndoOrder) -> None:
+        self.tool, self.toolbox, self.order = tool, runtime, params
+        self.at = runtime.address(params)
+        self.time = tool.undo_timeout * (2 if params.look_first else 1)
         self.ends = deadline(self.time)
         self.before: JsonValue = None
-        self.last_try = order.last_try or tool.undo_retries.tries
+        self.last_try = params.last_try or tool.undo_retries.tries
         self._has_called = False
 
     async def run(self) -> Restoration:
@@ -77,138 +77,136 @@ class _Undo:
     async def _run(self) -> Restoration:
         ttl = (self.time + SLACK).total_seconds()
         try:
-            begun = await self.toolbox.ledger.undo_begin(self.at, ttl=ttl, whole=self.order.whole)
+            admission = await self.toolbox.ledger.undo_begin(self.at, ttl=ttl, whole=self.order.whole)
         except (TakenOver, IllegalTransition) as error:
             raise taken_over(error) from error
-        match begun:
+        match admission:
             case UndoDone():
-                return Restoration.model_validate(begun.restoration)
+                return Restoration.model_validate(admission.restoration)
             case Busy():
-                raise in_flight(begun.wait)
+                raise in_flight(admission.wait)
             case LedgerRefused():
-                raise refused_by_ledger(begun, self.order.step)
+                raise refused_by_ledger(admission, self.order.step)
             case UndoGo():
-                return await self._within_budget(begun)
+                return await self._within_budget(admission)
 
-    async def _within_budget(self, begun: UndoGo) -> Restoration:
-        if begun.tries > self.last_try:
-            why = f"{self.last_try} tries were begun and none reported success"
-            await self._give_up_unsent(begun, why, None)
+    async def _within_budget(self, admission: UndoGo) -> Restoration:
+        if admission.tries > self.last_try:
+            reason = f"{self.last_try} attempts were started and none reported success"
+            await self._give_up_unsent(admission, reason, None)
         try:
-            receipt = await self._receipt(begun)
+            receipt = await self._receipt(admission)
         except ValueError as error:
-            why = f"its receipt can't be read by {self.tool.name} of today: {words_of(error)}"
-            await self._give_up_unsent(begun, why, error)
+            reason = f"the current version of {self.tool.name} cannot read the receipt: {words_of(error)}"
+            await self._give_up_unsent(admission, reason, error)
         if self.tool.stands(receipt.call.request):
-            await self._give_up_unsent(begun, STANDS, None)
-        return await self._compensate(receipt, begun)
+            await self._give_up_unsent(admission, STANDS, None)
+        return await self._compensate(receipt, admission)
 
-    async def _compensate(self, receipt: Receipt[Any, Any], begun: UndoGo) -> Restoration:
+    async def _compensate(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
         try:
-            restoration = await self._undone(receipt, begun)
+            restoration = await self._undone(receipt, admission)
         except Conflict as error:
-            await self._finish(begun, UndoOutcome.CONFLICT, error=words_of(error))
-            raise _stuck(f"conflict, nothing was touched: {words_of(error)}", "Conflict") from cause_of(error)
-        except Exception as error:  # noqa: BLE001  (whatever a compensation raises is recorded, and mostly tried again)
+            await self._finish(admission, UndoOutcome.CONFLICT, error=words_of(error))
+            raise _stuck(f"conflict, nothing was changed: {words_of(error)}", "Conflict") from cause_of(error)
+        except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
             if _is_final(error):
-                await self._finish(begun, UndoOutcome.FINAL, error=words_of(error))
+                await self._finish(admission, UndoOutcome.FINAL, error=words_of(error))
                 raise _stuck(words_of(error), kind_of(error)) from cause_of(error)
-            await self._failed(begun, error)
-        state = await self._finish(begun, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
+            await self._failed(admission, error)
+        state = await self._finish(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
             raise ApplicationError(
-                "the effect had happened twice; it is undone once more",
+                "the effect was applied twice; the compensation will run again",
                 FailedAttempt(state=RecordState.APPLIED),
                 type="UndoneOnce",
             )
         return restoration
 
-    async def _undone(self, receipt: Receipt[Any, Any], begun: UndoGo) -> Restoration:
-        """Compensate; where an attempt never reported, look again: it may have acted beside the known one.
-
-        Each such attempt has made one effect at most, so that no more undos are of use.
-        """
+    async def _undone(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
+        """Compensate, then look up and undo duplicates: at most one for each attempt that never reported."""
         if self.order.look_first and await self._is_gone(receipt.call):
-            return Restoration.nothing("its lookup finds nothing of it any more")
-        answer = await self._restored(receipt)
-        if self.tool.repeats is not Repeat.LOOKED_UP or not begun.unproven:
-            return answer
-        for _ in begun.unproven:
-            found = await self._look_up(receipt.call)
-            if not isinstance(found, Applied):
-                return answer
-            again = await self._restored(receipt.model_copy(update={"result": found.result}))
-            answer = answer if again.grade is Grade.NOTHING else again
+            return Restoration.nothing("the lookup no longer finds the effect")
+        restoration = await self._restored(receipt)
+        if self.tool.repeats is not Repeat.LOOKED_UP or not admission.unproven:
+            return restoration
+        for _ in admission.unproven:
+            lookup_result = await self._look_up(receipt.call)
+            if not isinstance(lookup_result, Applied):
+                return restoration
+            repeated = await self._restored(receipt.model_copy(update={"result": lookup_result.result}))
+            restoration = restoration if repeated.grade is Grade.NOTHING else repeated
         if isinstance(await self._look_up(receipt.call), Applied):
             raise StillFound(
-                f"the lookup still finds it after its undo, which says {answer.grade.value!r}. Look at the provider, "
-                "and say resolve if it is gone there; then mend the lookup, which must not find what was undone"
+                f"the lookup still finds the effect after the compensation returned {restoration.grade.value!r}. "
+                "Check the provider. If the effect is gone, run `rescind resolve` and fix the lookup, which must not "
+                "find undone effects"
             )
-        return answer
+        return restoration
 
     async def _restored(self, receipt: Receipt[Any, Any]) -> Restoration:
-        assert self.tool.compensate is not None  # noqa: S101  (only tools with one are registered)
-        answer = await self.toolbox.run(
+        assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
+        restoration = await self.toolbox.run(
             disturbed(self.tool.compensate), receipt, self._attempt(), limit=self._time_for_a_call()
         )
-        if not isinstance(answer, Restoration):
+        if not isinstance(restoration, Restoration):
             raise TypeError(
-                f"{self.tool.name}: its compensation answered {type(answer).__name__}, no Restoration"
+                f"{self.tool.name}: the compensation returned {type(restoration).__name__}; expected Restoration"
             )
-        return answer.model_copy(update={"detail": answer.detail and fit(answer.detail)})
+        return restoration.model_copy(update={"detail": restoration.detail and fit(restoration.detail)})
 
     async def _is_gone(self, call: Call[Any]) -> bool:
-        """Whether the lookup is sure; one that can't answer leaves it to the compensation, which compares itself."""
+        """Return True only if the lookup confirms absence. Otherwise the compensation does its own check."""
         if self.tool.lookup is None:
             return False
         try:
             return isinstance(await self._look_up(call), Absent)
-        except Exception as error:  # noqa: BLE001  (whatever a lookup raises is no answer)
-            activity.logger.warning("%s: its lookup did not answer: %s", self.order.step, error)
+        except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
+            activity.logger.warning("%s: the lookup failed: %s", self.order.step, error)
             return False
 
     async def _look_up(self, call: Call[Any]) -> Found:
         return await self.toolbox.look_up(self.tool, call, self._attempt(), limit=self._time_for_a_call())
 
     def _time_for_a_call(self) -> timedelta:
-        """All of the tool's time for the first call of this try, and for a further one what that has left."""
-        left = timedelta(seconds=self.ends - time.monotonic()) - _TO_REPORT
-        whole = self.tool.undo_timeout
+        """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""
+        remaining = timedelta(seconds=self.ends - time.monotonic()) - _TO_REPORT
+        timeout = self.tool.undo_timeout
         first, self._has_called = not self._has_called, True
-        return whole if first else max(_SHORTEST, min(whole, left))
+        return timeout if first else max(_SHORTEST, min(timeout, remaining))
 
     def _attempt(self) -> Attempt:
         return Attempt(self.before, refuse_to_store, self.ends, asyncio.get_running_loop())
 
-    async def _receipt(self, begun: UndoGo) -> Receipt[Any, Any]:
-        """Build the receipt from the ledger; a result that can't be read is asked for again."""
-        if begun.version > self.tool.version:
+    async def _receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
+        """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
+        if admission.version > self.tool.version:
             raise ValueError(
-                f"it was written by version {begun.version}, and this worker has {self.tool.version}"
+                f"it was written by version {admission.version}, and this worker has {self.tool.version}"
             )
-        self.before = begun.before
-        call = call_of(self.tool, self.order.key, begun.request)
+        self.before = admission.before
+        call = call_of(self.tool, self.order.key, admission.request)
         try:
-            plain = without_computed(self.tool.result_type, begun.result)
-            result = read_as(self.tool.result_type, plain)
+            stored = without_computed(self.tool.result_type, admission.result)
+            result = read_as(self.tool.result_type, stored)
         except ValueError:
             result = await self._found_result(call)
         return Receipt[self.tool.request_type, self.tool.result_type].model_construct(  # type: ignore[name-defined]
-            call=call, before=begun.before, result=result
+            call=call, before=admission.before, result=result
         )
 
     async def _found_result(self, call: Call[Any]) -> Any:
-        found = await self._look_up(call) if self.tool.lookup else None
-        if not isinstance(found, Applied):
-            raise ValueError("the result on record breaks the contract, and no lookup gives a better one")
-        return found.result
+        lookup_result = await self._look_up(call) if self.tool.lookup else None
+        if not isinstance(lookup_result, Applied):
+            raise ValueError("the stored result is invalid and no lookup could recover it")
+        return lookup_result.result
 
-    async def _failed(self, begun: UndoGo, error: Exception) -> NoReturn:
-        words = f"{type(error).__name__}: {words_of(error)}"
-        unmade = isinstance(error, TooLate) and not self._has_called
-        await self._finish(begun, UndoOutcome.UNMADE if unmade else UndoOutcome.FAILED, error=words)
-        if begun.tries >= self.last_try and not unmade:
-            await self._give_up(f"all {begun.tries} tries failed, the last with {words}", error)
+    async def _failed(self, admission: UndoGo, error: Exception) -> NoReturn:
+        message = f"{type(error).__name__}: {words_of(error)}"
+        not_sent = isinstance(error, TooLate) and not self._has_called
+        await self._finish(admission, UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED, error=message)
+        if admission.tries >= self.last_try and not not_sent:
+            await self._give_up(f"all {admission.tries} attempts failed, the last with {message}", error)
         evidence = weigh(error, self.tool.proves)
         raise ApplicationError(
             words_of(error),
@@ -219,33 +217,37 @@ class _Undo:
             else timedelta(seconds=evidence.retry_after),
         ) from cause_of(error)
 
-    async def _give_up_unsent(self, begun: UndoGo, why: str, error: Exception | None) -> NoReturn:
-        """Give up a try that has sent nothing; it reports, so that the next one need not wait for it."""
-        await self._finish(begun, UndoOutcome.FAILED, error=why)
-        await self._give_up(why, error)
+    async def _give_up_unsent(self, admission: UndoGo, reason: str, error: Exception | None) -> NoReturn:
+        """Record the attempt as failed, so that the next one need not wait for it, and mark the step stuck."""
+        await self._finish(admission, UndoOutcome.FAILED, error=reason)
+        await self._give_up(reason, error)
 
-    async def _give_up(self, why: str, error: Exception | None) -> NoReturn:
-        await self.toolbox.ledger.give_up(self.at, why)
+    async def _give_up(self, reason: str, error: Exception | None) -> NoReturn:
+        await self.toolbox.ledger.give_up(self.at, reason)
         cause = None if error is None else cause_of(error)
-        raise _stuck(f"{self.order.step} stands and could not be undone: {why}", "Stuck") from cause
+        raise _stuck(
+            f"{self.order.step} could not be undone and is still applied: {reason}", "Stuck"
+        ) from cause
 
     async def _finish(
-        self, begun: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
+        self, admission: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
     ) -> RecordState:
         return await self.toolbox.ledger.undo_finish(
-            self.at, begun.attempt, outcome, restoration=restoration, error=error
+            self.at, admission.attempt, outcome, restoration=restoration, error=error
         )
 
 
 class StillFound(Refused):
-    """The undo has reported success, and the lookup contradicts it as often as it may."""
+    """The lookup still finds the effect after every allowed compensation reported success."""
 
 
 def _is_final(error: Exception) -> bool:
-    """Whether the tool itself says that no further try is of use; what a client's errors say of that may pass."""
-    stated = [each for each in leaves(error) if isinstance(each, StatedEvidence | ApplicationError)]
-    return any(not weigh(each, None).try_again for each in stated)
+    """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
+    explicit = [leaf for leaf in leaves(error) if isinstance(leaf, StatedEvidence | ApplicationError)]
+    return any(not weigh(leaf, None).try_again for leaf in explicit)
 
 
-def _stuck(message: str, kind: str) -> ApplicationError:
-    return ApplicationError(message, FailedAttempt(state=RecordState.STUCK), type=kind, non_retryable=True)
+def _stuck(message: str, failure_type: str) -> ApplicationError:
+    return ApplicationError(
+        message, FailedAttempt(state=RecordState.STUCK), type=failure_type, non_retryable=True
+    )

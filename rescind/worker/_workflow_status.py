@@ -1,4 +1,4 @@
-"""What Temporal says of the workflow that had a saga."""
+"""Reads the status of the workflow that owns a saga from Temporal."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ _LIMIT = timedelta(seconds=5)
 
 
 _RUNS = 50
-"""Runs of one workflow id that are looked through for those of a saga, when another saga has the id by now."""
+"""How many runs to search for a saga whose workflow ID has been reused."""
 
 
 class OwnerState(StrEnum):
-    """What became of a saga's workflow; CLOSED is any way but COMPLETED, GONE is one that Temporal does not know."""
+    """The state of a saga's workflow. CLOSED is any end other than COMPLETED; GONE means unknown to Temporal."""
 
     RUNNING = "running"
     COMPLETED = "completed"
@@ -29,15 +29,14 @@ class OwnerState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """A saga's workflow.
+    """The workflow that owns a saga.
 
     Attributes:
-        fate: What became of it.
-        words: How Temporal calls that.
-        task_queue: Where its workers poll; None if it is gone.
-        stalled: How often its present workflow task has failed: a bug, which undoes nothing.
-        held_up: What keeps it from going on, in words: an activity that no worker of its task queue can run, or that
-            has failed again and again.
+        state: The simplified execution status.
+        status_text: The status as shown in messages.
+        task_queue: The workflow's task queue, or None if the workflow is gone.
+        task_failures: How often the current workflow task has failed. Such failures do not unwind the saga.
+        blocked_reason: Describes a pending activity that keeps failing or that no worker can run.
     """
 
     fate: OwnerState
@@ -48,33 +47,33 @@ class Owner:
 
 
 async def owner_of(client: Client, saga: str) -> Owner:
-    """Ask Temporal for the last run of a saga's workflow, be it reset or continued as new.
+    """Describe the latest run of a saga's workflow, following resets and continue-as-new.
 
     Args:
-        client: A client of the saga's namespace.
-        saga: Workflow id and first run id, joined by '/'.
+        client: A client for the saga's namespace.
+        saga: The saga ID, `<workflow ID>/<first run ID>`.
 
     Raises:
-        temporalio.service.RPCError: The server does not answer.
+        temporalio.service.RPCError: The server is unavailable.
     """
     workflow_id, _, first_run = saga.rpartition("/")
     last = await described(client, workflow_id)
     if last is not None and first_run_of(last) != first_run:
         last = await _last_of(client, workflow_id, first_run)
     if last is None:
-        return Owner(OwnerState.GONE, "not known to Temporal any more")
+        return Owner(OwnerState.GONE, "no longer known to Temporal")
     return _owner(last)
 
 
 def first_run_of(run: WorkflowExecutionDescription) -> str:
-    """The id of the first run in the chain of a run."""
+    """Return the ID of the first run in the execution chain."""
     return run.raw_description.workflow_execution_info.first_run_id or run.run_id
 
 
 async def described(
     client: Client, workflow_id: str, run_id: str | None = None
 ) -> WorkflowExecutionDescription | None:
-    """A workflow's last run, or the one of this id; None if there is none."""
+    """Describe the given run, by default the latest. Return None if it does not exist."""
     try:
         return await client.get_workflow_handle(workflow_id, run_id=run_id).describe(rpc_timeout=_LIMIT)
     except RPCError as error:
@@ -84,49 +83,50 @@ async def described(
 
 
 async def _last_of(client: Client, workflow_id: str, first_run: str) -> WorkflowExecutionDescription | None:
-    """The last run of a chain, where the workflow's id belongs to a later chain: its runs are all closed."""
+    """Find the last run of a closed execution chain whose workflow ID has been reused."""
     quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
-    found = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_RUNS)
-    async for run in found:  # newest first
-        one = await described(client, workflow_id, run.run_id)
-        if one is not None and first_run_of(one) == first_run:
-            return one
+    runs = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_RUNS)
+    async for run in runs:  # newest first
+        description = await described(client, workflow_id, run.run_id)
+        if description is not None and first_run_of(description) == first_run:
+            return description
     return await described(client, workflow_id, first_run)
 
 
 def _owner(run: WorkflowExecutionDescription) -> Owner:
     status = run.status or WorkflowExecutionStatus.RUNNING
-    fate = {
+    state = {
         WorkflowExecutionStatus.RUNNING: OwnerState.RUNNING,
-        WorkflowExecutionStatus.CONTINUED_AS_NEW: OwnerState.RUNNING,  # its next run is there in a moment
+        WorkflowExecutionStatus.CONTINUED_AS_NEW: OwnerState.RUNNING,  # the next run is about to start
         WorkflowExecutionStatus.COMPLETED: OwnerState.COMPLETED,
     }.get(status, OwnerState.CLOSED)
     failures = max(0, run.raw_description.pending_workflow_task.attempt - 1)
-    words = status.name.lower().replace("_", " ")
-    return Owner(fate, words, run.task_queue, failures, _held_up(run))
+    status_text = status.name.lower().replace("_", " ")
+    return Owner(state, status_text, run.task_queue, failures, _held_up(run))
 
 
 _REFUSED = 5
-"""Attempts that workers refuse before they begin, until that is more than an upgrade."""
+"""Fewer rejected attempts than this can be caused by a rolling upgrade."""
 
 
+# Matched against the Temporal SDK's error messages.
 _UNTAKEN = ("is not registered on this worker", "Failed decoding arguments")
 
 
 _MANY = 100
-"""Failures of an activity that is tried for ever, until people are told: with most policies that takes an hour."""
+"""Failures of one activity before operators are alerted. About an hour with most retry policies."""
 
 
 def _held_up(run: WorkflowExecutionDescription) -> str | None:
-    for each in run.raw_description.pending_activities:
-        name, why, failures = each.activity_type.name, each.last_failure, each.attempt - 1
-        if failures >= _REFUSED and any(words in why.message for words in _UNTAKEN):
-            reason = why.message.partition(", available")[0]
-            return f"no worker of its task queue can run the activity {name!r} ({reason})"
-        if failures >= _MANY and why.application_failure_info.type not in _OF_OURS:
-            return f"the activity {name!r} has failed {failures} times, the last with: {fit(why.message)}"
+    for pending in run.raw_description.pending_activities:
+        name, failure, failures = pending.activity_type.name, pending.last_failure, pending.attempt - 1
+        if failures >= _REFUSED and any(fragment in failure.message for fragment in _UNTAKEN):
+            reason = failure.message.partition(", available")[0]
+            return f"no worker on its task queue can run the activity {name!r} ({reason})"
+        if failures >= _MANY and failure.application_failure_info.type not in _OF_OURS:
+            return f"the activity {name!r} has failed {failures} times, the last with: {fit(failure.message)}"
     return None
 
 
 _OF_OURS = frozenset({"LedgerUnavailable", "InFlight", "Overloaded"})
-"""Failures that pass with what is wrong here, of which people hear otherwise."""
+"""Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""

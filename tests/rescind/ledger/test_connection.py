@@ -39,7 +39,7 @@ async def test_server_that_is_down(own_server: Server, address: At) -> None:
     async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:
         await go(ledger, address())
         await asyncio.to_thread(own_server.stop, "immediate")
-        with pytest.raises(LedgerUnavailable, match=r"nothing was begun|No effect was begun"):
+        with pytest.raises(LedgerUnavailable, match=r"was not sent|started no effect"):
             await begin(ledger, address("b"))
         await asyncio.to_thread(own_server.start)
         assert isinstance(await begin(ledger, address("b")), Go)

@@ -21,7 +21,7 @@ async def test_change_of_a_line(ledger: Ledger, admin_dsn: str, address: At, sta
     await undone(ledger, address())
     with (
         psycopg.connect(admin_dsn) as connection,
-        pytest.raises(psycopg.Error, match="only ever added to"),
+        pytest.raises(psycopg.Error, match="append-only"),
     ):
         connection.execute(statement.encode())
 

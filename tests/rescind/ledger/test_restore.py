@@ -31,7 +31,7 @@ async def test_older_ledger(ledger: Ledger, address: At) -> None:
     await applied(ledger, at)
     attempt = (await go(ledger, late)).attempt
     await ledger.compare("older", None, is_look=True)
-    with pytest.raises(LedgerBehind, match="has counted 1 looks of the sweeper, and Temporal remembers 7"):
+    with pytest.raises(LedgerBehind, match="recorded 1 sweeps, but Temporal recorded 7"):
         await ledger.compare("older", 7, is_look=True)
     with pytest.raises(LedgerBehind, match=r"docs/restore\.md"):
         await go(ledger, new)

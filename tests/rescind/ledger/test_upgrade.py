@@ -102,7 +102,7 @@ async def test_functions_of_the_version_before(old_dsn: str) -> None:
 async def test_new_worker_on_the_old_ledger(old_dsn: str) -> None:
     """It does not start, and says what is installed first; the others go on."""
     with pytest.raises(
-        LedgerNotInstalled, match=rf"version 3.*speaks version {VERSION}.*rescind\.ledger install"
+        LedgerNotInstalled, match=rf"version 3.*requires version {VERSION}.*rescind\.ledger install"
     ):
         await Ledger(old_dsn).__aenter__()
 
@@ -115,7 +115,7 @@ async def test_worker_that_is_too_old(old_dsn: str) -> None:
         connection.execute(
             f"create or replace function rescind.serves() returns jsonb language sql as $$ select '{later}'::jsonb $$"
         )
-    with pytest.raises(LedgerNotInstalled, match=f"from version {VERSION + 1} on"):
+    with pytest.raises(LedgerNotInstalled, match=f"version {VERSION + 1} and later"):
         await Ledger(old_dsn).__aenter__()
 
 

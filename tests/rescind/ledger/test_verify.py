@@ -59,33 +59,33 @@ async def test_statement_that_changed_nothing(ledger: Ledger, address: At) -> No
     [
         (
             'update rescind.journal set body = body || \'{"run": "x"}\' where saga = %s and n = 1',
-            "line 1 of the journal is missing or was changed",
+            "journal entry 1 is missing or was changed",
         ),
         (
             "update rescind.journal set at = at + interval '1 us' where saga = %s and n = 2",
-            "line 2 of the journal is missing or was changed",
+            "journal entry 2 is missing or was changed",
         ),
         (
             "update rescind.journal set event = 'begin' where saga = %s and n = 2",
-            "line 2 of the journal is missing or was changed",
+            "journal entry 2 is missing or was changed",
         ),
         (
             "delete from rescind.journal where saga = %s and n = 3",
-            "line 3 of the journal is missing or was changed",
+            "journal entry 3 is missing or was changed",
         ),
         (
             "delete from rescind.journal where saga = %s and n > 3",
-            "line 4 of the journal is missing, or the row's own count was changed",
+            "journal entry 4 is missing, or the saga row's count was changed",
         ),
         ("delete from rescind.saga where id = %s", "the saga has no row"),
-        ("update rescind.saga set epoch = 7 where id = %s", "the saga: epoch is 7, and its journal says 0"),
+        ("update rescind.saga set epoch = 7 where id = %s", "the saga: epoch is 7, but the journal has 0"),
         (
             "update rescind.effect set state = 'undone' where saga = %s and key like '%%/b'",
-            "state is 'undone', and its journal says 'stuck'",
+            "state is 'undone', but the journal has 'stuck'",
         ),
         (
             "update rescind.effect set result = '{\"id\": 2}' where saga = %s and key like '%%/a'",
-            "result is {'id': 2}, and its journal says {'id': 1}",
+            "result is {'id': 2}, but the journal has {'id': 1}",
         ),
         (
             "update rescind.effect set landing = landing + interval '1 us' where saga = %s and key like '%%/d'",
@@ -93,12 +93,12 @@ async def test_statement_that_changed_nothing(ledger: Ledger, address: At) -> No
         ),
         (
             "delete from rescind.effect where saga = %s and key like '%%/b'",
-            "has no row, and its journal says 'stuck'",
+            "has no row, but the journal has 'stuck'",
         ),
         (
             "insert into rescind.effect (key, saga, seq, state) select id || '/z', id, '{9}', 'undone'"
             " from rescind.saga where id = %s",
-            "has a row ('undone'), and no line of the journal",
+            "has a row ('undone'), but no journal entry",
         ),
     ],
 )
@@ -167,7 +167,7 @@ async def test_command(own: tuple[str, str], address: At) -> None:
     forge(admin, "update rescind.effect set attempt = 9 where saga = %s", address().saga)
     forged = run(worker)
     assert forged.returncode == 3
-    assert forged.stdout.endswith("attempt is 9, and its journal says 1\n")
+    assert forged.stdout.endswith("attempt is 9, but the journal has 1\n")
     assert "stop the workers" in forged.stderr
     away = run("postgresql://127.0.0.1:1/x")
     assert (away.returncode, "was not compared" in away.stderr) == (1, True)

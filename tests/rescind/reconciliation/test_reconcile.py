@@ -50,7 +50,7 @@ async def test_a_compensation_that_keeps_failing_is_told_and_resumed(desk: Desk,
     (said,) = await desk.journal(handle, "resolve")
     assert (said["who"], said["verdict"], said["note"]) == ("anna", "retry", "the provider is back")
     last = (await desk.alerts(handle, 2))[-1]
-    assert (last.number, last.headline) == (0, f"{handle.id}: nothing is open any more")
+    assert (last.number, last.headline) == (0, f"{handle.id}: all resolved")
 
 
 async def test_the_details_in_the_web_ui(desk: Desk, world: World) -> None:
@@ -60,7 +60,7 @@ async def test_the_details_in_the_web_ui(desk: Desk, world: World) -> None:
     described = await desk.reconciliation(handle).describe()
     assert await described.static_summary() == f"{handle.id} needs a person"
     details = await desk.details(handle)
-    assert "| step | what | state | since (UTC) | what is known | what to do |" in details
+    assert "| step | summary | state | since (UTC) | details | action |" in details
     assert "the provider is away" in details
     await desk.say(handle, "waive", B, note="the test is over")
 
@@ -82,11 +82,11 @@ async def test_it_was_taken_away_by_hand_while_the_undo_fails(hasty: Desk, world
     """The lookup finds nothing of it any more, so it is undone with nothing, and the compensation is not called."""
     handle = await hasty.left_behind(stuck(world, fails=99))
     del world.things["b"]
-    assert "its lookup finds nothing of it any more" in (await hasty.ended(handle)).closed[B]
+    assert "the lookup no longer finds the effect" in (await hasty.ended(handle)).closed[B]
     (_, effect) = (await hasty.view(handle)).effects
     assert (effect.state, effect.restoration) == (
         RecordState.UNDONE,
-        {"grade": "nothing", "detail": "its lookup finds nothing of it any more"},
+        {"grade": "nothing", "detail": "the lookup no longer finds the effect"},
     )
     assert (await hasty.shown(handle)).outcome is Outcome.UNDONE
 
@@ -98,7 +98,7 @@ async def test_it_is_alerted_again_on_a_schedule(hasty: Desk, world: World) -> N
     first, second = await hasty.alerts(handle, 2)
     assert (first.number, second.number) == (1, 2)
     assert first.key != second.key
-    assert "Not told by broken" in await hasty.details(handle)
+    assert "not delivered to broken" in await hasty.details(handle)
     await hasty.say(handle, "waive", B, note="the test is over")
     await hasty.ended(handle)
     assert [alert.number for alert in await hasty.alerts(handle, 3)] == [1, 2, 0]
@@ -188,20 +188,20 @@ async def test_resolved_by_hand(desk: Desk, world: World) -> None:
     report = await desk.shown(handle)
     assert (report.outcome, report.left) == (Outcome.UNDONE, [])
     (said,) = await desk.journal(handle, "resolve")
-    assert said["seen"] == {"words": "its lookup finds nothing of it", "disagrees": False}
+    assert said["seen"] == {"words": "the lookup does not find the effect", "disagrees": False}
 
 
 async def test_a_lookup_that_disagrees_with_resolve(desk: Desk, world: World) -> None:
     """The word is taken, and the disagreement is in the answer, in the journal and in the report: not clean."""
     handle = await desk.left_behind(stuck(world))
     answer = await desk.say(handle, "resolve", B, note="deleted it")
-    assert answer.disagreement == "its lookup still finds it"
+    assert answer.disagreement == "the lookup still finds the effect"
     await desk.ended(handle)
     (said,) = await desk.journal(handle, "resolve")
-    assert said["seen"] == {"words": "its lookup still finds it", "disagrees": True}
+    assert said["seen"] == {"words": "the lookup still finds the effect", "disagrees": True}
     report = await desk.shown(handle)
     assert report.outcome is Outcome.LEFT
-    assert "but its lookup still finds it" in str(report.steps[1].restoration)
+    assert "but the lookup still finds the effect" in str(report.steps[1].restoration)
 
 
 def doubtful(world: World) -> Plan:
@@ -250,7 +250,8 @@ async def test_absent_against_the_lookup(desk: Desk, world: World) -> None:
     handle = await desk.left_behind(Plan(world=world.name, things=["a"]))
     why = await desk.refused(handle, "absent", {"step": "make_thing#1", "who": "anna"})
     assert why == (
-        "make_thing#1 can't be declared absent: its lookup finds it. Say confirm, and it is undone. Nothing was changed"
+        "make_thing#1 cannot be declared absent: the lookup finds the effect. "
+        "Run `rescind confirm` to have it undone. Nothing was changed"
     )
     assert (await desk.say(handle, "confirm", "make_thing#1")).state is RecordState.UNDONE
     await desk.ended(handle)
@@ -264,7 +265,10 @@ async def test_a_point_of_no_return_stands(desk: Desk, world: World) -> None:
     (alert,) = await desk.alerts(handle, 1)
     assert (alert.severity, alert.effects[0].how) == (Severity.CRITICAL, "no undo")
     why = await desk.refused(handle, "retry", {"step": "tell_world#1", "who": "anna"})
-    assert "retry does not fit tell_world#1, which is stuck (no undo); possible: resolve, waive" in why
+    assert (
+        "retry is not allowed for tell_world#1, which is stuck (no undo); allowed actions: resolve, waive"
+        in why
+    )
     await desk.say(handle, "resolve", "tell_world#1", note="told them that it was a mistake")
     await desk.ended(handle)
     assert (await desk.view(handle)).state is SagaState.CLOSED
@@ -277,7 +281,7 @@ async def test_in_doubt_and_confirmed_at_a_point_of_no_return(desk: Desk, world:
     plan = Plan(world=world.name, things=["a"], tell="hello", approved=["toy.tell_world"])
     handle = await desk.left_behind(plan)
     answer = await desk.say(handle, "confirm", "tell_world#1", result={"name": "hello"})
-    assert (answer.state, "point of no return" in answer.words) == (RecordState.STUCK, True)
+    assert (answer.state, "irreversible" in answer.words) == (RecordState.STUCK, True)
     await desk.say(handle, "waive", "tell_world#1", note="let it be")
     await desk.ended(handle)
     assert (await desk.shown(handle)).outcome is Outcome.LEFT
@@ -293,8 +297,8 @@ REFUSED: list[tuple[str, object, str]] = [
     ("resolve", {"step": B, "who": "anna"}, "resolve needs a note"),
     ("waive", {"step": B, "who": "anna"}, "waive needs a note"),
     ("waive", {"step": B, "who": "anna", "note": "x", "result": {}}, "waive takes no result"),
-    ("retry", {"step": "thing#9", "who": "anna"}, f"no open step is called 'thing#9'; open: {B}"),
-    ("confirm", {"step": B, "who": "anna"}, f"confirm does not fit {B}, which is stuck (conflict)"),
+    ("retry", {"step": "thing#9", "who": "anna"}, f"is named 'thing#9'; unresolved steps: {B}"),
+    ("confirm", {"step": B, "who": "anna"}, f"confirm is not allowed for {B}, which is stuck (conflict)"),
     ("absent", {"step": B, "who": "anna"}, "possible: retry, resolve, waive. Nothing was changed"),
 ]
 
@@ -315,7 +319,7 @@ async def test_a_result_that_is_none(desk: Desk, world: World) -> None:
     handle = await desk.left_behind(doubtful(world))
     word = {"step": "make_blind#2", "who": "anna"}
     why = await desk.refused(handle, "confirm", word | {"result": {"nonsense": 1}})
-    assert "the result is no Thing: name: Field required" in why
+    assert "the result is not a valid Thing: name: Field required" in why
     assert "confirm needs the result of make_blind#2" in await desk.refused(handle, "confirm", word)
     assert "possible: confirm, absent, resolve, waive" in await desk.refused(handle, "retry", word)
     assert await desk.states(handle) == ["undone", "in_doubt"]
@@ -334,6 +338,6 @@ async def test_two_people_at_once(desk: Desk, world: World) -> None:
     refused = [each for each in answers if isinstance(each, WorkflowUpdateFailedError)]
     taken = [each for each in answers if isinstance(each, Answer)]
     assert (len(refused), len(taken)) == (1, 1), answers
-    assert deepest(refused[0].cause) == f"{B} is not open any more: {taken[0].words}. Nothing was changed"
+    assert deepest(refused[0].cause) == f"{B} is already closed: {taken[0].words}. Nothing was changed"
     assert len(await desk.journal(handle, "resolve")) == 1
     await desk.ended(handle)

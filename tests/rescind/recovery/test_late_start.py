@@ -24,7 +24,7 @@ async def test_previous_saga_is_in_doubt(sagas: Sagas, world: World) -> None:
     again = await sagas.start(MakeThings.run, Plan(world=world.name, things=["x", "y"]), id=doubtful.id)
     cause = await sagas.failure(again)
     assert cause.type == "SagaUndone"
-    assert "an earlier saga of this workflow id has a step of which nobody can tell" in cause.message
+    assert "an earlier saga with this workflow ID has a step whose outcome is unknown" in cause.message
     assert "Nothing had been changed" in cause.message
     assert list(world.things) == ["b"]
     assert (await sagas.view(again)).state is SagaState.CLOSED

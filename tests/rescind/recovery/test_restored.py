@@ -122,7 +122,7 @@ async def test_older_backup(
     await looked_alone(own, 2)
     ledgers.restore()
 
-    with pytest.raises(LedgerBehind, match="Temporal remembers"):
+    with pytest.raises(LedgerBehind, match="Temporal recorded"):
         await Worker(own, task_queue=f"{task_queue}-refused", workflows=WORKFLOWS).run()
     assert world.makes == {"a": 1, "b": 1}
 
@@ -277,14 +277,14 @@ async def test_restored_under_a_running_worker(
             assert world.log == []
             await eventually(lambda: bool(asked(posts)))
             assert "restored from an older backup" in asked(posts)[0].text
-            assert "to do: stop the workers; restore a newer one" in asked(posts)[0].text
+            assert "action: stop the workers, then restore a newer backup" in asked(posts)[0].text
             await in_step(connected, ledgers.dsn, "anna")
             cause = await sagas.failure(handle)
             report = SagaReport.model_validate(cause.details[0])
             assert [step.state.value for step in report.steps] == ["in_doubt"]
             assert "the ledger was restored from an older backup" in cause.message
             assert (
-                "make_thing#1 was not begun: nobody can tell whether it took effect already" in cause.message
+                "make_thing#1 was not started: the outcome of an earlier attempt is unknown" in cause.message
             )
             assert "used before" not in cause.message
             again = await sagas.start(MakeThings.run, Plan(world=world.name, things=["b"]))

@@ -237,7 +237,7 @@ async def test_bug(sagas: Sagas, world: World, look: LookOnce, caplog: pytest.Lo
         with caplog.at_level(logging.ERROR):
             while name(handle) not in swept.stalled:
                 swept = await look(stalled_after=1)
-        assert any("a bug or a worker of another version" in line for line in caplog.messages)
+        assert any("a bug or an incompatible worker version" in line for line in caplog.messages)
         assert sorted(world.things) == ["a", "b"]
     finally:
         BROKEN["broken"] = False
@@ -286,7 +286,7 @@ async def test_many_gone_at_once(toolbox: Toolbox, client: Client, ledger: Ledge
     swept = await look_at(many_gone=2, limit=4)
     assert (swept.undoing, swept.next_after) == ([], "")
     assert (
-        f"6 of {swept.looked_at} unfinished sagas have a workflow that Temporal doesn't know"
+        f"6 of {swept.looked_at} unfinished sagas have a workflow that is unknown to Temporal"
         in swept.questions[0]
     )
     for saga in (await look_at(many_gone=10, limit=4)).undoing:
@@ -333,7 +333,7 @@ async def test_sagas_that_cannot_be_looked_at(toolbox: Toolbox, client: Client, 
     swept = await PageLook(toolbox, Client(**config), order, Alerting()).run()
     assert sorted(swept.undoing) == [f"{batch}-y/run", f"{batch}-z/run"]
     for number, question in enumerate(swept.questions[:2], 1):
-        assert f"can't look after {batch}-secret-{number}/run: that one is secret" in question
+        assert f"cannot process {batch}-secret-{number}/run: that one is secret" in question
 
 
 async def test_reset_of_a_saga_that_was_swept(sagas: Sagas, world: World, look: LookOnce) -> None:

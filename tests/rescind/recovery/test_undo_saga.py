@@ -74,7 +74,7 @@ async def test_running_saga(sagas: Sagas, world: World, undo: Undo) -> None:
     cause = await sagas.failure(await undo(handle))
     assert cause.type == "UndoRefused"
     assert cause.message == (
-        "not undone: its workflow is running; cancel that, and it undoes its steps itself. Nothing was touched"
+        "not undone: the workflow is running; cancel it to undo its steps. Nothing was changed"
     )
     assert list(world.things) == ["a"]
     await handle.signal(MakeThings.go)
@@ -104,7 +104,7 @@ async def test_unknown_saga(sagas: Sagas, world: World, undo: Undo) -> None:
     await handle.result()
     handle = sagas.client.get_workflow_handle("nothing", first_execution_run_id="here")
     cause = await sagas.failure(await undo(handle))
-    assert cause.message == "not undone: the ledger has no saga nothing/here. Nothing was touched"
+    assert cause.message == "not undone: the ledger has no saga nothing/here. Nothing was changed"
 
 
 async def test_somebody_has_changed_it_since(sagas: Sagas, world: World, undo: Undo) -> None:
@@ -190,7 +190,7 @@ async def test_part_that_conflicts(sagas: Sagas, world: World, undo: Undo) -> No
     world.things["b"] = "somebody else"
     cause = await sagas.failure(await undo(handle, "make_thing#2"))
     assert cause.type == "UndoIncomplete"
-    assert "The rest of the saga stands" in cause.message
+    assert "The other steps remain applied" in cause.message
     assert (await sagas.view(handle)).state is SagaState.COMMITTED
     assert await sagas.states(handle) == ["applied", "stuck"]
     await sagas.client.get_workflow_handle(
@@ -202,7 +202,7 @@ async def test_step_that_is_not_there(sagas: Sagas, world: World, undo: Undo) ->
     """It is refused before anything is claimed."""
     handle = await made(sagas, world, "a")
     cause = await sagas.failure(await undo(handle, "make_thing#2"))
-    assert cause.message == "not undone: it has no step make_thing#2. Nothing was touched"
+    assert cause.message == "not undone: the saga has no step make_thing#2. Nothing was changed"
     assert (await sagas.view(handle)).epoch == 0
 
 

@@ -76,7 +76,7 @@ async def test_window_is_over(sagas: Sagas, world: World, ledger_dsn: str, toy_w
     async with worker_with(sagas.client, ledger_dsn, queue, tools):
         cause = await sagas.failure(await start_undo(sagas.client, order(handle, queue), join=False))
     assert cause.type == "UndoRefused"
-    assert "the time to undo it is over: make_thing#1 (toy.make_thing) could be undone until" in cause.message
+    assert "the undo window has expired: make_thing#1 (toy.make_thing) could be undone until" in cause.message
     assert sorted(world.things) == ["a", "b"]
     assert (await sagas.view(handle)).epoch == 0
 
@@ -94,7 +94,7 @@ async def test_tool_that_nobody_knows(
     view = await sagas.view(handle)
     assert view.state is SagaState.UNWINDING
     assert [effect.state for effect in view.effects] == [RecordState.STUCK] * 2
-    assert "no tool 'toy.make_thing' is known" in str(view.effects[0].error)
+    assert "'toy.make_thing' is not registered" in str(view.effects[0].error)
     await no_reconciliation(sagas, handle)
 
 

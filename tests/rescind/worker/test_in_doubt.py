@@ -148,7 +148,7 @@ async def test_a_result_outside_the_contract(sagas: Sagas, world: World) -> None
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
     cause = await sagas.failure(handle)
     assert cause.type == "SagaUndone"
-    assert "not its result" in cause.message
+    assert "invalid result" in cause.message
     assert world.makes == {"a": 1}
     assert world.things == {}
 
@@ -218,7 +218,7 @@ async def test_a_result_that_no_undo_can_read(sagas: Sagas, world: World) -> Non
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], tool="toy.make_blind"))
     report = await sagas.report(handle)
     assert (report.outcome, report.steps[0].state) == (Outcome.INCOMPLETE, "stuck")
-    assert "no lookup gives a better one" in str(report.steps[0].error)
+    assert "no lookup could recover it" in str(report.steps[0].error)
     events = [line.event for line in (await sagas.view(handle)).journal]
     assert events[events.index("undo_begin") + 1] == "undo_finish"
     assert list(world.things) == ["a"]

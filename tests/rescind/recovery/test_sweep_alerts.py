@@ -16,7 +16,7 @@ from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.reconciliation import Alert, AlertChannel, Pace, Question
 from rescind.recovery import Sweeping, remembered
-from rescind.recovery._sweep_workflow import Asking
+from rescind.recovery._sweep_alerts import Asking
 from tests.activities.sandbox_world import Sandbox, sandbox_of
 from tests.rescind.namespaces import new_namespace, swept
 from tests.rescind.reconciliation.receiver import Broken, Receiver, Webhook, receiver
@@ -106,13 +106,11 @@ async def test_stalled_workflow(asking: Sagas, world: World, posts: Receiver, sa
     await told(posts, 3)
     first, _, last = posts.alerts
     sweeper = f"the sweeper of the namespace {asking.client.namespace}"
-    assert first.headline == f"HIGH: {sweeper} needs a person: 1 question open"
-    assert (
-        f"- {handle.id}/{handle.first_execution_run_id} does not go on: its workflow's own code" in first.text
-    )
-    assert "the world: what it did stands, and nothing is undone by this" in first.text
-    assert "to do: mend the code and deploy it, and it goes on" in first.text
-    assert last.headline == f"{sweeper}: nothing is open any more"
+    assert first.headline == f"HIGH: {sweeper} needs an operator: 1 finding unresolved"
+    assert f"- {handle.id}/{handle.first_execution_run_id} is stalled: its workflow task" in first.text
+    assert "state: its steps are still applied, nothing is being undone" in first.text
+    assert "action: deploy a fix" in first.text
+    assert last.headline == f"{sweeper}: all resolved"
     assert len({alert.key for alert in posts.alerts}) == 3
     address = f"{asking.task_queue}@here.example"
 
@@ -123,7 +121,7 @@ async def test_stalled_workflow(asking: Sagas, world: World, posts: Receiver, sa
     mails = await sandbox.mails(address)
     assert [mail["message_id"] for mail in mails] == [f"<{alert.key}@here.example>" for alert in posts.alerts]
     assert [mail["subject"] for mail in mails] == [alert.headline for alert in posts.alerts]
-    assert "mend the code" in mails[0]["text"]
+    assert "deploy a fix" in mails[0]["text"]
 
 
 async def told(posts: Receiver, count: int) -> None:

@@ -61,7 +61,7 @@ async def test_a_result(sagas: Sagas, world: World) -> None:
 @pytest.mark.parametrize("worker", LAST, indirect=True)
 @pytest.mark.usefixtures("worker")
 @pytest.mark.parametrize(
-    ("behaviour", "words"), one_quick([("garbage", "not its result"), ("huge", "too large for Temporal")])
+    ("behaviour", "words"), one_quick([("garbage", "invalid result"), ("huge", "too large for Temporal")])
 )
 async def test_a_result_that_cannot_be_used(sagas: Sagas, world: World, behaviour: Any, words: str) -> None:
     """The step has failed with the reason, and is undone: the workflow does not stumble over it for ever."""

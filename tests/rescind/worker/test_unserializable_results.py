@@ -17,9 +17,9 @@ async def test_an_answer_without_a_form_in_json(sagas: Sagas, world: World, odd:
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=[odd], tool="toy.make_odd"))
     cause = await sagas.failure(handle)
     assert cause.type == "SagaUndone"
-    assert "no form in JSON" in cause.message
+    assert "not JSON-serializable" in cause.message
     assert (world.makes, world.things) == ({odd: 1}, {})
-    assert "no form in JSON" in str((await sagas.view(handle)).journal[1].body)
+    assert "not JSON-serializable" in str((await sagas.view(handle)).journal[1].body)
 
 
 async def test_a_lost_reply_and_such_an_answer(sagas: Sagas, world: World) -> None:

@@ -21,8 +21,8 @@ from tests.rescind.toy_world import Behaviour, World
 from tests.support.cases import one_quick
 
 STUMBLES: dict[Behaviour, str] = {
-    "exit": "it was ended by SystemExit: usage: make THING",
-    "cut_off": "it was ended by CancelledError: its connection was closed",
+    "exit": "the tool was interrupted by SystemExit: usage: make THING",
+    "cut_off": "the tool was interrupted by CancelledError: its connection was closed",
     "ring": "the reply was lost",
     "find_nothing": "StopIteration",
 }
@@ -118,6 +118,6 @@ def test_a_validator_that_fails_in_its_own_way() -> None:
     tool = Tool(name="people.meet", description="Meet.", forward=meet, read_only=True)
     request = written(Meet(at=datetime.now(UTC)))
     order = ForwardOrder(saga="a/b", epoch=0, step="meet#1", seq=(1,), tool=tool.name, request=request)
-    with pytest.raises(ApplicationError, match="nothing was begun: Meet: AttributeError") as refused:
+    with pytest.raises(ApplicationError, match="not called: Meet: AttributeError") as refused:
         checked_call(tool, order)
     assert refused.value.non_retryable

@@ -47,9 +47,9 @@ async def test_person_ends_a_stuck_effect(
 
 async def unwinds_no_more(ledger: Ledger, at: EffectAddress) -> None:
     """A run that is reset is told that the unwinding is over, and can call nothing clean."""
-    with pytest.raises(IllegalTransition, match="a person has decided what is left"):
+    with pytest.raises(IllegalTransition, match="an operator has resolved"):
         await ledger.undo_begin(at, ttl=1, whole=True)
-    with pytest.raises(IllegalTransition, match="a person has decided what is left"):
+    with pytest.raises(IllegalTransition, match="an operator has resolved"):
         await ledger.unwind(at.saga, at.epoch)
 
 

@@ -165,7 +165,7 @@ async def test_somebody_else_has_finished_it(desk: Desk, world: World) -> None:
     at = EffectAddress(view.id, view.epoch, effect.key, effect.seq)
     await desk.ledger.resolve(at, PersonsVerdict.DONE, who="bert", note="deleted")
     await ensure_reconciliation(desk.client, desk.saga(handle))
-    assert (await desk.ended(handle)).closed == {B: "by somebody else; the ledger has what became of it"}
+    assert (await desk.ended(handle)).closed == {B: "closed outside this reconciliation; see the ledger"}
 
 
 async def test_a_workflow_id_of_full_length(desk: Desk, world: World) -> None:

@@ -50,7 +50,7 @@ async def test_second_person_agrees(sagas: Sagas, ledger: Ledger, world: World, 
     assert await asked(ledger, sagas, handle) == [undoing.id]
     await untouched(sagas, handle, world, "a", "b")
     again = {"step": "undo", "who": "Anna", "note": "as I said"}
-    assert "another one is needed" in await people.refused("approve", again)
+    assert "a different approver is needed" in await people.refused("approve", again)
     assert (
         await people.say("approve", digest=waits.digest, who="ben")
         == "undo is approved by anna: regretted; ben"
@@ -72,7 +72,7 @@ async def test_second_person_refuses(sagas: Sagas, world: World, undo: Undo) -> 
     await People(first).say("reject", step="undo", who="ben", note="it is needed")
     cause = await sagas.failure(first)
     assert cause.type == "UndoRefused"
-    assert cause.message == "not undone: rejected by ben: it is needed. Nothing was touched"
+    assert cause.message == "not undone: rejected by ben: it is needed. Nothing was changed"
     await untouched(sagas, handle, world, "a")
     second = await undo(handle)
     assert (await People(second).asked("undo")).given == ["anna: regretted"]
@@ -84,9 +84,7 @@ async def test_nobody_agrees(sagas: Sagas, world: World, undo: Undo, monkeypatch
     monkeypatch.setattr("rescind.recovery._undo_workflow._WITHIN", timedelta(seconds=1))
     handle = await made(sagas, world, "a")
     cause = await sagas.failure(await undo(handle))
-    assert cause.message == (
-        "not undone: nobody approved it in time; its approval has expired. Nothing was touched"
-    )
+    assert cause.message == ("not undone: the approval request has expired. Nothing was changed")
     await untouched(sagas, handle, world, "a")
 
 

@@ -39,7 +39,7 @@ async def test_a_tool_called_as_a_plain_activity(sagas: Sagas, world: World, new
             CallPlainly.run, world.name, id=f"plainly-{world.name}", task_queue=sagas.task_queue
         )
         said = await handle.result()
-    assert [each.partition(" belongs to a tool, and nothing was done")[0] for each in said] == [
+    assert [each.partition(" belongs to a tool and was not run")[0] for each in said] == [
         "make_thing",
         "count_things",
         "find_thing",

@@ -26,7 +26,7 @@ async def test_the_lookup_still_finds_what_was_undone(sagas: Sagas, world: World
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"], fail=True))
     report = await sagas.report(handle)
     assert report.outcome is Outcome.INCOMPLETE
-    assert "the lookup still finds it after its undo" in str(report.steps[0].error)
+    assert "the lookup still finds the effect after the compensation" in str(report.steps[0].error)
     assert world.log.count("unmake a") == 2
     assert await how_open(sagas, handle) is HowOpen.FINAL
 

@@ -1,0 +1,253 @@
+"""Sweep findings, their alert state and the workflow that sends their alerts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+
+from pydantic import BaseModel, ConfigDict
+from temporalio import workflow
+from temporalio.common import WorkflowIDReusePolicy
+from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+
+from rescind.contract._errors import deepest
+from rescind.ledger import LedgerBehind
+from rescind.protocol._activity_spec import short
+from rescind.protocol._formatting import in_markdown
+from rescind.protocol._keys import provider_key
+from rescind.reconciliation._alert_dispatch import ALERT, AlertOrder
+from rescind.reconciliation._alerts import MOST, Alert, Pace, Severity, SweepQuestion
+from rescind.saga._start_activity import start_errand
+
+ASK = "rescind.Ask"
+
+
+ASK_ID = "rescind-ask"
+"""A fixed ID, so that only one alert is sent at a time."""
+
+
+class TellOrder(BaseModel):
+    """An alert, the channels to send it to, and how long to retry each channel."""
+
+    model_config = ConfigDict(frozen=True)
+
+    alert: Alert
+    channels: list[str]
+    limit: timedelta
+
+
+@workflow.defn(name=ASK)
+class Ask:
+    """Sends one alert to every channel. A failed delivery is logged and covered by the next reminder."""
+
+    @workflow.run
+    async def run(self, params: TellOrder) -> list[str]:
+        """Return the names of the channels that failed."""
+        failed_channels = await asyncio.gather(*(_tell(params, channel) for channel in params.channels))
+        return [channel for channel in failed_channels if channel is not None]
+
+
+async def ask(params: TellOrder) -> bool:
+    """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent."""
+    try:
+        await workflow.start_child_workflow(
+            ASK,
+            params,
+            id=ASK_ID,
+            parent_close_policy=ParentClosePolicy.ABANDON,
+            cancellation_type=ChildWorkflowCancellationType.ABANDON,
+            id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
+            static_summary=short(in_markdown(params.alert.headline)),
+        )
+    except WorkflowAlreadyStartedError:
+        return False
+    return True
+
+
+async def _tell(params: TellOrder, channel: str) -> str | None:
+    try:
+        alert, summary = (
+            AlertOrder(channel=channel, alert=params.alert),
+            f"{channel}: {params.alert.headline}",
+        )
+        await start_errand(ALERT, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit)
+    except ActivityError as error:
+        workflow.logger.error(
+            "alert %s was not delivered to %s: %s", params.alert.key, channel, deepest(error)
+        )
+        return channel
+    return None
+
+
+_MOST = 100
+"""Further findings are reported once earlier ones are resolved."""
+
+
+class Asking(BaseModel):
+    """Alert state that the schedule carries from one sweep to the next.
+
+    Attributes:
+        open: Open findings, oldest first. A finding closes when a full pass over the sagas no longer reports it.
+        seen: The keys of the findings reported in the current pass.
+        alerts: The number of alerts since the last new finding.
+        next_alert: When the next alert is due. None means at the next sweep.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    open: list[SweepQuestion] = []
+    seen: list[str] = []
+    alerts: int = 0
+    next_alert: datetime | None = None
+
+    def after(self, findings: Sequence[SweepQuestion], *, round_over: bool) -> Asking:
+        """Return the state after another sweep. A new finding restarts the alert schedule."""
+        known = {finding.key for finding in self.open}
+        latest = {finding.key: finding for finding in findings}
+        new = [finding for key, finding in latest.items() if key not in known]
+        seen = {*self.seen, *latest}
+        open_ = [latest.get(finding.key, finding) for finding in self.open] + new
+        if round_over:
+            open_ = [finding for finding in open_ if finding.key in seen]
+        open_ = open_[:_MOST]
+        is_new = any(finding.key not in known for finding in open_)
+        return Asking(
+            open=open_,
+            seen=[] if round_over else [finding.key for finding in open_ if finding.key in seen],
+            alerts=0 if is_new else self.alerts,
+            next_alert=None if is_new else self.next_alert,
+        )
+
+    def told(self, previous: Asking, sweeper: str, pace: Pace) -> tuple[Asking, Alert | None]:
+        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
+        now = datetime.now(UTC)
+        if not self.open:
+            return Asking(), self._alert(sweeper, now, 0) if previous.open else None
+        if self.next_alert is not None and now < self.next_alert:
+            return self, None
+        number = self.alerts + 1
+        updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
+        return updated, self._alert(sweeper, now, number)
+
+    def untold(self, previous: Asking) -> Asking:
+        """Return a state that makes the next sweep send the alert again."""
+        return (self if self.open else previous).model_copy(update={"next_alert": None})
+
+    def _alert(self, sweeper: str, now: datetime, number: int) -> Alert:
+        return Alert(
+            key=provider_key(f"{sweeper}/alert/{now.isoformat()}"),
+            number=number,
+            severity=Severity.HIGH,
+            reference=sweeper,
+            total=len(self.open),
+            questions=self.open[:MOST],
+        )
+
+
+_NAMED = 3
+
+
+def many_gone(sagas: Sequence[str], scanned: int) -> SweepQuestion:
+    """Report that Temporal does not know the workflows of many sagas."""
+    return SweepQuestion(
+        key="many-gone",
+        what=(
+            f"{len(sagas)} of {scanned} unfinished sagas have a workflow that is unknown to Temporal "
+            f"({_some(sagas)}); the server may have been wiped or replaced"
+        ),
+        world="their steps are still applied; nothing was undone",
+        to_do="reconnect the original server or, if the workflows are lost, run `rescind undo SAGA` for each",
+    )
+
+
+def not_committed(saga: str, outstanding: int) -> SweepQuestion:
+    """Report a workflow that completed without sealing or undoing its saga."""
+    return SweepQuestion(
+        key=f"not-committed/{saga}",
+        what=(
+            f"{saga} has completed without a commit: the workflow swallowed an exception from the saga's block, or "
+            "the seal was lost in a ledger restore"
+        ),
+        world=f"{outstanding} of its steps are still applied; nothing was undone",
+        to_do="fix the workflow, then run `rescind undo SAGA` or keep the effects",
+    )
+
+
+def not_looked_at(saga: str, reason: str) -> SweepQuestion:
+    """Report a saga that the sweeper failed to inspect or recover."""
+    return SweepQuestion(
+        key=f"not-looked-at/{saga}",
+        what=f"the sweeper cannot process {saga}: {reason}",
+        world="its steps are still applied; other sagas are unaffected",
+        to_do="fix the error above, or run `rescind undo SAGA`",
+    )
+
+
+def sealed_and_gone(saga: str) -> SweepQuestion:
+    """Report a sealed saga whose workflow is no longer known to Temporal."""
+    return SweepQuestion(
+        key=f"sealed-and-gone/{saga}",
+        what=(
+            f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified"
+        ),
+        world="its steps are still applied; nothing was undone",
+        to_do="keep the effects or run `rescind undo SAGA`; set workflow retention longer than any sweeper downtime",
+    )
+
+
+def stalled(saga: str, failures: int) -> SweepQuestion:
+    """Report a running workflow whose workflow task keeps failing."""
+    return SweepQuestion(
+        key=f"stalled/{saga}",
+        what=(
+            f"{saga} is stalled: its workflow task has failed {failures} times because of a bug or an incompatible "
+            "worker version"
+        ),
+        world="its steps are still applied, nothing is being undone, and the workflow cannot process a cancellation",
+        to_do="deploy a fix to let the workflow continue, or terminate it to undo the saga",
+    )
+
+
+def held_up(saga: str, reason: str) -> SweepQuestion:
+    """Report a running workflow that waits for an activity that keeps failing."""
+    return SweepQuestion(
+        key=f"held-up/{saga}",
+        what=f"{saga} is blocked: {reason}",
+        world="its steps are still applied, and the workflow makes no progress",
+        to_do=(
+            "fix the error above (a tool may be missing from RescindPlugin), or cancel the workflow to undo the saga"
+        ),
+    )
+
+
+def ledger_behind(error: LedgerBehind) -> SweepQuestion:
+    """Report a ledger that has recorded fewer sweeps than Temporal."""
+    return SweepQuestion(
+        key="ledger-behind",
+        what=f"{str(error).partition(': ')[0]}: it was restored from an older backup or is the wrong database",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="stop the workers, then restore a newer backup or run `rescind restored`",
+    )
+
+
+def unattended(namespace_ids: Iterable[str]) -> list[SweepQuestion]:
+    """Report namespaces that have unfinished sagas and no active sweeper."""
+    return [
+        SweepQuestion(
+            key=f"unattended/{namespace_id}",
+            what=(
+                f"the namespace with ID {namespace_id} has unfinished sagas and has not been swept for an hour: its "
+                "server was replaced, or none of its workers runs the sweeper"
+            ),
+            world="their steps are still applied; nothing was undone",
+            to_do="start a worker in that namespace or, if it is gone, inspect the ledger view rescind.standing",
+        )
+        for namespace_id in namespace_ids
+    ]
+
+
+def _some(sagas: Sequence[str]) -> str:
+    more = f" and {len(sagas) - _NAMED} more" if len(sagas) > _NAMED else ""
+    return ", ".join(sagas[:_NAMED]) + more
