@@ -62,7 +62,7 @@ async def test_settle_with_a_state_that_is_no_verdict(ledger: Ledger, address: A
     at = address()
     await go(ledger, at)
     await ledger.fence(at)
-    with pytest.raises(IllegalTransition, match="no verdict"):
+    with pytest.raises(IllegalTransition, match="not a valid verdict"):
         await ledger.settle(at, RecordState.UNDONE)
 
 

@@ -136,7 +136,7 @@ async def test_its_history_grows(hasty: Desk, world: World) -> None:
     await hasty.until(first, "workflow_execution_continued_as_new")
     world.plan["unmake b"] = []
     closed = (await hasty.ended(handle)).closed
-    assert closed["make_thing#1"] == "left standing by anna: keep it"
+    assert closed["make_thing#1"] == "waived by anna: keep it"
     assert closed[B].startswith("undone: exact")
     described = await hasty.reconciliation(handle).describe()
     assert described.run_id != again.first_execution_run_id

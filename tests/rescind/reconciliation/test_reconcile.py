@@ -137,7 +137,7 @@ async def test_a_conflict(desk: Desk, world: World) -> None:
     (alert,) = await desk.alerts(handle, 1)
     assert [line.how for line in alert.effects] == ["conflict"]
     answer = await desk.say(handle, "waive", B, note="they keep it")
-    assert answer.words == "left standing by anna: they keep it"
+    assert answer.words == "waived by anna: they keep it"
     await desk.ended(handle)
     assert world.things == {"b": "somebody else"}
     view, report = await desk.view(handle), await desk.shown(handle)
@@ -299,7 +299,7 @@ REFUSED: list[tuple[str, object, str]] = [
     ("waive", {"step": B, "who": "anna", "note": "x", "result": {}}, "waive takes no result"),
     ("retry", {"step": "thing#9", "who": "anna"}, f"is named 'thing#9'; unresolved steps: {B}"),
     ("confirm", {"step": B, "who": "anna"}, f"confirm is not allowed for {B}, which is stuck (conflict)"),
-    ("absent", {"step": B, "who": "anna"}, "possible: retry, resolve, waive. Nothing was changed"),
+    ("absent", {"step": B, "who": "anna"}, "allowed actions: retry, resolve, waive. Nothing was changed"),
 ]
 
 
@@ -321,7 +321,7 @@ async def test_a_result_that_is_none(desk: Desk, world: World) -> None:
     why = await desk.refused(handle, "confirm", word | {"result": {"nonsense": 1}})
     assert "the result is not a valid Thing: name: Field required" in why
     assert "confirm needs the result of make_blind#2" in await desk.refused(handle, "confirm", word)
-    assert "possible: confirm, absent, resolve, waive" in await desk.refused(handle, "retry", word)
+    assert "allowed actions: confirm, absent, resolve, waive" in await desk.refused(handle, "retry", word)
     assert await desk.states(handle) == ["undone", "in_doubt"]
     await desk.say(handle, "waive", "make_blind#2", note="the test is over")
 

@@ -19,8 +19,8 @@ def test_thousands_of_closed_steps() -> None:
 def test_a_step_that_was_open_again() -> None:
     """It is one of the latest, with what was said last."""
     progress = Progress(closed={"a#1": "undone: exact", "b#1": "undone: exact"})
-    progress.close("a#1", "left standing by anna: keep it")
-    assert list(progress.closed.items())[-1] == ("a#1", "left standing by anna: keep it")
+    progress.close("a#1", "waived by anna: keep it")
+    assert list(progress.closed.items())[-1] == ("a#1", "waived by anna: keep it")
 
 
 def test_a_word_on_a_step_with_a_long_name() -> None:

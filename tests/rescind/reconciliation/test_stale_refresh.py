@@ -47,4 +47,4 @@ async def test_word(hasty_client: Client, ledger: Ledger, posts: Receiver, world
         world.plan["unmake b"] = []
         closed = (await desk.ended(handle)).closed
         said = {closed[f"make_thing#{number}"] for number in range(1, 7)}
-        assert said == {"left standing by anna: keep it"}
+        assert said == {"waived by anna: keep it"}
