@@ -35,25 +35,19 @@ class _Served:
 
 _SERVED: Reads[_Served] = whole(_Served)
 
-
 _VERSION: Reads[int] = only(int)
-
 
 # SQLSTATE classes caused by the server rather than the statement: connection, transaction state, rollback, resources,
 # object state, operator intervention, system and internal errors.
 _SERVER_TROUBLE = ("08", "25", "40", "53", "55", "57", "58", "XX")
 
-
 # Sent when the server closes a connection. The transaction was rolled back.
 _ENDED_BY_SERVER = frozenset({"57P01", "57P02", "57P03", "57P05"})
-
 
 _READ_ONLY = "25006"
 """Indicates a demoted primary. A new connection may reach the current primary."""
 
-
 _INSTALL = "Install it as an administrator with: python -m rescind.ledger install --dsn ..."
-
 
 _OPENING = 10.0
 
@@ -198,9 +192,7 @@ def _unavailable(error: Trouble, statement: str) -> LedgerError:
 
 _WRAPPED = "$json"
 
-
 _LARGE_FLOAT = re.compile(r"\de\+\d")
-
 
 _strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 

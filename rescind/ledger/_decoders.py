@@ -8,7 +8,6 @@ from pydantic import Discriminator, Tag, TypeAdapter
 
 T = TypeVar("T")
 
-
 Reads: TypeAlias = Callable[[bytes], T]
 
 

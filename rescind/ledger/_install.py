@@ -16,35 +16,26 @@ from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 
 Scripts = dict[str, str]
 
-
 Connection = psycopg.Connection[tuple[object, ...]]
 
-
 _TABLES = "tables.sql"
-
 
 _REPLACED = (
     *("columns.sql", "journal.sql", "restore.sql", "forward.sql", "settle.sql", "undo.sql"),
     *("saga.sql", "recovery.sql", "people.sql", "gates.sql", "views.sql", "roles.sql"),
 )
 
-
 _ROLES = ("rescind_owner", "rescind_worker", "rescind_reader")
 
-
 _LOCK = 0x5E5C1D  # arbitrary, and unlikely to be used by other programs
-
 
 _IN_ORDER = ("watermark", "saga", "effect", "gate", "journal")
 """The order in which worker statements lock the tables. Any other order could deadlock."""
 
-
 _BRIEFLY = "set local statement_timeout = '1s'"
 """Limits the wait for table locks, because all later statements queue behind the installer."""
 
-
 _UNTIL_FREE: dict[str, Any] = {"attempts": None, "timeout": 60.0, "wait_initial": 1.0, "wait_max": 3.0}
-
 
 _INSTALLED = (
     "create table if not exists rescind.installed ("

@@ -15,9 +15,7 @@ from rescind.ledger._errors import LedgerUnavailable
 
 Connection = psycopg.AsyncConnection[tuple[object, ...]]
 
-
 _NETWORK: dict[str, Any] = {"connect_timeout": 5, "keepalives_idle": 15, "tcp_user_timeout": 15_000}
-
 
 _SETTINGS = (
     "set statement_timeout = '10s'; set lock_timeout = '8s'; set idle_in_transaction_session_timeout = '30s';"
@@ -166,7 +164,6 @@ def _refusal(result: PGresult) -> Trouble:
 
 
 PATIENCE = 5.0
-
 
 _PAUSE = 0.2
 

@@ -9,7 +9,6 @@ from typing import Any, cast
 
 Row = dict[str, Any]
 
-
 _BLANK: Row = {
     "tool": "",
     "version": 0,
@@ -35,10 +34,8 @@ _BLANK: Row = {
 }
 """Values of the columns that an effect's first journal entry omits."""
 
-
 _NEVER_BEGUN: Row = {"state": "open", "epoch": 0, "owner": None, "report": None, "part": []}
 """The row of a saga without journal entries, created by a statement that locked it and then changed nothing."""
-
 
 _TIMES = frozenset({"started", "landing", "undo_landing"})
 

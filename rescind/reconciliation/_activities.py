@@ -120,10 +120,8 @@ _VERDICTS = {
     Verb.ABSENT: PersonsVerdict.ABSENT,
 }
 
-
 _ASKED = frozenset({Verb.RESOLVE, Verb.CONFIRM, Verb.ABSENT})
 """A retry runs its own lookup, and a waiver does not depend on one."""
-
 
 _MANY = 10_000
 

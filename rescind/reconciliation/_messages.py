@@ -182,7 +182,6 @@ _TO_DO: Mapping[HowOpen, str] = {
     HowOpen.UNTRIED: "the step cannot be undone: correct it manually and run resolve, or run waive",
 }
 
-
 # Alert channels receive these labels as `OpenLine.how` and may compare them.
 _IN_WORDS: Mapping[HowOpen, str] = {
     HowOpen.IN_DOUBT: "in doubt",
@@ -191,7 +190,6 @@ _IN_WORDS: Mapping[HowOpen, str] = {
     HowOpen.FAILED: "undo failed",
     HowOpen.UNTRIED: "no undo",
 }
-
 
 _NOTED = (Verb.RESOLVE, Verb.WAIVE)
 

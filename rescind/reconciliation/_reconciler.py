@@ -40,21 +40,15 @@ from rescind.saga._start_activity import start_errand
 
 LOOK = Errand("rescind.look_what_is_open", SagaOrder, WhatIsOpen, is_waited_for=False)
 
-
 TAKE_WORD = Errand("rescind.take_word", WordOrder, WordTaken, beats=True, is_waited_for=False)
-
 
 CLOSE: Errand[SagaOrder, None] = Errand("rescind.close_reconciliation", SagaOrder, None, is_waited_for=False)
 
-
 _SOON = timedelta(seconds=5)
-
 
 _LOOKS = 12
 
-
 _OPEN = (RecordState.STUCK, RecordState.IN_DOUBT)
-
 
 Became = tuple[RecordState, str]
 """A step's state after a retry, and a message that explains it."""
@@ -238,7 +232,6 @@ def _raise_plainly(error: ActivityError) -> NoReturn:
 
 
 Asked = TypeVar("Asked")
-
 
 Told = TypeVar("Told")
 

@@ -17,26 +17,19 @@ from rescind.protocol._search_attributes import STATE
 
 SAGA = SearchAttributeKey.for_keyword("RescindSaga")
 
-
 SEVERITY = SearchAttributeKey.for_keyword("RescindSeverity")
 
-
 NAMES = (SAGA.name, SEVERITY.name, WAITS_FOR.name, STATE.name)
-
 
 _COMFORT = {WAITS_FOR.name, STATE.name}
 """Sagas and reconciliations run without these. Only searches and the Web UI's workflow list use them."""
 
-
 LONGEST = 255
 """Some visibility stores reject longer keyword values."""
 
-
 _CLOUD = (".tmprl.cloud", ".api.temporal.io")
 
-
 _LOG = logging.getLogger(__name__)
-
 
 _VISIBLE_WITHIN = 20
 

@@ -23,9 +23,7 @@ from rescind.protocol._states import GONE, RecordState
 
 _QUICK = (QUICK + SLACK).total_seconds()
 
-
 _LOCAL_ACTIVITY = "core_local_activity"
-
 
 M = TypeVar("M", bound=BaseModel)
 

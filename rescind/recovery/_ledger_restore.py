@@ -15,7 +15,6 @@ from rescind.worker._workflow_status import OwnerState, owner_of
 _CLOCKS = timedelta(minutes=10)
 """Assumed upper bound on the skew between Temporal's clock and the ledger's."""
 
-
 _WHY = "the ledger was restored from an older backup; this step may have run after the backup was taken"
 
 

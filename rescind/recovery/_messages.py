@@ -14,7 +14,6 @@ from rescind.protocol._system_workflows import UndoSagaOrder
 UNDO_REFUSED = "UndoRefused"
 """The failure type of an undo that was rejected before it changed anything."""
 
-
 SHOWN = 1500
 """About 500 kB, which is within Temporal's payload limit."""
 

@@ -32,9 +32,7 @@ from rescind.worker._workflow_status import OwnerState, owner_of
 _ASKED = 100
 """Only the newest steps are looked up. The rest are listed without a lookup result."""
 
-
 _AT_ONCE = 5
-
 
 _PATIENCE = timedelta(seconds=10)
 
@@ -174,7 +172,6 @@ def _differences(before: JsonValue, now: JsonValue) -> list[str]:
 
 
 _SHORTEST = 3
-
 
 _SMALLEST = 1000
 """Shorter strings and smaller numbers are too common to identify a resource."""

@@ -16,7 +16,6 @@ from rescind.saga._start_activity import start_errand
 
 PREVIEW_UNDO = "rescind.PreviewUndo"
 
-
 _LONGEST = timedelta(minutes=2)
 
 

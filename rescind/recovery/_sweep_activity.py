@@ -39,23 +39,17 @@ from rescind.worker._workflow_status import Owner, OwnerState, described, owner_
 
 T = TypeVar("T")
 
-
 _AT_ONCE = 10
 
-
 _NAMED = 50
-
 
 _UNATTENDED = timedelta(hours=1)
 """Another namespace with unfinished sagas is reported if it has not been swept for this long."""
 
-
 _LONGEST = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
-
 _SWEEPER = "the sweeper"
-
 
 _PASSING = (
     RPCStatusCode.UNAVAILABLE,

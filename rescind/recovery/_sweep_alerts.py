@@ -23,7 +23,6 @@ from rescind.saga._start_activity import start_errand
 
 ASK = "rescind.Ask"
 
-
 ASK_ID = "rescind-ask"
 """A fixed ID, so that only one alert is sent at a time."""
 

@@ -118,7 +118,6 @@ LOOK_AT_PAGE = Errand(
 )
 """After three failed attempts, the next scheduled sweep resumes from the last successful one."""
 
-
 SWEEP = "rescind.Sweep"
 
 

@@ -48,15 +48,11 @@ from rescind.saga._unwind import conclude, raise_outcome, take_back
 _STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""
 
-
 _TOOL = "rescind.undo"
-
 
 _PEOPLE = 2
 
-
 _WITHIN = timedelta(days=1)
-
 
 _NAMED = 30
 

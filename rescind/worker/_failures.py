@@ -20,14 +20,11 @@ from rescind.protocol._states import RecordState
 _SOON = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
 
-
 _LOOK_AGAIN = 5.0
 """Polling interval for an attempt in flight. A long wait is polled at a sixtieth of its length instead."""
 
-
 _OUR_TYPES = frozenset({TAKEN_OVER, "ContractBroken", "ResultTooLarge", "KeyReused"})
 """The workflow infers a step's outcome from these failure types, so tool errors must not use them."""
-
 
 _KINDS = {
     Refusal.SAGA_NOT_OPEN: TAKEN_OVER,

@@ -27,10 +27,8 @@ class _Beating:
 
 _beating: ContextVar[_Beating | None] = ContextVar("rescind_beating", default=None)
 
-
 _idle: ContextVar[int] = ContextVar("rescind_idle", default=0)
 """Number of earlier attempts in which the worker did not call the tool."""
-
 
 _IDLE = "rescind_idle"
 

@@ -15,7 +15,6 @@ from rescind.worker._failures import words_of
 
 _SHOWN = 500
 
-
 _strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 

@@ -30,18 +30,14 @@ from rescind.worker._heartbeats import beating, count_for_no_try
 
 T = TypeVar("T")
 
-
 Found: TypeAlias = Applied[Any] | Absent | Unknown
-
 
 disturbing: contextvars.ContextVar[Callable[[Callable[[Any], Any]], Callable[[Any], Any]] | None]
 disturbing = contextvars.ContextVar("rescind_disturbing", default=None)
 """Hook that injects faults between the ledger and the provider. Set only by saga tests."""
 
-
 _PATIENCE = SLACK.total_seconds() / 3
 """How long an attempt waits for a thread. The rest of the timeout margin is reserved for the ledger."""
-
 
 UNDO_PAGE = 200
 """Undoing this many steps takes about 1,200 of the 51,200 events that Temporal allows in a history."""

@@ -16,10 +16,8 @@ from rescind.protocol._search_attributes import STATE, Shown
 _PATIENCE = timedelta(seconds=2)
 """Kept short so that a slow visibility store does not delay an undo."""
 
-
 _BELIEVED_FOR = 30
 """Many sagas unwind at once during an outage, and Temporal Cloud rate-limits visibility queries."""
-
 
 _answers: WeakKeyDictionary[Client, tuple[float, bool]] = WeakKeyDictionary()
 

@@ -35,24 +35,18 @@ from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
 
 LOOKUP_TRIES = 4
 
-
 _OUTAGE = 8.0
 """How long a failing lookup is retried. Long enough to outlast a brief outage."""
-
 
 _HANGING = 5
 """A lookup that hangs is retried for this multiple of its timeout."""
 
-
 WORTH_WAITING = 60
 """Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
 
-
 _PARTIAL = "the step was only partially applied"
 
-
 _NO_RESULT = Written(None)
-
 
 _SHORT = 60
 

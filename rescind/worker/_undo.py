@@ -40,10 +40,8 @@ from rescind.worker._runtime import Found, Toolbox, deadline, disturbed, to_its_
 
 STANDS = "the request specifies that the effect is kept, so no compensation was run"
 
-
 _TO_REPORT = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
-
 
 _SHORTEST = timedelta(milliseconds=100)
 

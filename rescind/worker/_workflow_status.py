@@ -13,7 +13,6 @@ from rescind.contract._errors import fit
 
 _LIMIT = timedelta(seconds=5)
 
-
 _RUNS = 50
 """How many runs to search for a saga whose workflow ID has been reused."""
 
@@ -108,10 +107,8 @@ def _owner(run: WorkflowExecutionDescription) -> Owner:
 _REFUSED = 5
 """Fewer rejected attempts than this can be caused by a rolling upgrade."""
 
-
 # Matched against the Temporal SDK's error messages.
 _UNTAKEN = ("is not registered on this worker", "Failed decoding arguments")
-
 
 _MANY = 100
 """Failures of one activity before operators are alerted. About an hour with most retry policies."""
