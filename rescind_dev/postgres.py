@@ -141,7 +141,7 @@ def remove_stale_lock(data: Path) -> None:
         command = []  # exited, but not yet reaped by its parent
     except (OSError, ValueError, IndexError, psutil.Error):
         return
-    if not any("postgres" in part for part in command):
+    if not any(Path(argument).name == "postgres" for argument in command):
         lock.unlink()
 
 
