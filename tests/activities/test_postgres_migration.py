@@ -279,7 +279,7 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
             ),
             (
                 "ALTER TABLE parts ATTACH PARTITION part FOR VALUES FROM (1) TO (9)",
-                "the table public.part is not",
+                "the table public.part was not restored",
             ),
             ("GRANT CREATE ON SCHEMA public TO pg_monitor", "the schema public was not restored"),
             (
@@ -293,7 +293,7 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
             ("CREATE PUBLICATION p FOR TABLE orders", "catalog pg_publication was not restored"),
             (
                 "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO pg_monitor",
-                "catalog pg_default_acl is not",
+                "catalog pg_default_acl was not restored",
             ),
             ("SELECT lo_create(0)", "catalog pg_largeobject_metadata was not restored"),
         ]

@@ -1,6 +1,5 @@
 """The settings of the tools."""
 
-
 import pytest
 
 from activities.settings import settings
@@ -44,7 +43,7 @@ def test_a_malformed_variable_is_refused_without_its_value(
 def test_an_alias_that_is_there_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody can say which of the two is meant, so it is refused."""
     monkeypatch.setenv("RESCIND_GIT_REMOTES", '{"app": "/one", "app": "/two"}')
-    with pytest.raises(Refused, match="RESCIND_GIT_REMOTES: 'app' is there twice"):
+    with pytest.raises(Refused, match="RESCIND_GIT_REMOTES: duplicate key 'app'"):
         settings()
 
 
