@@ -170,7 +170,7 @@ def layers(source: str) -> set[str]:
 
 def wrong_layers(path: str, source: str) -> list[str]:
     """What a file of rescind/ imports from layers that it may not know."""
-    layer = path.split("/")[1]
+    layer = "cli" if path.endswith("/__main__.py") else path.split("/")[1]  # entry points are commands
     allowed = {"_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(layer, set())
     return [f"{path} imports from rescind.{each}" for each in sorted(layers(source) - allowed)]
 
