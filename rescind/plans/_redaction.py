@@ -28,6 +28,11 @@ def words_without_secrets(text: str) -> str:
     return str(without_secrets(text))
 
 
+def may_be_redacted(text: str) -> bool:
+    """Return whether the text contains what could be a placeholder for a secret."""
+    return re.search(r"\[[\w.-]+\]", text) is not None
+
+
 def _secrets() -> Iterator[tuple[str, str]]:
     for name, value in os.environ.items():
         candidates = [value] if name.endswith(_NAMES) else _IN_ADDRESS.findall(value)

@@ -33,6 +33,7 @@ from rescind.plans._messages import (
     told_error,
 )
 from rescind.plans._plan import Problem, Step
+from rescind.plans._redaction import may_be_redacted
 from rescind.plans._replan_tool import GO_ON, GoOn
 from rescind.protocol._activity_spec import heartbeat_timeout
 from rescind.protocol._formatting import visible
@@ -100,6 +101,7 @@ class _Rest:
     steps: list[Step]
     stages: list[list[str]]
     shown: str = ""
+    recorded_error: str | None = None
 
 
 class GoingOn:
@@ -152,7 +154,11 @@ class GoingOn:
         if validation.found:
             return _none(f"the worker rejected the new plan: {_listed(validation.problems)}")
         steps = proposal.plan.steps
-        return _Rest(", ".join(step.id for step in steps), steps, validation.stages, validation.dry_run)
+        # The error is hashed into the approval digest, and a deploy may reword it, so prefer the history's copy.
+        # The digest covers the unredacted text, which a redacted copy cannot provide.
+        recorded = None if may_be_redacted(redacted.failed[0].error) else redacted.failed[0].error
+        step_ids = ", ".join(step.id for step in steps)
+        return _Rest(step_ids, steps, validation.stages, validation.dry_run, recorded)
 
     async def _agreed(
         self, replan: _Rest, failures: Mapping[str, StepFailed], *, ask: bool
@@ -162,7 +168,7 @@ class GoingOn:
         # Replay recomputes this request's approval digest, so a request that has steps must not change format.
         request = GoOn(
             after=", ".join(failures),
-            error=told_error(deepest(first)),
+            error=replan.recorded_error or told_error(deepest(first)),
             then=replan.words,
             plan=replan.shown,
             steps=replan.steps,

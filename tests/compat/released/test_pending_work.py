@@ -28,13 +28,11 @@ __all__ = ["server"]
 
 pytestmark = pytest.mark.slow
 
-PLAN = {
-    "plan": {"steps": [{"id": "a", "tool": "warehouse.store", "arguments": {"name": "invalid"}}]},
-    "continuing": {
-        "ask": {"goal": "store it", "model": "test", "tools": ["warehouse.store"]},
-        "task_queue": QUEUE,
-    },
-}
+FAILS_IN_ACTIVITY = [{"id": "a", "tool": "warehouse.store", "arguments": {"name": "invalid"}}]
+FAILS_VALIDATION = [
+    {"id": "a", "tool": "warehouse.store", "arguments": {"name": "audited"}},
+    {"id": "b", "tool": "warehouse.audit", "arguments": {"changed": {"$ref": "a.changed"}}},
+]
 MANY_ITEMS = [f"item-{number}" for number in range(31)]
 """One more than an approval request lists, so that "and 1 more" is part of its digest."""
 
@@ -50,6 +48,12 @@ def expected_key(handle: Handle, step: str) -> str:
 def expected_request_digest(name: str) -> str:
     fields = f'"name":"{name}","count":1,"longest_shown":"{"é" * 40}","too_long":"{"x" * 41}","weight":1.5'
     return hashlib.sha256(f'["warehouse.store",{{{fields}}}]'.encode()).hexdigest()
+
+
+async def start_plan(client: Client, steps: list[dict], replacement: str) -> Handle:
+    ask = {"goal": replacement, "model": "test", "tools": ["warehouse.store"]}
+    params = {"plan": {"steps": steps}, "continuing": {"ask": ask, "task_queue": QUEUE}}
+    return await client.start_workflow("rescind.ExecutePlan", params, id=replacement, task_queue=QUEUE)
 
 
 async def request_undo(client: Client, handle: Handle, steps: list[str] | None = None) -> Handle:
@@ -76,19 +80,20 @@ async def decide_and_finish(handle: Handle, update: str, **fields: str) -> None:
 async def test_pending_work_survives_an_upgrade(
     server: Server, stack_environment: dict[str, str], tmp_path: Path
 ) -> None:
-    """A step, a replan, and a full and a partial undo are approved by their old digests; a stuck undo is retried."""
+    """A step, replans, and a full and a partial undo are approved by their old digests; a stuck undo is retried."""
     address = stack_environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "upgrade"))
     environment = create_environment(server, "pending_work", address, client.namespace)
 
     async with run_worker("warehouse.py", QUEUE, environment, FOLDER / "rescind-0.2.0.zip", tmp_path):
         large = await start_saga(client, "large", *MANY_ITEMS)
-        replan = await client.start_workflow("rescind.ExecutePlan", PLAN, id="replan", task_queue=QUEUE)
+        replan = await start_plan(client, FAILS_IN_ACTIVITY, "replanned")
+        reworded = await start_plan(client, FAILS_VALIDATION, "reworded")
         committed, waiting, stuck = await create_sagas(client, tmp_path)
         partial_undo = await request_undo(client, committed, ["store#2", "store#3"])
-        pending = [waiting, replan, partial_undo, await request_undo(client, large)]
+        pending = [waiting, replan, reworded, partial_undo, await request_undo(client, large)]
         digests = [await wait_for_approval_request(handle) for handle in pending]
-    assert list_items(tmp_path) == {"first", "second", "third", "packed", "locked", *MANY_ITEMS}
+    assert list_items(tmp_path) == {"first", "second", "third", "packed", "locked", "audited", *MANY_ITEMS}
 
     (tmp_path / "locked.lock").unlink()
     reconciliation = client.get_workflow_handle(f"rescind-reconcile/{saga_id(stuck)}")
@@ -102,7 +107,7 @@ async def test_pending_work_survives_an_upgrade(
             ),
         )
 
-    assert list_items(tmp_path) == {"first", "packed", "shipped", "replanned"}
+    assert list_items(tmp_path) == {"first", "packed", "shipped", "replanned", "audited", "reworded"}
     keys = {  # Each pair has one key from each release.
         "packed": expected_key(waiting, "store#1"),
         "shipped": expected_key(waiting, "ship#1"),
@@ -115,7 +120,7 @@ async def test_pending_work_survives_an_upgrade(
     assert {expected_request_digest("packed"), expected_request_digest("replanned")} <= recorded
     async with Ledger(environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
         verified = await ledger.verify()
-        assert (verified.sagas, verified.differences) == (5, [])
+        assert (verified.sagas, verified.differences) == (6, [])
         assert (await ledger.gates(limit=10), await ledger.desk(limit=10)) == ([], [])
 
 

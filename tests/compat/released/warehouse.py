@@ -7,6 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from pydantic import field_validator
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.worker import Worker
@@ -58,9 +59,28 @@ def ship(call: Call[Item]) -> Stored:
     return store(call)
 
 
+class Audit(Request):
+    """A request whose validation message differs between workers, as if a release had reworded it."""
+
+    changed: bool
+
+    @field_validator("changed")
+    @classmethod
+    def _reject_change(cls, changed: bool) -> bool:
+        if changed:
+            raise ValueError(f"rejected by {sys.modules['rescind'].__file__}")
+        return changed
+
+
+@activity.defn
+async def audit(_call: Call[Audit]) -> Stored:
+    return Stored(changed=False)
+
+
 @activity.defn(name="rescind.ask_model")
-async def propose_replacement(_request: dict[str, Any]) -> dict[str, Any]:
-    return {"plan": {"steps": [{"id": "other", "tool": STORE.name, "arguments": {"name": "replanned"}}]}}
+async def propose_replacement(request: dict[str, Any]) -> dict[str, Any]:
+    name = request["ask"]["goal"]
+    return {"plan": {"steps": [{"id": "other", "tool": STORE.name, "arguments": {"name": name}}]}}
 
 
 STORE = Tool(
@@ -71,6 +91,7 @@ STORE = Tool(
     is_reversible=True,
     risk=Risk.CRITICAL,  # An undo after completion then needs approval.
 )
+AUDIT = Tool(name="warehouse.audit", description="Audit a change.", forward=audit, read_only=True)
 SHIP = Tool(
     name="warehouse.ship", description="Ship an item, irreversibly.", forward=ship, risk=Risk.CRITICAL
 )
@@ -90,7 +111,7 @@ class HandleItems:
 
 
 async def run_worker(queue: str) -> None:
-    plugin = RescindPlugin([STORE, SHIP], ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None)
+    plugin = RescindPlugin([STORE, SHIP, AUDIT], ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None)
     client = await Client.connect(
         os.environ["TEMPORAL_ADDRESS"],
         namespace=os.environ["TEMPORAL_NAMESPACE"],
