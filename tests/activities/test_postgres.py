@@ -345,7 +345,13 @@ async def test_a_worker_that_is_stopped_before_its_commit(
         time.sleep(1)  # noqa: ASYNC251  (the whole process stands still)
         return result
 
-    with pytest.raises(psycopg.errors.TransactionTimeout) as caught:
+    with psycopg.connect(database) as connection:
+        has_transaction_timeout = connection.info.server_version >= 170000
+    errors = psycopg.errors
+    expected = (
+        errors.TransactionTimeout if has_transaction_timeout else errors.IdleInTransactionSessionTimeout
+    )
+    with pytest.raises(expected) as caught:
         await once("app", "rsc-1", "postgres.rename_table", RenamedTable, stopped)
     assert weigh(caught.value, proves) == NOTHING
     assert snapshot(database) == before

@@ -34,7 +34,7 @@ def column() -> str:
 @asynccontextmanager
 async def connected(faults: PostgresFaults, dsn: str, **settings: Any) -> AsyncGenerator[AsyncConnection]:
     """An application's connection, closed whatever it went through."""
-    address = faults.through(dsn.replace("postgres:@", "app:@"))
+    address = faults.through(dsn.replace("postgres@", "app@"))
     connection = await AsyncConnection.connect(address, **settings)
     try:
         yield connection

@@ -48,7 +48,7 @@ async def world_of(name: str, server: object) -> AsyncGenerator[World]:
                 yield World(name, git, "create", git.url, lambda ref: _refs(str(server), ref))
         case "postgres":
             async with PostgresFaults(str(server)) as postgres:
-                address = postgres.through(str(server).replace("postgres:@", "app:@"))
+                address = postgres.through(str(server).replace("postgres@", "app@"))
                 yield World(
                     name, postgres, "add column", address, lambda column: _columns(str(server), column)
                 )

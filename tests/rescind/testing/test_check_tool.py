@@ -109,8 +109,11 @@ async def test_a_role_that_may_not_move_the_time_on(tmp_path: Path, test_ledger:
     name = f"worker_{uuid.uuid4().hex}"
     install(test_ledger, workers=[name])
     with psycopg.connect(test_ledger, autocommit=True) as admin:
-        admin.execute(f"alter role {name} createrole".encode())
-        admin.execute(f"grant rescind_owner to {name} with inherit false, set true".encode())
+        admin.execute(f"alter role {name} createrole noinherit".encode())
+        admin.execute(f"grant rescind_owner to {name}".encode())
+        # Before PostgreSQL 16, NOINHERIT also withholds the privileges of rescind_worker.
+        for privilege in ("usage on", "execute on all functions in", "select on all tables in"):
+            admin.execute(f"grant {privilege} schema rescind to {name}".encode())
         admin.execute(f"grant create on database postgres to {name}".encode())
     role = test_ledger.replace("postgres@", f"{name}@")
     with pytest.raises(NoTestLedger, match="administrator DSN"):
