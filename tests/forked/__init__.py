@@ -1,7 +1,7 @@
-"""Starts this project's programs as people do, by their command lines, but without the second that their imports take.
+"""Runs the project's programs from their command lines without paying for their imports each time.
 
-On Linux a process that has imported it all forks for each of them (see `__main__.py`). Elsewhere a new interpreter is
-started, and everywhere any other program as it is.
+On Linux, Python programs are forked from a server that has preloaded the modules (see `__main__.py`). Other programs
+and platforms use an ordinary subprocess.
 """
 
 import functools
@@ -21,12 +21,11 @@ from typing_extensions import override
 
 ROOT = Path(__file__).parents[2]
 MOST = 1 << 20
-"""Bytes of a job for the process that forks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """What came of one command."""
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -34,7 +33,7 @@ class Ran:
 
 
 def run(command: Sequence[str], environment: Mapping[str, str], *, timeout: float = 100) -> Ran:
-    """Run a program to its end, for so many seconds at most; it is killed after that."""
+    """Run a program to completion, or kill it after `timeout` seconds."""
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with start(command, environment, out=out, err=err) as process:
             try:
@@ -56,21 +55,21 @@ def start(
     cwd: Path = ROOT,
     session: bool = False,
 ) -> subprocess.Popen[str]:
-    """Start a program with this environment and no other, and without input.
+    """Start a program with empty standard input.
 
     Args:
-        command: A file `x.py` or `-m`, a module, and the arguments; or any other program with its path.
-        environment: All of it.
-        out: Where its output goes; None gives a pipe.
-        err: Where its errors go; None: to where its output goes.
-        cwd: Its working directory.
-        session: Whether it leads a session, and with it a process group, of its own.
+        command: `x.py`, `-m MODULE` or the path of an executable, followed by its arguments.
+        environment: The complete environment. Nothing is inherited.
+        out: The file for standard output. None creates a pipe.
+        err: The file for standard error. None merges it into standard output.
+        cwd: The working directory.
+        session: Whether to start a new session and process group.
     """
-    ours = command[0] == "-m" or command[0].endswith(".py")
-    if ours and sys.platform == "linux":
+    is_python = command[0] == "-m" or command[0].endswith(".py")
+    if is_python and sys.platform == "linux":
         return _Forked(command, environment, out, err, cwd, session=session)
     return subprocess.Popen(
-        [sys.executable, *command] if ours else command,
+        [sys.executable, *command] if is_python else command,
         env=environment,
         cwd=cwd,
         stdin=subprocess.DEVNULL,
@@ -83,7 +82,7 @@ def start(
 
 @contextmanager
 def killed_at_the_end(process: subprocess.Popen[str]) -> Generator[subprocess.Popen[str]]:
-    """Kill it where it still runs after the block, and close the pipe of its output."""
+    """Kill the process and close its output pipe when the block exits."""
     try:
         yield process
     finally:
@@ -93,19 +92,19 @@ def killed_at_the_end(process: subprocess.Popen[str]) -> Generator[subprocess.Po
             process.stdout.close()
 
 
-def until(process: subprocess.Popen[str], words: str) -> str:
-    """Read a process's output until a line has these words, and return what was read."""
+def until(process: subprocess.Popen[str], text: str) -> str:
+    """Read and return the process's output up to the first line that contains `text`."""
     assert process.stdout is not None
-    read = ""
+    output = ""
     for line in process.stdout:
-        read += line
-        if words in line:
-            return read
-    raise AssertionError(f"it ended without saying {words!r}: {read}")
+        output += line
+        if text in line:
+            return output
+    raise AssertionError(f"the process exited without printing {text!r}: {output}")
 
 
 class _Forked(subprocess.Popen[str]):
-    """A program that was forked; its parent is the process that has forked it, which tells its pid and its end."""
+    """A child of the fork server, which reports the child's PID and exit code over a socket."""
 
     def __init__(
         self,
@@ -119,19 +118,19 @@ class _Forked(subprocess.Popen[str]):
     ) -> None:
         self.args, self.returncode = command, None
         self.stdin = self.stdout = self.stderr = None
-        writing = os.dup(out.fileno()) if out else self._pipe()
-        job = {"words": command, "environment": dict(environment), "cwd": str(cwd), "session": session}
-        self._told, telling = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with telling, Path(os.devnull).open() as nothing:
-            files = [telling.fileno(), nothing.fileno(), writing, err.fileno() if err else writing]
+        write_fd = os.dup(out.fileno()) if out else self._pipe()
+        job = {"args": command, "environment": dict(environment), "cwd": str(cwd), "session": session}
+        self._status_socket, status_sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with status_sender, Path(os.devnull).open() as devnull:
+            files = [status_sender.fileno(), devnull.fileno(), write_fd, err.fileno() if err else write_fd]
             socket.send_fds(_forker()[0], [json.dumps(job).encode()], files)
-        os.close(writing)
-        self.pid = int(self._told.recv(20))
+        os.close(write_fd)
+        self.pid = int(self._status_socket.recv(20))
 
     def _pipe(self) -> int:
-        reading, writing = os.pipe()
-        self.stdout = os.fdopen(reading)
-        return writing
+        read_fd, write_fd = os.pipe()
+        self.stdout = os.fdopen(read_fd)
+        return write_fd
 
     @override
     def poll(self) -> int | None:
@@ -143,28 +142,30 @@ class _Forked(subprocess.Popen[str]):
     @override
     def wait(self, timeout: float | None = None) -> int:
         if self.returncode is None:
-            self._told.settimeout(timeout)
+            self._status_socket.settimeout(timeout)
             try:
-                self.returncode = int(self._told.recv(20))
+                self.returncode = int(self._status_socket.recv(20))
             except (TimeoutError, BlockingIOError):
                 raise subprocess.TimeoutExpired(self.args, timeout or 0) from None
-            self._told.close()
+            self._status_socket.close()
         return self.returncode
 
     @override
     def communicate(self, input: str | None = None, timeout: float | None = None) -> tuple[str, str]:
-        said = ""
+        output = ""
         if self.stdout and not self.stdout.closed:
             with self.stdout:
-                said = self.stdout.read()
+                output = self.stdout.read()
         self.wait(timeout)
-        return said, ""
+        return output, ""
 
 
 @functools.cache
 def _forker() -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """The process that forks; it ends when this one does."""
-    ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with its:
-        command = [sys.executable, "-m", "tests.forked", str(its.fileno())]
-        return ours, subprocess.Popen(command, cwd=ROOT, pass_fds=[its.fileno()], start_new_session=True)
+    """Start the fork server, which exits when this process does."""
+    client_end, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with server_end:
+        command = [sys.executable, "-m", "tests.forked", str(server_end.fileno())]
+        return client_end, subprocess.Popen(
+            command, cwd=ROOT, pass_fds=[server_end.fileno()], start_new_session=True
+        )

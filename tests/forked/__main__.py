@@ -1,8 +1,7 @@
-"""Has imported what the programs under test import, and forks itself for each program that is asked for.
+"""A fork server that preloads the programs under test, whose imports take longer than most tests.
 
-A worker's imports take longer than most of what it does in a test. `python -m tests.forked FD` reads jobs from that
-socket: a JSON object, and with it file descriptors for the program's pid and end and for its standard streams. The
-child is the program then, in the main thread of an interpreter of its own, and ends as it would have by itself.
+`python -m tests.forked FD` reads jobs from that socket. A job is a JSON object with file descriptors for a status
+socket and the standard streams. The forked child runs the program in its main thread and exits normally.
 """
 
 import gc
@@ -25,44 +24,44 @@ IMPORTED = (starter, worker, toy_workflows, shelf)
 
 
 def serve(jobs: socket.socket) -> tuple[dict[str, Any], list[int]]:
-    """Fork for each job; return in the child alone, with its job and its streams. Ends with the tests."""
+    """Fork once per job until the socket closes. Only the child returns, with its job and streams."""
     running: dict[int, tuple[int, socket.socket]] = {}
     while True:
         ready, _, _ = select.select([jobs.fileno(), *running], [], [])
-        for ended in running.keys() & set(ready):
-            report(ended, *running.pop(ended))
+        for pidfd in running.keys() & set(ready):
+            report(pidfd, *running.pop(pidfd))
         if jobs.fileno() not in ready:
             continue
         message, files, _, _ = socket.recv_fds(jobs, MOST, 4)
         if not message:
             sys.exit()
-        asker, *streams = files
-        tell = socket.socket(fileno=asker)
+        status_fd, *streams = files
+        status_socket = socket.socket(fileno=status_fd)
         if not (pid := os.fork()):
-            for each in (jobs, tell, *(other for _, other in running.values())):
-                each.close()
-            for end in running:
-                os.close(end)
+            for inherited in (jobs, status_socket, *(other for _, other in running.values())):
+                inherited.close()
+            for inherited_fd in running:
+                os.close(inherited_fd)
             return json.loads(message), streams
-        running[os.pidfd_open(pid)] = pid, tell
-        tell.send(b"%d" % pid)
+        running[os.pidfd_open(pid)] = pid, status_socket
+        status_socket.send(b"%d" % pid)
         for stream in streams:
             os.close(stream)
 
 
-def report(ended: int, pid: int, tell: socket.socket) -> None:
-    """Tell how a program has ended to who has started it, if that is still there."""
+def report(pidfd: int, pid: int, status_socket: socket.socket) -> None:
+    """Send a child's exit code to the client, if it is still connected."""
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    os.close(ended)
-    with tell:
+    os.close(pidfd)
+    with status_socket:
         try:
-            tell.send(b"%d" % code)
+            status_socket.send(b"%d" % code)
         except BrokenPipeError:
             return
 
 
 def become(job: dict[str, Any], streams: list[int]) -> None:
-    """Be the program that was asked for, as Python would have started it."""
+    """Run the job's program in this process, as a new interpreter would."""
     if job["session"]:
         os.setsid()
     for number, stream in enumerate(streams):
@@ -76,13 +75,13 @@ def become(job: dict[str, Any], streams: list[int]) -> None:
     sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)  # noqa: SIM115
     sys.stdout.reconfigure(write_through="PYTHONUNBUFFERED" in os.environ)
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    first, *words = job["words"]
+    first, *args = job["args"]
     if first == "-m":
-        module, *words = words
-        sys.argv = [module, *words]
+        module, *args = args
+        sys.argv = [module, *args]
         runpy.run_module(module, run_name="__main__", alter_sys=True)
     else:
-        sys.argv = [first, *words]
+        sys.argv = [first, *args]
         runpy.run_path(first, run_name="__main__")
 
 
