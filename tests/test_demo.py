@@ -62,7 +62,7 @@ def test_ends_well(tmp_path: Path) -> None:
     assert first.count("create_bucket") == 1
     assert first.count(" undone ") == 4
     assert output.count("\nVerified ") == 10
-    assert "12.00 EUR" in output.partition("\nResidue ")[2].partition("\nNotified ")[0]
+    assert "12.00 EUR" in output.partition("\n3/12 ")[2].partition("\n4/12 ")[0]
     assert "\nNotified " in output
     assert "make up" in output.splitlines()[-1]
     assert running(tmp_path) is None

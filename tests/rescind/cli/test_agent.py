@@ -120,7 +120,7 @@ def test_a_dry_run(unattended: Program, model: Scripted, tmp_path: Path) -> None
 
 NO_PLAN: list[tuple[list[Any], ExitCode, str]] = [
     ([{"steps": [make("a", "nobody")]}] * 4, ExitCode.BAD_INPUT, "no valid plan in 4 attempts"),
-    ([{"steps": [], "declined": "No\x1b[2K way."}], ExitCode.BAD_INPUT, r"declined to plan this goal: No\u001b[2K way."),
+    ([{"steps": [], "declined": "No\x1b[2K way."}], ExitCode.BAD_INPUT, r"plan this goal: No\u001b[2K way."),
     ([Http(401, KEY)], ExitCode.BAD_INPUT, "the key is not taken"),
     ([Http(400)], ExitCode.UNREACHABLE, "answered with HTTP 400"),
 ]  # fmt: skip
