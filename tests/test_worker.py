@@ -44,7 +44,7 @@ def test_sigterm_finishes_the_step(idle_application: Application) -> None:
         with one.worker():
             rest, _ = starter.communicate(timeout=90)
     assert starter.returncode == 0, rest
-    assert "try 2" not in rest
+    assert "attempt 2" not in rest
 
 
 def test_interrupt(idle_application: Application) -> None:

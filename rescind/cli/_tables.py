@@ -117,8 +117,8 @@ def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) ->
     if report.counts is None:
         return table if report.steps else Text("  no steps have started", "dim")
     counts = report.counts
-    message = f"  {counts.steps} steps, {counts.standing} applied, {counts.undone} undone; showing {len(report.steps)}:"
-    return Group(Text(message, "dim"), table)
+    totals = f"{counts.steps} steps, {counts.standing} outstanding, {counts.undone} undone"
+    return Group(Text(f"  {totals}; showing {len(report.steps)}:", "dim"), table)
 
 
 def state(step: StepReport) -> str:
