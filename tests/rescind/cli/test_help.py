@@ -1,7 +1,7 @@
 """`--version` and the grouping of `--help`."""
 
 import re
-import tomllib
+from importlib import metadata
 
 import pytest
 import typer
@@ -10,14 +10,13 @@ from typer.testing import CliRunner
 import starter
 from rescind.cli._main import app
 from rescind.cli._options import HelpPanel
-from tests.forked import ROOT
 
 SHARED_PANELS = [HelpPanel.INSPECT, HelpPanel.APPROVE, HelpPanel.RECOVER, HelpPanel.MAINTAIN]
 
 
 def test_version() -> None:
-    """`--version` prints the project's version and needs no command."""
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    """`--version` prints the installed version and needs no command."""
+    version = metadata.version("rescind")
     result = CliRunner().invoke(app, ["--version"])
     assert (result.exit_code, result.output) == (0, f"rescind {version}\n")
 
