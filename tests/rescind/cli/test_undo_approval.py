@@ -17,7 +17,7 @@ def test_second_person(program: Program, workflow_id: str) -> None:
     assert program.run(*words).code == 0
     assert "approval from a second operator" in program.run("undo", workflow_id, "--dry-run").out
     with program.started("undo", workflow_id, "--who", "anna", "--note", "regretted") as process:
-        said = until(process, "waits for approval by 2 people (1 have) until")
+        said = until(process, "waits for approval (1 of 2 approvers) until")
         assert "approval from a second operator" in said
         shown = program.run("approvals", "--limit", "500").out
         assert "critical: make_dear#1: toy.make_dear " in shown
@@ -25,7 +25,7 @@ def test_second_person(program: Program, workflow_id: str) -> None:
         assert "requires 2 " in shown
         own = program.run("approve", workflow_id, "--who", "anna")
         assert own.code == 2, own
-        assert "another one is needed" in own.err
+        assert "a different approver is needed" in own.err
         agreed = program.run("approve", workflow_id, "--who", "ben", "--note", "so do I")
         assert agreed.code == 0, agreed
         assert "undo is approved by anna: regretted; ben: so do I" in agreed.out
