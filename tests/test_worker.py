@@ -84,7 +84,7 @@ def test_no_ledger(idle_application: Application) -> None:
     empty = idle_application.run("worker.py", RESCIND_LEDGER_DSN=admin.replace("/ledger", "/postgres"))
     assert (unset.code, away.code, empty.code) == (4, 4, 4), (unset, away, empty)
     assert "RESCIND_LEDGER_DSN is not set" in unset.err
-    assert "does not answer" in away.err
+    assert "ledger is unreachable" in away.err
     assert "python -m rescind.ledger install" in empty.err
 
 

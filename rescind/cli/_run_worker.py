@@ -103,9 +103,7 @@ async def serve(
             await worker.shutdown()
         await running
     except LedgerError as error:
-        raise Stopped(
-            f"Cannot start the worker: the ledger is unusable. {error}", ExitCode.UNREACHABLE
-        ) from None
+        raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     except RPCError as error:
         raise Stopped(
             f"The Temporal server at {server.where} rejected the worker: {error.message}",
