@@ -1,4 +1,4 @@
-"""The page on errors says what the code says, and each of its rows is produced by a real client."""
+"""Checks each row of docs/errors.md retryst an error that the real client library raises."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -9,8 +9,8 @@ import pytest
 
 from rescind.evidence import Proves, aws, docker, http, postgres, smtp, stripe, weigh
 from tests.activities.postgres_world import server
-from tests.docs.errors.elsewhere import GIT, POSTGRES, SMTP
-from tests.docs.errors.over_http import BOTO3, DOCKER, HTTP, STRIPE
+from tests.docs.errors.http_clients import BOTO3, DOCKER, HTTP, STRIPE
+from tests.docs.errors.other_clients import GIT, POSTGRES, SMTP
 
 __all__ = ["server"]
 
@@ -26,36 +26,38 @@ CLIENTS: Mapping[str, tuple[Mapping[str, Callable[..., BaseException]], Proves |
 }
 
 
-def rows() -> list[tuple[str, str, str, str]]:
-    """Each row of the page: the client, the error, what it shows about the attempt, and whether to try again."""
-    found: list[tuple[str, str, str, str]] = []
+def read_documented_errors() -> list[tuple[str, str, str, str]]:
+    """Return the client, error, outcome and retry advice of each error. A table row may list several errors."""
+    errors: list[tuple[str, str, str, str]] = []
     for section in PAGE.read_text().split("\n## ")[1:]:
         client = section.partition("\n")[0]
         if client not in CLIENTS:
             continue
         for line in re.findall(r"^\| (.+) \|$", section, re.MULTILINE):
             cells = [cell.strip() for cell in line.split(" | ")]
-            if cells[0] != "error":
-                found.append((client, cells[0], cells[1], cells[2]))
-    return found
+            if cells[0] != "Error":
+                errors += [(client, error, cells[1], cells[2]) for error in cells[0].split("; ")]
+    return errors
 
 
 def test_every_error_has_its_row() -> None:
-    """What is produced here and what is on the page is the same, client by client."""
-    on_page = [(client, error) for client, error, *_ in rows()]
+    """The page lists exactly the errors that these tests produce."""
+    on_page = [(client, error) for client, error, *_ in read_documented_errors()]
     assert sorted(on_page) == sorted(
         (client, error) for client, (known, _) in CLIENTS.items() for error in known
     )
 
 
-@pytest.mark.parametrize(("client", "error", "shows", "again"), rows())
-def test_a_row(client: str, error: str, shows: str, again: str, request: pytest.FixtureRequest) -> None:
-    """The error of a real client at a real socket proves what the page says."""
+@pytest.mark.parametrize(("client", "error", "outcome", "retry"), read_documented_errors())
+def test_classification(
+    client: str, error: str, outcome: str, retry: str, request: pytest.FixtureRequest
+) -> None:
+    """The error is classified as documented."""
     producers, proves = CLIENTS[client]
-    given: list[Any] = []
+    args: list[Any] = []
     if client.startswith("PostgreSQL"):
-        given = [f"{request.getfixturevalue('server')}/postgres"]
-    evidence = weigh(producers[error](*given), proves)
-    assert ("nothing happened" if evidence.nothing_happened else "unknown") == shows
-    assert ("yes" if evidence.try_again else "no") == again.partition(",")[0]
-    assert (evidence.retry_after == 7) == again.endswith("after 7 s")
+        args = [f"{request.getfixturevalue('server')}/postgres"]
+    evidence = weigh(producers[error](*args), proves)
+    assert ("no effect" if evidence.nothing_happened else "unknown") == outcome
+    assert ("yes" if evidence.try_again else "no") == retry.partition(",")[0]
+    assert (evidence.retry_after == 7) == retry.endswith("after 7 s")

@@ -1,4 +1,4 @@
-"""Every link from page to page leads somewhere, down to the heading."""
+"""Checks links and anchors as a git host resolves them, including in the files that `make docs` does not build."""
 
 import re
 from pathlib import Path
@@ -9,25 +9,25 @@ from tests.docs.pages import ROOT
 
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
 LINK = re.compile(r"\]\((?P<to>[^)\s]+)\)")
-HEADING = re.compile(r"^#+ (?P<words>.+)$", re.MULTILINE)
+HEADING = re.compile(r"^#+ (?P<title>.+)$", re.MULTILINE)
 
 
 def prose(page: Path) -> str:
-    """A page without its blocks of code."""
+    """Return a page without its code blocks."""
     return re.sub(r"^```.*?^```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL | re.MULTILINE)
 
 
 def anchors(page: Path) -> set[str]:
-    """What a link can name in a page, as GitHub makes it of the headings."""
-    found = (each["words"].lower() for each in HEADING.finditer(prose(page)))
-    return {re.sub(r"[^\w\- ]", "", words).replace(" ", "-") for words in found}
+    """Return the anchors that GitHub derives from a page's headings."""
+    titles = (match["title"].lower() for match in HEADING.finditer(prose(page)))
+    return {re.sub(r"[^\w\- ]", "", title).replace(" ", "-") for title in titles}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links(page: Path) -> None:
-    """No link is dead."""
+    """Every relative link has a target."""
     dead = []
-    for link in (each["to"] for each in LINK.finditer(prose(page))):
+    for link in (match["to"] for match in LINK.finditer(prose(page))):
         if link.startswith(("http://", "https://")):
             continue
         path, _, anchor = link.partition("#")
@@ -38,6 +38,6 @@ def test_links(page: Path) -> None:
 
 
 def test_the_readme_leads_to_every_page() -> None:
-    """Its table is the index."""
-    linked = {each["to"].partition("#")[0] for each in LINK.finditer(prose(ROOT / "README.md"))}
-    assert {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md")} <= linked
+    """The README links to every page of the manual."""
+    linked = {match["to"].partition("#")[0] for match in LINK.finditer(prose(ROOT / "README.md"))}
+    assert {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md")} - {"docs/index.md"} <= linked

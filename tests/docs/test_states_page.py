@@ -1,4 +1,4 @@
-"""The page on states says what the code says."""
+"""Checks docs/states.md against the state machines."""
 
 import re
 from collections.abc import Iterable
@@ -14,12 +14,12 @@ from rescind.protocol._states import (
     SagaTransition,
 )
 
-PAGE = Path(__file__).parent.parent.parent / "docs/concepts/states.md"
-HEADING = ["| from | to | by | when |", "|---|---|---|---|"]
+PAGE = Path(__file__).parent.parent.parent / "docs/states.md"
+HEADING = ["| From | To | Ledger functions | When |", "|---|---|---|---|"]
 
 
-def table(transitions: Iterable[RecordTransition | SagaTransition]) -> str:
-    """The table as it has to stand on the page."""
+def format_table(transitions: Iterable[RecordTransition | SagaTransition]) -> str:
+    """Return the Markdown table that the page must contain."""
     lines = list(HEADING)
     for step in transitions:
         before = f"`{step.from_}`" if step.from_ else "(none)"
@@ -28,26 +28,28 @@ def table(transitions: Iterable[RecordTransition | SagaTransition]) -> str:
     return "\n".join(lines)
 
 
-def named_in(heading: str) -> set[str]:
-    """The states in the first column of the first table below a heading of the page."""
+def read_states(heading: str) -> set[str]:
+    """Return the states in the first column of a section's table."""
     section = PAGE.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
     return set(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE))
 
 
 def test_every_state_is_explained() -> None:
-    """Each state of saga and record has its line, and no other state has one."""
-    assert named_in("The saga") == set(SagaState)
-    assert named_in("The record of a step") == set(RecordState)
+    """The page describes exactly the saga and step states."""
+    assert read_states("Saga states") == set(SagaState)
+    assert read_states("Step states") == set(RecordState)
 
 
-def test_the_states_that_stand() -> None:
-    """The page names exactly the states in which an effect stands."""
-    (sentence,) = re.findall(r"^(.*) \*\*stand\*\*", PAGE.read_text(), re.MULTILINE)
+def test_outstanding_states() -> None:
+    """The page names exactly the outstanding states."""
+    (sentence,) = re.findall(r"^(.*) \*\*outstanding\*\*", PAGE.read_text(), re.MULTILINE)
     assert set(re.findall(r"`(\w+)`", sentence)) == set(STANDING)
 
 
 def test_every_transition_is_on_the_page() -> None:
-    """Both tables of transitions are on the page word for word, and nothing else is there."""
-    of_saga, of_record = PAGE.read_text().split("\n### Of a saga\n")[1].split("\n### Of a record\n")
-    assert of_saga.strip() == table(SAGA_TRANSITIONS)
-    assert of_record.strip() == table(RECORD_TRANSITIONS)
+    """Both transition tables match the code exactly."""
+    saga_table, step_table = (
+        PAGE.read_text().split("\n## Saga transitions\n")[1].split("\n## Step transitions\n")
+    )
+    assert saga_table.strip() == format_table(SAGA_TRANSITIONS)
+    assert step_table.strip() == format_table(RECORD_TRANSITIONS)

@@ -1,1 +1,1 @@
-"""Errors of real clients at real sockets: for each row of docs/errors.md the code that produces it."""
+"""Produces each error listed in docs/errors.md with the real client library."""

@@ -1,4 +1,4 @@
-"""Servers that say what a test wants, byte by byte, on a free port of loopback."""
+"""Loopback servers that send scripted bytes."""
 
 from __future__ import annotations
 
@@ -8,67 +8,67 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 
 HANG = b"\x00hang"
-"""In place of an answer: nothing is said until the test has ended."""
+"""A response that makes the server stay silent until the test ends."""
 
 
 @contextmanager
 def listening(serve: Callable[[socket.socket, threading.Event], None]) -> Generator[int]:
-    """Serve one connection after the other; gives the port."""
-    over = threading.Event()
+    """Serve connections one at a time and yield the port."""
+    stopped = threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(0.05)
-        thread = threading.Thread(target=_accept, args=(server, serve, over), daemon=True)
+        thread = threading.Thread(target=_accept, args=(server, serve, stopped), daemon=True)
         thread.start()
         try:
             yield server.getsockname()[1]
         finally:
-            over.set()
+            stopped.set()
             thread.join(10)
 
 
 def _accept(
-    server: socket.socket, serve: Callable[[socket.socket, threading.Event], None], over: threading.Event
+    server: socket.socket, serve: Callable[[socket.socket, threading.Event], None], stopped: threading.Event
 ) -> None:
-    while not over.is_set():
+    while not stopped.is_set():
         try:
             connection, _ = server.accept()
         except TimeoutError:
             continue
         with connection:
             connection.settimeout(5)
-            serve(connection, over)
+            serve(connection, stopped)
 
 
 @contextmanager
-def answering(answer: bytes) -> Generator[int]:
-    """An HTTP server that reads a request and says this; no bytes are a cut connection."""
+def answering(response: bytes) -> Generator[int]:
+    """Send `response` to each request. An empty response drops the connection."""
 
-    def serve(connection: socket.socket, over: threading.Event) -> None:
+    def serve(connection: socket.socket, stopped: threading.Event) -> None:
         connection.recv(65536)
-        if answer == HANG:
-            over.wait(20)
+        if response == HANG:
+            stopped.wait(20)
         else:
-            connection.sendall(answer)
+            connection.sendall(response)
 
     with listening(serve) as port:
         yield port
 
 
 def http(status: int, body: str = "{}", **headers: str) -> bytes:
-    """An answer over HTTP."""
-    told = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
-    head = f"HTTP/1.1 {status} Said\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
-    return f"{head}{told}Connection: close\r\n\r\n{body}".encode()
+    """Return a raw HTTP response."""
+    extra_headers = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
+    head = f"HTTP/1.1 {status} Scripted\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+    return f"{head}{extra_headers}Connection: close\r\n\r\n{body}".encode()
 
 
 @contextmanager
-def speaking_smtp(replies: Sequence[bytes]) -> Generator[int]:
+def smtp_server(replies: Sequence[bytes]) -> Generator[int]:
     """A mail server with one reply for each of: the connection, EHLO, MAIL, RCPT, DATA, the final dot.
 
-    After the last one it says nothing more and closes.
+    It closes the connection after the last reply.
     """
 
-    def serve(connection: socket.socket, over: threading.Event) -> None:
+    def serve(connection: socket.socket, stopped: threading.Event) -> None:
         lines = connection.makefile("rb")
         for number, reply in enumerate(replies):
             if number == 5:
@@ -77,7 +77,7 @@ def speaking_smtp(replies: Sequence[bytes]) -> Generator[int]:
             elif number:
                 lines.readline()
             if reply == HANG:
-                over.wait(20)
+                stopped.wait(20)
                 return
             if not reply:
                 return
@@ -89,17 +89,25 @@ def speaking_smtp(replies: Sequence[bytes]) -> Generator[int]:
 
 
 @contextmanager
-def full() -> Generator[int]:
-    """A port whose queue of connections is full, so that a further one is not answered at all."""
+def refusing_port() -> Generator[int]:
+    """Yield a port that is reserved but not listening, so that connecting is refused."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]
+
+
+@contextmanager
+def backlogged_port() -> Generator[int]:
+    """Yield a port whose backlog is full, so that connecting times out."""
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         server.listen(0)
         waiting = [socket.socket() for _ in range(4)]
-        for each in waiting:
-            each.setblocking(False)
-            each.connect_ex(server.getsockname())
+        for client in waiting:
+            client.setblocking(False)
+            client.connect_ex(server.getsockname())
         try:
             yield server.getsockname()[1]
         finally:
-            for each in waiting:
-                each.close()
+            for client in waiting:
+                client.close()

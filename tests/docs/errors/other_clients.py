@@ -14,23 +14,21 @@ import pytest
 
 from activities._smtp import send, written
 from activities.git._remote import Update, git_remote
-from tests.docs.errors.over_http import Produce
-from tests.docs.errors.sockets import HANG, speaking_smtp
+from tests.docs.errors.http_clients import Produce
+from tests.docs.errors.sockets import HANG, refusing_port, smtp_server
 
 HELLO = [b"220 hello", b"250 hello", b"250 ok", b"250 ok", b"354 go on"]
 
 
 def smtp_error(replies: Sequence[bytes] | None) -> Produce:
     def produce() -> BaseException:
-        if replies is None:
-            return _not_sent(1)
-        with speaking_smtp(replies) as port:
-            return _not_sent(port)
+        with refusing_port() if replies is None else smtp_server(replies) as port:
+            return _catch_send_error(port)
 
     return produce
 
 
-def _not_sent(port: int) -> BaseException:
+def _catch_send_error(port: int) -> BaseException:
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("RESCIND_SMTP", f"127.0.0.1:{port}")
         environment.setenv("RESCIND_HTTP_SECONDS", "0.5")
@@ -65,21 +63,26 @@ def git_error(*, hook: str | None = None, url: str | None = None, old: str | Non
             commit = _repository(remote, hook)
             aliases = {"app": str(remote), "elsewhere": url or str(remote)}
             environment.setenv("RESCIND_GIT_REMOTES", json.dumps(aliases))
-            with git_remote("app" if url is None else "elsewhere") as far:
+            with git_remote("app" if url is None else "elsewhere") as client:
                 if url is None:
-                    far.fetch("refs/heads/main", 40)
+                    client.fetch("refs/heads/main", 40)
                 with pytest.raises(Exception, match=r".") as caught:
-                    far.push(Update("refs/heads/new", old, commit))
+                    client.push(Update("refs/heads/new", old, commit))
         return caught.value
 
     return produce
 
 
+def git_connection_refused() -> BaseException:
+    with refusing_port() as port:
+        return git_error(url=f"git://127.0.0.1:{port}/app.git")()
+
+
 def _repository(remote: Path, hook: str | None) -> str:
-    def git(*words: str) -> str:
+    def git(*args: str) -> str:
         identity = ("-c", "user.name=x", "-c", "user.email=x@example.com")
         ran = subprocess.run(
-            ["git", *identity, "-C", str(remote), *words], check=True, capture_output=True, text=True
+            ["git", *identity, "-C", str(remote), *args], check=True, capture_output=True, text=True
         )
         return ran.stdout.strip()
 
@@ -105,16 +108,16 @@ SMTP: dict[str, Produce] = {
     "RCPT 450": smtp_error([*HELLO[:3], b"450 later"]),
     "RCPT 550": smtp_error([*HELLO[:3], b"550 no such user"]),
     "connection dropped at RCPT": smtp_error([*HELLO[:3], b""]),
-    "time-out at RCPT": smtp_error([*HELLO[:3], HANG]),
+    "timeout at RCPT": smtp_error([*HELLO[:3], HANG]),
     "DATA 451": smtp_error([*HELLO[:4], b"451 later"]),
     "final dot 451": smtp_error([*HELLO, b"451 later"]),
     "final dot 554": smtp_error([*HELLO, b"554 no"]),
     "connection dropped at the final dot": smtp_error([*HELLO, b""]),
-    "time-out at the final dot": smtp_error([*HELLO, HANG]),
+    "timeout at the final dot": smtp_error([*HELLO, HANG]),
 }
 POSTGRES: dict[str, Callable[[str], BaseException]] = {
-    f"{code} {words}": postgres_error(code)
-    for code, words in (
+    f"{code} {name}": postgres_error(code)
+    for code, name in (
         ("23505", "unique_violation"),
         ("42P07", "duplicate_table"),
         ("22001", "string too long"),
@@ -128,7 +131,7 @@ POSTGRES: dict[str, Callable[[str], BaseException]] = {
     )
 } | {"connection lost at COMMIT": killed_at_commit}
 GIT: dict[str, Produce] = {
-    "connection refused": git_error(url="git://127.0.0.1:1/app.git"),
+    "connection refused": git_connection_refused,
     "a hook declines": git_error(hook="exit 1"),
     "the ref has moved": git_error(old="1" * 40),
     "the remote dies in the push": git_error(hook="kill -9 $PPID"),

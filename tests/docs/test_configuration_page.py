@@ -1,0 +1,42 @@
+"""Checks the settings table in docs/configuration.md against the source."""
+
+import inspect
+import re
+
+from activities.settings import Settings
+from rescind import RescindPlugin
+from rescind.reconciliation import Pace
+from rescind.recovery import Sweeping
+from tests.docs.pages import ROOT
+
+PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "embedded", "demo", "deploy")
+
+
+def read_documented_settings() -> set[str]:
+    """Return the names in the table's first column."""
+    page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
+    cells = re.findall(r"^\| ([^|]+) \|", page, re.MULTILINE)
+    return set(re.findall(r"`([\w.]+)`", " ".join(cells)))
+
+
+def test_rescind_variables() -> None:
+    """No variable is missing, and none is listed that the source no longer has."""
+    paths = [*ROOT.glob("*.py"), *(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))]
+    source = "\n".join(path.read_text(encoding="utf-8") for path in paths)
+    variables = set(re.findall(r"\bRESCIND_[A-Z0-9_]+", source))
+    variables |= {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
+    assert {name for name in read_documented_settings() if name.startswith("RESCIND_")} == variables
+
+
+def test_compose_variables() -> None:
+    compose = (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
+    variables = set(re.findall(r"(?<!\$)\$\{(\w+)", compose))
+    assert variables
+    assert not variables - read_documented_settings()
+
+
+def test_plugin_options() -> None:
+    options = set(inspect.signature(RescindPlugin).parameters)
+    options |= {f"sweeping.{field}" for field in Sweeping.model_fields}
+    options |= {f"pace.{field}" for field in Pace.model_fields}
+    assert {name for name in read_documented_settings() if name.islower()} == options
