@@ -3,12 +3,13 @@ VENV := .venv
 BIN := $(VENV)/bin
 APP_INSTALLED := $(VENV)/.runs
 DEV_INSTALLED := $(VENV)/.ready
+DOCS_INSTALLED := $(VENV)/.docs
 START_TIME := $(shell date +%s)
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 PYTHON ?=
 unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo up down world test test-all check mypy pyright soak venv servers
+.PHONY: help demo up down world test test-all check mypy pyright docs soak venv servers
 
 # The markers are explained in pyproject.toml.
 LONG := slow or docker or browser
@@ -35,6 +36,7 @@ help:
 	@echo "make test      run the fast tests"
 	@echo "make test-all  run the remaining tests: slow ones, and those that need Docker or a browser"
 	@echo "make check     check formatting, lint and types"
+	@echo "make docs      build the manual with the API and CLI reference into build/docs"
 	@echo "make soak      run the long versions of the slow tests, and download the servers into an empty cache"
 	@echo "make venv      install the Python packages; PYTHON=... selects the interpreter"
 	@echo "make servers   find Temporal and PostgreSQL, or download them"
@@ -67,16 +69,23 @@ soak: $(DEV_INSTALLED)
 	@$(call ensure_servers)
 	@RESCIND_SOAK=1 $(BIN)/python -m pytest -m "$(LONG)" --timeout=3600
 
-check: $(DEV_INSTALLED)
+# The type checks cover the Sphinx extensions in docs/_ext, so they need Sphinx.
+check: $(DOCS_INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	@$(MAKE) --no-print-directory --jobs=2 mypy pyright
 
-mypy: $(DEV_INSTALLED)
+mypy: $(DOCS_INSTALLED)
 	$(BIN)/mypy
 
-pyright: $(DEV_INSTALLED)
+pyright: $(DOCS_INSTALLED)
 	$(BIN)/pyright
+
+# Always a full build: an incremental one misses links from unchanged pages to a renamed heading.
+docs: $(DOCS_INSTALLED)
+	@rm -rf build/docs
+	$(BIN)/python -m sphinx --quiet --fail-on-warning docs build/docs
+	@echo "Open build/docs/index.html"
 
 venv: $(DEV_INSTALLED)
 
@@ -115,3 +124,9 @@ $(DEV_INSTALLED): $(APP_INSTALLED)
 	@echo "Installing the test and lint tools"
 	@$(PIP_INSTALL) --no-compile --group dev
 	@touch $(DEV_INSTALLED)
+
+# The API reference imports every public module, so it needs the agent frameworks of the dev group.
+$(DOCS_INSTALLED): $(DEV_INSTALLED)
+	@echo "Installing the documentation tools"
+	@$(PIP_INSTALL) --no-compile --group docs
+	@touch $(DOCS_INSTALLED)

@@ -1,0 +1,111 @@
+"""Generates one API page per public module of `rescind`, in docs/api/, and lists them in api.md."""
+
+import ast
+import importlib
+import inspect
+import shutil
+import textwrap
+from collections.abc import Iterator
+from enum import Enum
+from pathlib import Path
+from types import ModuleType
+
+from pydantic import BaseModel
+from sphinx.application import Sphinx
+from sphinx.pycode import ModuleAnalyzer
+
+import rescind
+from docs._ext.autodoc_format import convert_markdown_code
+
+
+def _import_public_modules() -> Iterator[ModuleType]:
+    """Yield the modules whose path has no leading underscore. Old import paths have no file and are left out."""
+    package = Path(rescind.__file__).parent
+    for path in sorted(package.rglob("*.py")):
+        name = ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__")
+        if "._" not in name:
+            yield importlib.import_module(name)
+
+
+def _list_public_names(module: ModuleType) -> list[str]:
+    if hasattr(module, "__all__"):
+        return list(module.__all__)
+    return [
+        name
+        for name, value in vars(module).items()
+        if not name.startswith("_") and getattr(value, "__module__", None) == module.__name__
+    ]
+
+
+def _read_constant_docstring(module: ModuleType, name: str) -> str:
+    """Follow imports to the module that assigns a constant, because its docstring is only available there."""
+    for node in ast.parse(inspect.getsource(module)).body:
+        if isinstance(node, ast.ImportFrom) and node.module:
+            for alias in node.names:
+                if (alias.asname or alias.name) == name:
+                    return _read_constant_docstring(importlib.import_module(node.module), alias.name)
+    return "\n".join(ModuleAnalyzer.for_module(module.__name__).find_attr_docs().get(("", name), []))
+
+
+def _format_constant(module: ModuleType, name: str) -> str:
+    value = repr(getattr(module, name))
+    option = "" if " at 0x" in value else f":value: {value}"
+    docstring = convert_markdown_code(_read_constant_docstring(module, name))
+    return f".. py:data:: {name}\n" + textwrap.indent(f"{option}\n\n{docstring}", "   ")
+
+
+def _format_class(name: str, cls: type) -> str:
+    cls.__name__ = name  # Otherwise autodoc shows only "alias of" for a class exported under another name.
+    aliases = [
+        member
+        for member, value in vars(cls).items()
+        if inspect.isfunction(value) and value.__name__ != member and value.__name__ in vars(cls)
+    ]
+    excluded = ", ".join(["model_config", "model_post_init", *aliases])
+    options = [":members:", f":exclude-members: {excluded}"]
+    if issubclass(cls, Enum):
+        name += "()"
+        options.append(":undoc-members:")
+    if issubclass(cls, Enum | BaseException | BaseModel):
+        options.append(":show-inheritance:")
+    kind = "exception" if issubclass(cls, BaseException) else "class"
+    return "\n   ".join([f".. auto{kind}:: {name}", *options])
+
+
+def _format_members(module: ModuleType, documented: dict[object, str]) -> Iterator[str]:
+    """Yield a directive for each public name. `documented` maps objects to their entry, so that each has only one."""
+    names = _list_public_names(module)
+    for name in sorted(names, key=lambda name: (name.isupper(), name)):
+        value = getattr(module, name)
+        if not inspect.isclass(value) and not inspect.isroutine(value):
+            yield _format_constant(module, name)
+        elif value.__name__ != name and value.__name__ in names:
+            continue  # An old name of a renamed object.
+        elif value in documented:
+            yield f"Also exports :py:obj:`{documented[value]}`."
+        else:
+            documented[value] = f"{module.__name__}.{name}"
+            yield _format_class(name, value) if inspect.isclass(value) else f".. autofunction:: {name}"
+
+
+def _write_module_pages(app: Sphinx) -> None:
+    folder = Path(app.srcdir) / "api"
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    documented: dict[object, str] = {}
+    for module in _import_public_modules():
+        if members := list(_format_members(module, documented)):
+            name = module.__name__
+            blocks = [f"{name}\n{'=' * len(name)}", f".. automodule:: {name}", *members]
+            (folder / f"{name}.rst").write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
+
+
+def _append_module_list(_app: Sphinx, page: str, source: list[str]) -> None:
+    if page == "api":
+        source[0] += "\n```{toctree}\n:glob:\n:maxdepth: 1\n\napi/*\n```\n"
+
+
+def setup(app: Sphinx) -> None:
+    """Register the extension."""
+    app.connect("builder-inited", _write_module_pages)
+    app.connect("source-read", _append_module_list)

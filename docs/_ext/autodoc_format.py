@@ -1,0 +1,76 @@
+"""Adapts autodoc to Markdown code in docstrings and to the signatures of Pydantic models."""
+
+import ast
+import re
+import textwrap
+
+from sphinx.application import Sphinx
+
+_CODE = re.compile(
+    r"^(?P<indent> *)```(?P<language>\w*)\n(?P<block>.*?)^ *```$|(?<!`)`(?P<span>[^`]+)`(?!`)",
+    re.DOTALL | re.MULTILINE,
+)
+# Pydantic builds a signature from the stored field names, which are not always the preferred keywords.
+_PREFERRED_KEYWORDS = {
+    "rescind.Retries": {
+        "tries": "maximum_attempts",
+        "first_wait": "initial_interval",
+        "longest_wait": "maximum_interval",
+    },
+}
+
+
+def _format_code_as_rst(match: re.Match[str]) -> str:
+    if match["span"]:
+        # reStructuredText needs an escaped space between a literal and a letter, as in `Tool`s.
+        separator = "\\ " if match.string[match.end() : match.end() + 1].isalnum() else ""
+        return f"``{match['span'].strip()}``{separator}"
+    block = textwrap.indent(match["block"], "   ")
+    return f"\n{match['indent']}.. code-block:: {match['language'] or 'text'}\n\n{block}"
+
+
+def convert_markdown_code(docstring: str) -> str:
+    """Convert code spans and fenced blocks to reStructuredText."""
+    return _CODE.sub(_format_code_as_rst, docstring)
+
+
+def _process_docstring(
+    _app: Sphinx, kind: str, _name: str, _value: object, _options: object, lines: list[str]
+) -> None:
+    # Napoleon reads the text before an attribute's first colon as its type, so give it an empty one.
+    prefix = ": " if kind in ("attribute", "property") and lines and ":" in lines[0] else ""
+    lines[:] = (prefix + convert_markdown_code("\n".join(lines))).split("\n")
+
+
+class _AnnotatedRemover(ast.NodeTransformer):
+    def visit_Subscript(self, node: ast.Subscript) -> ast.AST:
+        self.generic_visit(node)
+        if ast.unparse(node.value).endswith("Annotated") and isinstance(node.slice, ast.Tuple):
+            return node.slice.elts[0]
+        return node
+
+
+def _process_signature(
+    _app: Sphinx,
+    _kind: str,
+    name: str,
+    _value: object,
+    _options: object,
+    parameters: str | None,
+    returns: str | None,
+) -> tuple[str, str | None] | None:
+    """Drop module paths, validator metadata and defaults such as `<factory>`, which Sphinx cannot parse."""
+    if not parameters:
+        return None
+    parameters = re.sub(r"~(\w+\.)*|\bdatetime\.", "", parameters)
+    parameters = re.sub(r"<(?:[^<>]|<\w+>)+>", "...", parameters)
+    for stored, preferred in _PREFERRED_KEYWORDS.get(name, {}).items():
+        parameters = parameters.replace(f" {stored}:", f" {preferred}:")
+    function = _AnnotatedRemover().visit(ast.parse(f"def f{parameters}: ...").body[0])
+    return f"({ast.unparse(function.args)})", returns
+
+
+def setup(app: Sphinx) -> None:
+    """Register the extension."""
+    app.connect("autodoc-process-docstring", _process_docstring, priority=400)  # before Napoleon
+    app.connect("autodoc-process-signature", _process_signature)
