@@ -72,14 +72,15 @@ def _format_class(name: str, cls: type) -> str:
     return "\n   ".join([f".. auto{kind}:: {name}", *options])
 
 
-def _format_members(module: ModuleType, documented: dict[object, str]) -> Iterator[str]:
+def _format_members(
+    module: ModuleType, exports: set[tuple[str, int]], documented: dict[object, str]
+) -> Iterator[str]:
     """Yield a directive for each public name. `documented` maps objects to their entry, so that each has only one."""
-    names = _list_public_names(module)
-    for name in sorted(names, key=lambda name: (name.isupper(), name)):
+    for name in sorted(_list_public_names(module), key=lambda name: (name.isupper(), name)):
         value = getattr(module, name)
         if not inspect.isclass(value) and not inspect.isroutine(value):
             yield _format_constant(module, name)
-        elif value.__name__ != name and value.__name__ in names:
+        elif value.__name__ != name and (value.__name__, id(value)) in exports:
             continue  # An old name of a renamed object.
         elif value in documented:
             yield f"Also exports :py:obj:`{documented[value]}`."
@@ -93,8 +94,10 @@ def _write_module_pages(app: Sphinx) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
     documented: dict[object, str] = {}
-    for module in _import_public_modules():
-        if members := list(_format_members(module, documented)):
+    modules = list(_import_public_modules())
+    exports = {(name, id(getattr(module, name))) for module in modules for name in _list_public_names(module)}
+    for module in modules:
+        if members := list(_format_members(module, exports, documented)):
             name = module.__name__
             blocks = [f"{name}\n{'=' * len(name)}", f".. automodule:: {name}", *members]
             (folder / f"{name}.rst").write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
