@@ -43,7 +43,7 @@ from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._step_record import Record
 from rescind.saga._exit import FailureNotice
 from rescind.saga._saga import Saga
-from rescind.saga._unwind import Savepoint
+from rescind.saga._savepoint import Savepoint
 from rescind.worker._attempt import remember, remember_blocking, remembered, time_left
 
 __all__ = [

@@ -22,7 +22,7 @@ from rescind.plans._export import called_arguments, function_name, openai_tools
 from rescind.plans._messages import told_error
 from rescind.protocol._formatting import visible
 from rescind.saga._saga import Saga
-from rescind.saga._unwind import Mark
+from rescind.saga._savepoint import Mark
 
 Arguments: TypeAlias = Mapping[str, JsonValue] | str
 """Parsed arguments, or the model's raw JSON."""

@@ -18,7 +18,6 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import find, opened
 from rescind.cli._options import Connect, HelpPanel, Saga, Who, login
 from rescind.cli._rerun import in_words, others_that_stand
-from rescind.cli._restore import in_step as in_step  # noqa: PLC0414  (temporary re-export)
 from rescind.cli._tables import already_undone, foreseen
 from rescind.cli._terminal import Text, command_line
 from rescind.cli._watch import Closed, follow

@@ -27,7 +27,8 @@ from rescind.plugin._system_worker import Companion, generic_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
 from rescind.reconciliation._alerts import Alerting
-from rescind.recovery._sweep_workflow import Sweeping, remembered
+from rescind.recovery._sweep_schedule import remembered
+from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import QuickHere, SagaInterceptor
 from rescind.worker._forward import forward_activity, read_activity
 from rescind.worker._heartbeats import StepHeartbeats

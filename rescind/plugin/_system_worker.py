@@ -18,7 +18,9 @@ from rescind.reconciliation._alerts import Alerting
 from rescind.reconciliation._workflow import Reconcile
 from rescind.recovery._activities import recovery_activities
 from rescind.recovery._preview_workflow import PreviewUndo
-from rescind.recovery._sweep_workflow import SWEEP_ID, Ask, Sweep, Sweeping, keep_sweeping
+from rescind.recovery._sweep_alerts import Ask
+from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping
+from rescind.recovery._sweep_workflow import Sweep, Sweeping
 from rescind.recovery._undo_workflow import UndoSaga
 from rescind.worker._approvals import approval_activities
 from rescind.worker._runtime import Toolbox

@@ -141,12 +141,3 @@ class Sweep:
         if result.ask is None or not result.ask.channels or await ask(result.ask):
             return result
         return result.model_copy(update={"asking": result.asking.untold(last.asking)})
-
-
-def __getattr__(name: str) -> object:
-    """Temporary re-export of moved names. Lazy, because `_sweep_schedule` imports this module."""
-    if name not in ("Ask", "SWEEP_ID", "keep_sweeping", "remembered"):
-        raise AttributeError(name)
-    from rescind.recovery import _sweep_alerts, _sweep_schedule  # noqa: PLC0415  (import cycle)
-
-    return getattr(_sweep_alerts if name == "Ask" else _sweep_schedule, name)

@@ -39,11 +39,12 @@ from rescind.reconciliation._reconciler import TAKE_WORD
 from rescind.recovery._messages import TAKE_OVER, TakenSaga, undo_refused
 from rescind.saga._approvals import Gates
 from rescind.saga._concurrency import undisturbed
+from rescind.saga._failure_messages import raise_outcome
 from rescind.saga._saga import QUERY
 from rescind.saga._start_activity import start_errand
 from rescind.saga._state import Stack
 from rescind.saga._system_workflows import open_reconciliation
-from rescind.saga._unwind import conclude, raise_outcome, take_back
+from rescind.saga._unwind import conclude, take_back
 
 _STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""

@@ -297,11 +297,3 @@ _HEADLINES = {
     Outcome.CANCELED: "cancelled and undone",
     Outcome.INCOMPLETE: "NOT fully undone: needs an operator",
 }
-
-
-def __getattr__(name: str) -> object:
-    """Temporary re-export of moved names; lazy because `_savepoint` imports this module."""
-    moved = {"Mark": "_savepoint", "Savepoint": "_savepoint", "raise_outcome": "_failure_messages"}
-    if name not in moved:
-        raise AttributeError(name)
-    return getattr(__import__(f"rescind.saga.{moved[name]}", fromlist=[name]), name)

@@ -10,7 +10,7 @@ from temporalio.client import Client
 
 from embedded.scripted_model import Words, calls, scripted_model
 from rescind.ledger import install
-from rescind.recovery._sweep_workflow import SWEEP_ID
+from rescind.recovery._sweep_schedule import SWEEP_ID
 from tests.compat.separate_project.test_separate_project import environment_with, wheel
 from tests.docs.pages import unaccounted, write_files
 from tests.docs.test_pages import DIED_AT_EXIT

@@ -13,7 +13,7 @@ from temporalio.client import Client
 
 from embedded import Description
 from rescind.ledger import install
-from rescind.recovery._sweep_workflow import SWEEP_ID
+from rescind.recovery._sweep_schedule import SWEEP_ID
 from tests.docs.pages import ROOT, quotations, run_pytest, text, unaccounted, write_files
 
 PAGES = ("README.md", "docs/tutorial.md")
