@@ -21,6 +21,7 @@ extensions = [
     "docs._ext.plain_markdown",
 ]
 
+smartquotes = False  # They would turn the hyphens of --flags into dashes.
 myst_heading_anchors = 6
 myst_fence_as_directive = ["mermaid"]
 
@@ -28,6 +29,7 @@ add_module_names = False
 autodoc_inherit_docstrings = False
 autodoc_member_order = "bysource"
 autodoc_use_type_comments = False
+napoleon_attr_annotations = False  # The signature has the types, without private module paths.
 napoleon_numpy_docstring = False
 napoleon_use_ivar = True
 python_maximum_signature_line_length = 88

@@ -12,11 +12,11 @@ _CODE = re.compile(
 )
 # Pydantic builds a signature from the stored field names, which are not always the preferred keywords.
 _PREFERRED_KEYWORDS = {
-    "rescind.Retries": {
-        "tries": "maximum_attempts",
-        "first_wait": "initial_interval",
-        "longest_wait": "maximum_interval",
-    },
+    "tries": "maximum_attempts",
+    "first_wait": "initial_interval",
+    "longest_wait": "maximum_interval",
+    "late_for": "max_provider_delay",
+    "proves": "classify_error",
 }
 
 
@@ -64,8 +64,8 @@ def _process_signature(
         return None
     parameters = re.sub(r"~(\w+\.)*|\bdatetime\.", "", parameters)
     parameters = re.sub(r"<(?:[^<>]|<\w+>)+>", "...", parameters)
-    for stored, preferred in _PREFERRED_KEYWORDS.get(name, {}).items():
-        parameters = parameters.replace(f" {stored}:", f" {preferred}:")
+    if name in ("rescind.Retries", "rescind.Tool"):
+        parameters = re.sub(r"\w+", lambda word: _PREFERRED_KEYWORDS.get(word[0], word[0]), parameters)
     function = _AnnotatedRemover().visit(ast.parse(f"def f{parameters}: ...").body[0])
     return f"({ast.unparse(function.args)})", returns
 
