@@ -1,4 +1,4 @@
-"""The command line of the stand-ins: up, world, down, and two of the servers themselves."""
+"""Entry point of `python -m embedded`, which manages the fake services."""
 
 from embedded.commands import app
 

@@ -1,4 +1,4 @@
-"""Lets all of boto3's sessions in a process share what botocore reads from its files: each would parse it anew."""
+"""Shares botocore's parsed data files between all boto3 sessions in a process."""
 
 from functools import cache
 
@@ -6,5 +6,5 @@ from botocore import loaders, session
 
 
 def read_once() -> None:
-    """For every session that is made from now on: a client of EC2 then takes 0.03 s to make in place of 0.3."""
-    setattr(session, "create_loader", cache(loaders.create_loader))  # noqa: B010  (mypy takes an assignment for a mistake)
+    """Cache the loader for new sessions. Creating an EC2 client then takes 0.03 s instead of 0.3 s."""
+    setattr(session, "create_loader", cache(loaders.create_loader))  # noqa: B010 - mypy rejects the assignment

@@ -1,4 +1,4 @@
-"""What `python -m embedded` can do."""
+"""The commands of `python -m embedded`."""
 
 import os
 from collections.abc import Generator
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Local stand-ins for every outside system."
+    add_completion=False, no_args_is_help=True, help="Run local fakes of all external services."
 )
 Folder = Annotated[
-    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Where the data and addresses are kept.")
+    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Directory for service data and addresses.")
 ]
 DIRECTORY = Path(".rescind")
 Database = Annotated[
-    str, typer.Option(envvar="RESCIND_SANDBOX_DSN", show_envvar=True, help="The PostgreSQL that keeps all.")
+    str, typer.Option(envvar="RESCIND_SANDBOX_DSN", show_envvar=True, help="DSN of the providers' database.")
 ]
 
 
@@ -40,23 +40,23 @@ def up(
     directory: Folder = DIRECTORY,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="Port of the Web UI; 0 takes any free one. [default: 8233 if it is free]"),
+        typer.Option(help="Port of the Web UI; 0 picks a free port. [default: 8233 if it is free]"),
     ] = None,
 ) -> None:
-    """Starts all stand-ins and keeps them until Ctrl-C or SIGTERM."""
+    """Run all fake services until Ctrl-C or SIGTERM."""
     console = Console()
     try:
         keep_until_stopped(Stack(directory, ui_port=ui_port), partial(show, console))
     except StandInError as error:
         console.print(f"[red]{error}[/red]", soft_wrap=True)
         raise typer.Exit(1) from None
-    console.print("All stand-ins are stopped; their data is kept.")
+    console.print("All fake services are stopped; their data is kept.")
 
 
 def show(console: Console, stack: Description) -> None:
-    """Prints where everything is, with process ids."""
-    table = Table(title=f"Stand-ins in {stack.directory}")
-    for heading in ("what", "where", "pid"):
+    """Print the address and process ID of each service."""
+    table = Table(title=f"Fake services in {stack.directory}")
+    for heading in ("service", "address", "pid"):
         table.add_column(heading, overflow="fold")
     for name, service in stack.services.items():
         table.add_row(name, service.address, str(service.process.pid))
@@ -71,27 +71,29 @@ def show(console: Console, stack: Description) -> None:
 
 @app.command()
 def down(directory: Folder = DIRECTORY) -> None:
-    """Stops the stand-ins of this folder, whoever started them."""
-    found = recorded(Path(os.path.realpath(directory)))
-    owner = found.owner.process() if found else None
-    if found is None or owner is None:
-        left = end_all(found.services.values()) if found else []
+    """Stop the fake services that use this directory."""
+    description = recorded(Path(os.path.realpath(directory)))
+    owner = description.owner.process() if description else None
+    if description is None or owner is None:
+        orphans = end_all(description.services.values()) if description else []
         typer.echo(
-            f"Ended what a killed run had left: {', '.join(left)}." if left else "No stand-ins run here."
+            f"Stopped orphaned processes: {', '.join(orphans)}."
+            if orphans
+            else "No fake services are running."
         )
         return
     owner.terminate()
     try:
         owner.wait(60)
     except psutil.TimeoutExpired:
-        typer.echo(f"Process {owner.pid} holds the stand-ins and did not end within a minute.", err=True)
+        typer.echo(f"Process {owner.pid} runs the fake services and did not exit within a minute.", err=True)
         raise typer.Exit(1) from None
-    typer.echo(f"Stopped the stand-ins of process {owner.pid}; their data is kept.")
+    typer.echo(f"Stopped the fake services of process {owner.pid}; their data is kept.")
 
 
 @app.command()
 def world(directory: Folder = DIRECTORY) -> None:
-    """Prints the branches, buckets, tables, containers and messages of running stand-ins."""
+    """Print the branches, buckets, tables, containers and messages in the fake services."""
     from embedded.world import listing, snapshot  # noqa: PLC0415 - the providers' clients take a second to import
 
     Console().print(listing(snapshot(environment(_running(directory)))))
@@ -99,23 +101,23 @@ def world(directory: Folder = DIRECTORY) -> None:
 
 @app.command("put")
 def put_file(bucket: str, file: Path, directory: Folder = DIRECTORY) -> None:
-    """Puts a file into a bucket, as somebody else would who knows nothing of a saga."""
+    """Upload a file to a bucket, to simulate a change made outside any saga."""
     with _as_somebody_else(directory) as s3:
         s3.put_object(Bucket=bucket, Key=file.name, Body=file.read_bytes())
-    typer.echo(f"{file.name} is in {bucket}.")
+    typer.echo(f"Uploaded {file.name} to {bucket}.")
 
 
 @app.command("take")
 def take_file(bucket: str, name: str, directory: Folder = DIRECTORY) -> None:
-    """Takes a file out of a bucket again."""
+    """Delete a file from a bucket."""
     with _as_somebody_else(directory) as s3:
         s3.delete_object(Bucket=bucket, Key=name)
-    typer.echo(f"{name} is not in {bucket} any more.")
+    typer.echo(f"Deleted {name} from {bucket}.")
 
 
 @contextmanager
 def _as_somebody_else(directory: Path) -> Generator["S3Client"]:
-    """A client of S3 that has nothing to do with the tools'; ends the command with what S3 or the disk refuse."""
+    """Yield an S3 client independent of the tools. Exit with 1 on an S3 or file error."""
     import boto3  # noqa: PLC0415 - no other command needs it
     from botocore.exceptions import ClientError  # noqa: PLC0415
 
@@ -126,7 +128,7 @@ def _as_somebody_else(directory: Path) -> Generator["S3Client"]:
             endpoint_url=settings["RESCIND_S3_ENDPOINT"],
             region_name=settings["AWS_REGION"],
             aws_access_key_id="somebody",
-            aws_secret_access_key="else",  # noqa: S106 - moto takes any
+            aws_secret_access_key="else",  # noqa: S106 - moto accepts any key
         )
     except (ClientError, OSError) as error:
         typer.echo(f"Nothing was changed: {error}", err=True)
@@ -134,17 +136,16 @@ def _as_somebody_else(directory: Path) -> Generator["S3Client"]:
 
 
 def _running(directory: Path) -> Description:
-    """The stand-ins of this folder; ends the command if none run."""
-    found = running(directory)
-    if found is None:
-        typer.echo("No stand-ins run here. Start them with `make up`.", err=True)
+    description = running(directory)
+    if description is None:
+        typer.echo("No fake services are running. Start them with `make up`.", err=True)
         raise typer.Exit(1)
-    return found
+    return description
 
 
 @app.command()
 def address(directory: Folder = DIRECTORY) -> None:
-    """Prints the addresses of running stand-ins as `export` lines for a shell."""
+    """Print the addresses of the running fake services as shell `export` lines."""
     for name, value in addresses(_running(directory)).items():
         typer.echo(f"export {name}='{value}'")
 
@@ -157,37 +158,37 @@ def sandbox(
     mail_port: Annotated[int | None, typer.Option(help="Serve `mail` too, in the same process.")] = None,
     stripe_port: Annotated[int | None, typer.Option(help="Serve `stripe` too.")] = None,
 ) -> None:
-    """Serves the CRM, flights, hotels, chat and the faults of all stand-ins until it is ended."""
+    """Serve the fake providers (CRM, flights, hotels, chat and others) and the fault injection API."""
     _serve(database, host, sandbox=port, mail=mail_port, stripe=stripe_port)
 
 
 @app.command()
 def mail(database: Database, host: str = LOOPBACK, port: int = 8025) -> None:
-    """Receives mails by SMTP, and keeps them, until it is ended."""
+    """Serve a fake SMTP server that stores the email it receives."""
     _serve(database, host, mail=port)
 
 
 @app.command()
 def stripe(database: Database, host: str = LOOPBACK, port: int = 8420) -> None:
-    """Serves what Stripe's client asks, in test mode, until it is ended."""
+    """Serve a fake Stripe API in test mode."""
     _serve(database, host, stripe=port)
 
 
-def _serve(database: str, host: str, **wanted: int | None) -> None:
+def _serve(database: str, host: str, **ports: int | None) -> None:
     import asyncio  # noqa: PLC0415 - the other commands need neither
 
     from embedded.providers import serve  # noqa: PLC0415 - FastAPI takes a second to import
 
-    asyncio.run(serve(database, host, {name: port for name, port in wanted.items() if port is not None}))
+    asyncio.run(serve(database, host, {name: port for name, port in ports.items() if port is not None}))
 
 
 @app.command()
 def aws(
-    data: Annotated[Path, typer.Option(help="File for the changes.")],
+    data: Annotated[Path, typer.Option(help="Journal file that persists the state.")],
     host: str = LOOPBACK,
     port: int = 5000,
 ) -> None:
-    """Serves S3 and ECS until it is ended."""
+    """Serve fake S3, ECS and EC2 APIs."""
     from embedded.botocore_files import read_once  # noqa: PLC0415 - no other command needs botocore
 
     read_once()

@@ -1,4 +1,4 @@
-"""Makes the demo's image on a Docker engine without a registry: one static program and one page."""
+"""Builds the demo's Docker image from a static busybox and one page, without a registry."""
 
 import io
 import shutil
@@ -31,14 +31,14 @@ SECOND = 1_000_000_000  # the engine counts in nanoseconds
 
 
 class EngineError(Exception):
-    """The engine does not answer as one; nothing was made."""
+    """The Docker engine is unreachable or returned an error."""
 
 
 @contextmanager
 def connected(path: Path) -> Generator[docker.DockerClient]:
-    """A client of the engine behind this socket and of no other."""
+    """Yield a client for the Docker engine at this socket."""
     try:
-        # Docker's client leaves its own connection open when it is refused.
+        # Docker's client leaks its socket if the connection is refused.
         with socket.socket(socket.AF_UNIX) as probe:
             probe.settimeout(5)
             probe.connect(str(path))
@@ -55,21 +55,21 @@ def connected(path: Path) -> Generator[docker.DockerClient]:
 
 
 def make_images(client: docker.DockerClient) -> str:
-    """Makes the images that are not there; returns what is missing for it, empty if nothing is."""
-    wanted = [version for version in VERSIONS if not has_image(client, version)]
-    if not wanted:
+    """Build the missing images. Return the reason if that is impossible, otherwise an empty string."""
+    missing = [version for version in VERSIONS if not has_image(client, version)]
+    if not missing:
         return ""
     machine = str(client.version()["Arch"])
-    found, why = find_busybox(machine)
-    if found is None:
-        return why
-    for version in wanted:
-        make_image(client, found, version)
+    busybox, reason = find_busybox(machine)
+    if busybox is None:
+        return reason
+    for version in missing:
+        make_image(client, busybox, version)
     return ""
 
 
 def has_image(client: docker.DockerClient, version: str) -> bool:
-    """True if the engine has the demo's image of this version."""
+    """Return True if the engine has this version of the demo image."""
     try:
         client.images.get(f"{IMAGE}:{version}")
     except ImageNotFound:
@@ -78,15 +78,15 @@ def has_image(client: docker.DockerClient, version: str) -> bool:
 
 
 def make_image(client: docker.DockerClient, busybox: Path, version: str) -> None:
-    """Imports one image that serves a page with its version and checks its own health."""
+    """Build an image that serves its version number and has a health check."""
     client.api.import_image_from_data(
         root(busybox, version),
         repository=IMAGE,
         tag=f"{version}-files",
     )
-    # The engine's import takes no HEALTHCHECK, a commit of a container does.
-    made = cast("dict[str, str]", client.api.create_container(f"{IMAGE}:{version}-files", command=SERVE))
-    container = made["Id"]
+    # An import cannot set HEALTHCHECK, but a container commit can.
+    created = cast("dict[str, str]", client.api.create_container(f"{IMAGE}:{version}-files", command=SERVE))
+    container = created["Id"]
     try:
         config = {
             "Cmd": SERVE,
@@ -105,7 +105,7 @@ def make_image(client: docker.DockerClient, busybox: Path, version: str) -> None
 
 
 def root(busybox: Path, version: str) -> bytes:
-    """The files of the image as a tar: one program and one page."""
+    """Return the image's root filesystem as a tar archive."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         for name, content, mode in (
@@ -119,27 +119,27 @@ def root(busybox: Path, version: str) -> bytes:
 
 
 def find_busybox(machine: str) -> tuple[Path | None, str]:
-    """A static busybox for the engine's machine, and if there is none, why each candidate does not do."""
+    """Return a static busybox for the architecture, or None and why each candidate is unusable."""
     candidates = [*BUSYBOX, shutil.which("busybox") or ""]
     reasons: list[str] = []
-    for place in dict.fromkeys(filter(None, candidates)):
-        if not Path(place).is_file():
+    for candidate in dict.fromkeys(filter(None, candidates)):
+        if not Path(candidate).is_file():
             continue
-        wrong = unfit(Path(place), machine)
-        if not wrong:
-            return Path(place), ""
-        reasons.append(f"{place} {wrong}")
+        problem = unfit(Path(candidate), machine)
+        if not problem:
+            return Path(candidate), ""
+        reasons.append(f"{candidate} {problem}")
     return None, "; ".join(reasons) or "there is no busybox on this machine (Debian: busybox-static)"
 
 
 def unfit(program: Path, machine: str) -> str:
-    """Why this file cannot be an image's only program; empty if it can."""
+    """Return why the binary cannot run alone in an image, or an empty string if it can."""
     content = program.read_bytes()
     if content[:6] != b"\x7fELF\x02\x01":
-        return "is no 64-bit little-endian ELF program"
+        return "is not a 64-bit little-endian ELF program"
     kind = struct.unpack_from("<H", content, 18)[0]
     if machine not in ELF_MACHINES.get(kind, ()):
-        return f"is for another machine than the engine's ({machine})"
+        return f"does not match the engine's architecture ({machine})"
     start = struct.unpack_from("<Q", content, 32)[0]
     size, count = struct.unpack_from("<HH", content, 54)
     headers = (struct.unpack_from("<I", content, start + number * size)[0] for number in range(count))

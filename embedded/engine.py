@@ -1,4 +1,4 @@
-"""Finds a Docker engine on this machine's own socket; else containers are ECS's."""
+"""Selects the container provider: a local Docker engine if available, otherwise fake ECS."""
 
 import stat
 from collections.abc import Mapping
@@ -7,13 +7,13 @@ from pathlib import Path
 from embedded.state import ContainerProvider
 
 SYSTEM = Path("/var/run/docker.sock")
-"""Where an engine that the whole machine uses listens."""
+"""The socket of the system-wide Docker engine."""
 
 
 def choose_provider(environment: Mapping[str, str], *, system: Path = SYSTEM) -> ContainerProvider:
-    """Docker if an engine answers on a local socket and has or can be given the demo's images, else ECS.
+    """Return Docker if a local engine has or can build the demo images, otherwise ECS.
 
-    Contexts and DOCKER_HOST are not looked at, and no image is pulled.
+    Ignores Docker contexts and DOCKER_HOST, and never pulls an image.
     """
     reasons: list[str] = []
     for socket in sockets(environment, system=system):
@@ -26,27 +26,27 @@ def choose_provider(environment: Mapping[str, str], *, system: Path = SYSTEM) ->
             reasons.append(f"{socket}: {error}")
             continue
         if not missing:
-            return ContainerProvider(name="docker", why=f"an engine answers on {socket}", socket=socket)
-        reasons.append(f"{socket}: no image can be made, {missing}")
-    why = "; ".join(reasons) or "no Docker engine has a socket here"
-    return ContainerProvider(name="ecs", why=why)
+            return ContainerProvider(name="docker", why=f"Docker is running at {socket}", socket=socket)
+        reasons.append(f"{socket}: cannot build the demo image: {missing}")
+    reason = "; ".join(reasons) or "no local Docker socket found"
+    return ContainerProvider(name="ecs", why=reason)
 
 
 def sockets(environment: Mapping[str, str], *, system: Path = SYSTEM) -> list[Path]:
-    """The sockets where a local engine listens: the system's, then the user's own."""
-    places = [system]
+    """Return the local Docker sockets that exist, system-wide first."""
+    paths = [system]
     if runtime := environment.get("XDG_RUNTIME_DIR"):
-        places.append(Path(runtime) / "docker.sock")
+        paths.append(Path(runtime) / "docker.sock")
     if home := environment.get("HOME"):
-        places += [
+        paths += [
             Path(home) / ".docker" / "run" / "docker.sock",
             Path(home) / ".docker" / "desktop" / "docker.sock",
         ]
-    return [place for place in places if is_socket(place)]
+    return [path for path in paths if is_socket(path)]
 
 
 def is_socket(place: Path) -> bool:
-    """True if the path is a unix socket that we may ask about."""
+    """Return True if the path is an accessible Unix socket."""
     try:
         return stat.S_ISSOCK(place.stat().st_mode)
     except OSError:

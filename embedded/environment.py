@@ -1,4 +1,4 @@
-"""The environment of everything that runs against the stand-ins: theirs, and nothing that leads elsewhere."""
+"""Environment variables that point a process at the fake services and at no real ones."""
 
 import ipaddress
 import json
@@ -16,13 +16,12 @@ from rescind_dev.settings import settings
 
 REGION = "us-east-1"
 AWS_SHOWN_WITHIN = 0.5
-"""Seconds for which the tools reckon with answers of AWS that are as before a write; the stand-in gives such for "
-"half."""
+"""Seconds of AWS eventual consistency that the tools tolerate. Fake AWS is stale for half as long."""
 REPEATABLE_READ = "&options=-c%20default_transaction_isolation%3Drepeatable%5C%20read"
-"""Some applications' databases are set so, and a tool that waits for a lock there does not see what it waited for."""
+"""An isolation level that some applications use. It hides writes committed while a tool waits for a lock."""
 STRIPE_KEY = "sk_test_stand_in"
-SOCKET_VARIABLE = "RESCIND_DOCKER_SOCKET"  # set only where containers go to a Docker engine
-# Names of ours whose value holds addresses; each is looked at by `require_stand_ins`.
+SOCKET_VARIABLE = "RESCIND_DOCKER_SOCKET"  # set only if the container provider is Docker
+# Variables that contain addresses, all validated by `require_stand_ins`.
 ADDRESSES = (
     *("RESCIND_LEDGER_DSN", "RESCIND_LEDGER_ADMIN_DSN", "RESCIND_DATABASES", "RESCIND_TEMPORAL_ADDRESS"),
     *("TEMPORAL_ADDRESS", "RESCIND_GIT_REMOTES", "RESCIND_CHAT_WEBHOOKS", "RESCIND_S3_ENDPOINT"),
@@ -34,12 +33,12 @@ ADDRESSES = (
 
 
 def environment(stack: Description, base: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The complete environment for a worker or starter: `base` (else our own) made safe, plus ours."""
+    """Return `base` (default: `os.environ`), sanitized and with the fake services' addresses added."""
     return isolated(os.environ if base is None else base, stack.directory) | addresses(stack)
 
 
 def addresses(stack: Description) -> dict[str, str]:
-    """Where the stand-ins are, under the names that workers, starters and clients read."""
+    """Return the environment variables that locate the fake services."""
     aws, sandbox = (f"http://{stack.services[name].address}" for name in ("aws", "sandbox"))
     temporal = stack.services["temporal"].address
 
@@ -81,7 +80,7 @@ def addresses(stack: Description) -> dict[str, str]:
 
 @contextmanager
 def only(settings: Mapping[str, str]) -> Generator[None]:
-    """While it lasts, the process's environment is `settings` and nothing else; one thread at a time."""
+    """Replace the process environment with `settings` inside the block. Not thread-safe."""
     before = dict(os.environ)
     adopt(settings)
     try:
@@ -91,34 +90,34 @@ def only(settings: Mapping[str, str]) -> Generator[None]:
 
 
 def adopt(settings: Mapping[str, str]) -> None:
-    """Makes `settings` the whole environment of this process and of what it starts from now on."""
+    """Replace the process environment with `settings`."""
     for name in os.environ.keys() - settings.keys():
         del os.environ[name]
     os.environ.update(settings)
 
 
 def require_stand_ins(settings: Mapping[str, str]) -> None:
-    """Raises `NotLoopbackError` for the first address in `settings` that is not on this machine."""
+    """Raise `NotLoopbackError` if any address in `settings` is not local."""
     for name in ADDRESSES:
         value = settings.get(name)
         if not value:
             continue
-        many = json.loads(value) if value.startswith("{") else {"": value}
-        for alias, address in many.items():
+        by_alias = json.loads(value) if value.startswith("{") else {"": value}
+        for alias, address in by_alias.items():
             require_loopback(address, name=f"{name}[{alias}]" if alias else name)
 
 
 def require_loopback(address: str, *, name: str = "The address") -> None:
-    """Raises `NotLoopbackError` unless a URL, a DSN, `host:port` or a path stays on this machine.
+    """Raise `NotLoopbackError` unless the URL, DSN, `host:port` or path is local.
 
-    A host passes if all that it resolves to is loopback; one that does not resolve is refused.
+    A host must resolve, and only to loopback addresses.
     """
     if address.startswith("/"):
         return
     try:
         hosts = hosts_of(address)
-    except Exception as error:  # noqa: BLE001 - whatever a parser says, an address that it can't read is refused
-        raise NotLoopbackError(name, address, f"it cannot be read ({error})") from None
+    except Exception as error:  # noqa: BLE001 - any parse error rejects the address
+        raise NotLoopbackError(name, address, f"it cannot be parsed ({error})") from None
     if not hosts:
         raise NotLoopbackError(name, address, "it names no host")
     for host in hosts:
@@ -127,27 +126,27 @@ def require_loopback(address: str, *, name: str = "The address") -> None:
 
 
 def hosts_of(address: str) -> list[str]:
-    """Every host or socket folder that the address names; libpq's own parser reads databases' addresses."""
+    """Return the hosts and socket directories in an address. DSNs are parsed by libpq."""
     if "=" in address.partition("://")[0] or address.startswith(("postgresql://", "postgres://")):
         from psycopg.conninfo import conninfo_to_dict  # noqa: PLC0415 - slow, and every stand-in imports this
 
-        named = conninfo_to_dict(address)
-        listed = [str(named.get(key) or "") for key in ("host", "hostaddr")]
-        return [host for hosts in listed for host in hosts.split(",") if host]
+        parameters = conninfo_to_dict(address)
+        host_lists = [str(parameters.get(key) or "") for key in ("host", "hostaddr")]
+        return [host for hosts in host_lists for host in hosts.split(",") if host]
     parts = urlsplit(address if "://" in address else f"//{address}")
     if parts.scheme in ("file", "unix") and not parts.netloc:
         return [parts.path]
-    place = parts.netloc.rpartition("@")[2]
-    host = place[1:].partition("]")[0] if place.startswith("[") else place.partition(":")[0]
+    host_port = parts.netloc.rpartition("@")[2]
+    host = host_port[1:].partition("]")[0] if host_port.startswith("[") else host_port.partition(":")[0]
     return [host] if host else []
 
 
 def check_host(name: str, address: str, host: str) -> None:
-    """Raises `NotLoopbackError` unless all that `host` resolves to is loopback."""
+    """Raise `NotLoopbackError` unless `host` resolves only to loopback addresses."""
     try:
-        found = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+        resolved = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
     except (OSError, UnicodeError):
         raise NotLoopbackError(name, address, f"{host} does not resolve") from None
-    away = sorted(ip for ip in found if not ipaddress.ip_address(ip.partition("%")[0]).is_loopback)
-    if away:
-        raise NotLoopbackError(name, address, f"{host} is {', '.join(away)}, not this machine's loopback")
+    remote = sorted(ip for ip in resolved if not ipaddress.ip_address(ip.partition("%")[0]).is_loopback)
+    if remote:
+        raise NotLoopbackError(name, address, f"{host} is {', '.join(remote)}, not this machine's loopback")

@@ -1,4 +1,4 @@
-"""Lets a program use stand-ins that run already, where its environment names no server."""
+"""Connects a process to running fake services if no server is configured."""
 
 from pathlib import Path
 
@@ -7,21 +7,20 @@ from embedded.state import Description, running
 
 
 def use_running(directory: Path, *, named: str | None) -> Description | None:
-    """Makes this process use the running stand-ins of a folder; None where a server is named or none run.
+    """Point this process at the fake services in `directory`. Return None if `named` is set or none are running.
 
-    Nothing that leads elsewhere is left in `os.environ` then. Raises `NotLoopbackError` if one of their addresses
-    leads away from this machine.
+    Removes the settings of real services from `os.environ`. Raises `NotLoopbackError` if an address is not local.
     """
     if named is not None:
         return None
-    found = running(directory)
-    if found is not None:
-        use(found)
-    return found
+    description = running(directory)
+    if description is not None:
+        use(description)
+    return description
 
 
 def use(found: Description) -> None:
-    """Makes these stand-ins the whole outside world of this process."""
+    """Replace the process environment with that of these fake services."""
     settings = environment(found)
     require_stand_ins(settings)
     adopt(settings)

@@ -17,7 +17,7 @@ AUTHOR = {
 
 
 def create(directory: Path, environment: Mapping[str, str]) -> Path:
-    """The path of `git/app.git`, made unless its branch `main` is there; raises if git is missing."""
+    """Return the path of `git/app.git`, creating it unless it has a `main` branch. Raise if git is missing."""
     repository = directory / "git" / "app.git"
     if git(repository, environment, "rev-parse", "--verify", "--quiet", "refs/heads/main", check=False):
         return repository
@@ -33,16 +33,16 @@ def create(directory: Path, environment: Mapping[str, str]) -> Path:
 
 
 def git(
-    repository: Path, environment: Mapping[str, str], *words: str, stdin: str = "", check: bool = True
+    repository: Path, environment: Mapping[str, str], *args: str, stdin: str = "", check: bool = True
 ) -> str:
-    """What git says on standard output, stripped; empty after a failure when `check` is off."""
+    """Run git and return its stripped stdout, or an empty string if it fails and `check` is False."""
     program = shutil.which("git", path=environment.get("PATH"))
     if program is None:
         raise StandInError("git is missing. Nothing was started. Install git (2.28 or newer).")
-    command = [program, f"--git-dir={repository}", *words]
-    done = subprocess.run(  # noqa: S603 - git, found above, with our own words
+    command = [program, f"--git-dir={repository}", *args]
+    process = subprocess.run(  # noqa: S603 - the arguments are not user input
         command, input=stdin, env={**environment, **AUTHOR}, capture_output=True, text=True, check=False
     )
-    if check and done.returncode:
-        raise StandInError(f"`git {' '.join(words)}` failed in {repository}: {done.stderr.strip()}")
-    return done.stdout.strip() if done.returncode == 0 else ""
+    if check and process.returncode:
+        raise StandInError(f"`git {' '.join(args)}` failed in {repository}: {process.stderr.strip()}")
+    return process.stdout.strip() if process.returncode == 0 else ""

@@ -1,4 +1,4 @@
-"""A mail server that keeps every mail it has said yes to, and misbehaves at each step as the sandbox is told."""
+"""A fake SMTP server that stores accepted email and supports fault injection at each command."""
 
 import asyncio
 import email
@@ -13,7 +13,7 @@ from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import Storage
 
 OK = "250 2.0.0 OK"
-LARGEST = 10_000_000  # bytes of a mail
+LARGEST = 10_000_000  # maximum message size in bytes
 GARBAGE = "\x01<<this is no reply>>"
 DROPPED = (Fault.DROP_BEFORE, Fault.DROP_AFTER, Fault.FORGET)
 REPLIES = {
@@ -29,7 +29,7 @@ REPLIES = {
 
 
 class Mailbox:
-    """What the server does at each command; the mails are in the database before their sender is told so."""
+    """The SMTP command handler. Stores each message before acknowledging it."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -39,7 +39,7 @@ class Mailbox:
     async def handle_MAIL(  # noqa: N802 - aiosmtpd's name
         self, server: "Connection", _session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
-        """Takes the sender."""
+        """Record the sender."""
 
         async def act() -> None:
             envelope.mail_from = address
@@ -50,7 +50,7 @@ class Mailbox:
     async def handle_RCPT(  # noqa: N802
         self, server: "Connection", _session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
-        """Takes one recipient."""
+        """Record a recipient."""
 
         async def act() -> None:
             envelope.rcpt_tos.append(address)
@@ -59,10 +59,10 @@ class Mailbox:
         return await self.meet(server, Command("mail.rcpt", f"RCPT TO:<{address}>", act))
 
     async def handle_DATA(self, server: "Connection", _session: Session, envelope: Envelope) -> str:  # noqa: N802
-        """Keeps the mail, once its final dot has come."""
+        """Store the message after its terminating dot."""
         content = bytes(envelope.original_content or b"")
         if not (content.isascii() or "BODY=8BITMIME" in envelope.mail_options):
-            return "554 5.6.1 Text of 8 bits has to be announced (RFC 6152); nothing was done"
+            return "554 5.6.1 8-bit content requires BODY=8BITMIME (RFC 6152); nothing was done"
         headers = email.message_from_bytes(content)
         sender, recipients = envelope.mail_from or "", list(envelope.rcpt_tos)
 
@@ -73,20 +73,20 @@ class Mailbox:
             )
 
         try:
-            meeting = told(str(headers[HEADER])) if headers[HEADER] else None
+            header_fault = told(str(headers[HEADER])) if headers[HEADER] else None
         except ValueError as error:
             return f"554 5.6.0 The header Sandbox-Fault: {error}; nothing was done"
         body = "\n".join([sender, *recipients]).encode() + content
         key = str(headers["Message-ID"]) if headers["Message-ID"] else None
         line = f"DATA from <{sender}> to {', '.join(recipients)}"
-        return await self.meet(server, Command("mail.end", line, act, key, body, meeting))
+        return await self.meet(server, Command("mail.end", line, act, key, body, header_fault))
 
     async def handle_exception(self, _error: Exception) -> str:
-        """An error of ours, such as a database that is gone, is for a while only."""
-        return "451 4.3.0 Local error; nothing is known of this command"
+        """Report an internal error, such as a database outage, as transient."""
+        return "451 4.3.0 Local error; the outcome of this command is unknown"
 
     async def meet(self, server: "Connection", command: "Command") -> str:
-        """Does one command with its fault; it goes on when the client goes, which cancels the caller."""
+        """Run a command with its fault, shielded from the cancellation that a client disconnect causes."""
         task = asyncio.create_task(self._meet(server, command))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
@@ -94,20 +94,20 @@ class Mailbox:
 
     async def _meet(self, server: "Connection", command: "Command") -> str:
         body = command.body or command.line.encode()
-        number, met = await self._plans.arrive(
+        number, injected = await self._plans.arrive(
             command.operation, command.key, command.line, body, command.told
         )
-        fault = met.fault if met else None
+        fault = injected.fault if injected else None
         done = False
         try:
-            if fault is Fault.LATE and met:
+            if fault is Fault.LATE and injected:
                 await server.gone.wait()
-                await asyncio.sleep(met.seconds)
+                await asyncio.sleep(injected.seconds)
             if fault is None or fault is Fault.STALE or (fault.acts and fault is not Fault.ERROR_AFTER):
                 await command.act()
                 done = True
-            if fault is Fault.SLOW and met:
-                await asyncio.sleep(met.seconds)
+            if fault is Fault.SLOW and injected:
+                await asyncio.sleep(injected.seconds)
         finally:
             acted = done and command.operation == "mail.end"
             await self._plans.leave(number, 250 if done else None, acted=acted)
@@ -116,7 +116,7 @@ class Mailbox:
 
 @dataclass(frozen=True)
 class Command:
-    """One step of the dialogue: what it is called in plans, what it does, and what a plan can tell it by."""
+    """An SMTP command: its operation name, its action and the values that fault plans match."""
 
     operation: str
     line: str
@@ -127,7 +127,7 @@ class Command:
 
 
 class Connection(SMTP):
-    """One client's connection, which can be cut, and which tells when its client has gone."""
+    """An SMTP connection that can be dropped, and that sets `gone` when the client disconnects."""
 
     def __init__(self, mailbox: Mailbox) -> None:
         super().__init__(
@@ -137,17 +137,17 @@ class Connection(SMTP):
         self._mailbox = mailbox
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The client has gone, or was cut off."""
+        """Signal that the connection has closed."""
         self.gone.set()
         super().connection_lost(error)
 
     def eof_received(self) -> bool | None:
-        """The client has gone."""
+        """Signal that the client has disconnected."""
         self.gone.set()
         return super().eof_received()
 
     async def smtp_EHLO(self, hostname: str) -> None:  # noqa: N802
-        """Tell what the server can do, unless it is to be one of those that know only HELO, and so no extension."""
+        """List the extensions, unless a fault simulates a HELO-only server."""
 
         async def act() -> None:
             return
@@ -159,7 +159,7 @@ class Connection(SMTP):
             await self.push(reply)
 
     async def smtp_DATA(self, arg: str) -> None:  # noqa: N802
-        """Lets the mail come, unless a fault is planned for the command itself."""
+        """Receive the message, unless a fault is planned for the DATA command."""
 
         async def act() -> None:
             return
@@ -173,7 +173,7 @@ class Connection(SMTP):
         await super().smtp_DATA(arg)
 
     async def answer(self, fault: Fault | None) -> str:
-        """The reply to give; it does not come back where there is to be none."""
+        """Return the reply. If the fault suppresses it, wait until the client disconnects."""
         if fault in DROPPED and isinstance(self.transport, asyncio.Transport):
             self.transport.abort()
         if fault in (*DROPPED, Fault.HANG, Fault.HANG_AFTER, Fault.LATE):
@@ -188,7 +188,7 @@ class Connection(SMTP):
 
 @asynccontextmanager
 async def receiving(dsn: str, host: str, port: int) -> AsyncGenerator[int]:
-    """Inside the block mails are received on the port that it gives; 0 asks for a free one."""
+    """Run the SMTP server inside the block and yield its port. Port 0 picks a free port."""
     async with Storage(dsn, most=6) as storage:
         mailbox = Mailbox(storage)
         server = await asyncio.get_running_loop().create_server(lambda: Connection(mailbox), host, port)

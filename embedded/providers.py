@@ -1,4 +1,4 @@
-"""The sandbox, the mail server and Stripe's stand-in, any of them, in one process on one database."""
+"""Runs the fake providers, SMTP server and Stripe API in one process, on one database."""
 
 import asyncio
 import signal
@@ -11,9 +11,9 @@ from embedded.sandbox import wire
 
 
 async def serve(dsn: str, host: str, ports: Mapping[str, int]) -> None:
-    """Serves `sandbox`, `mail` and `stripe`, those that have a port, until the process is asked to end.
+    """Serve the services in `ports` (`sandbox`, `mail`, `stripe`) until SIGTERM or SIGINT.
 
-    All are kept in this database, which is waited for. The process ends if one of them can't be served.
+    Waits for the database. Exits the process if a service cannot start.
     """
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -31,14 +31,13 @@ async def serve(dsn: str, host: str, ports: Mapping[str, int]) -> None:
 
 
 def _applications(dsn: str, ports: Mapping[str, int]) -> dict[int, ASGIApp]:
-    """What speaks HTTP, by its port."""
-    found: dict[int, ASGIApp] = {}
+    applications: dict[int, ASGIApp] = {}
     if "sandbox" in ports:
         from embedded.sandbox.application import application  # noqa: PLC0415
 
-        found[ports["sandbox"]] = application(dsn)
+        applications[ports["sandbox"]] = application(dsn)
     if "stripe" in ports:
         from embedded.stripe.front import application as front  # noqa: PLC0415
 
-        found[ports["stripe"]] = front(dsn)
-    return found
+        applications[ports["stripe"]] = front(dsn)
+    return applications

@@ -1,4 +1,4 @@
-"""The stand-ins: the servers that sagas need, and one for each outside system of this application."""
+"""Runs Temporal, PostgreSQL and a fake service for each external system of the examples."""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -18,19 +18,18 @@ SANDBOX_DSN = "RESCIND_SANDBOX_DSN"  # read by `python -m embedded sandbox`
 
 
 class Stack(stack.Servers[Description]):
-    """The stand-ins of one folder, which live as long as this process, however it ends.
+    """The servers and fake services of one data directory. They stop when this process exits or is killed.
 
-    A second one for the same folder raises `AlreadyRunningError`. What a killed one left behind is ended
-    first. The data stays in the folder and is used again. When a port is taken another one is used, and
-    `description.notes` says so.
+    A second stack on the directory raises `AlreadyRunningError`. Orphaned processes are stopped first, and existing
+    data is reused. If a port is in use, another is chosen and reported in `description.notes`.
     """
 
     ports = (*stack.PORTS, "aws", "sandbox", "mail", "stripe")
     databases: Mapping[str, str] = {"app": "app", "sandbox": SANDBOX_LOGIN}
 
-    def _describe(self, found: state.Description, environment: dict[str, str]) -> Description:
+    def _describe(self, description: state.Description, environment: dict[str, str]) -> Description:
         (self.directory / "files" / "app").mkdir(parents=True, exist_ok=True)
-        return Description(**dict(found), containers=choose_provider(environment))
+        return Description(**dict(description), containers=choose_provider(environment))
 
     def _others(self, port: dict[str, int], environment: dict[str, str]) -> list[Callable[[], Program]]:
         aws = partial(
@@ -44,22 +43,24 @@ class Stack(stack.Servers[Description]):
         return [lambda: git.create(self.directory, environment)]
 
     def _providers(self, port: dict[str, int], environment: dict[str, str]) -> Program:
-        """The sandbox, the mail server and Stripe's stand-in in one process, since all import much the same."""
-        also = {name: port[name] for name in ("mail", "stripe")}
+        """Combine the fake providers, SMTP and Stripe in one process, since they share most imports."""
+        extra_ports = {name: port[name] for name in ("mail", "stripe")}
 
         def ready(sandbox: int) -> bool:
-            return http_probe("/health")(sandbox) and all(map(ports.answers, also.values()))
+            return http_probe("/health")(sandbox) and all(map(ports.answers, extra_ports.values()))
 
         dsn = postgres.dsn(port["postgres"], SANDBOX_LOGIN, self.description.password, "sandbox")
-        options = [word for name, number in also.items() for word in (f"--{name}-port", str(number))]
+        options = [
+            argument for name, number in extra_ports.items() for argument in (f"--{name}-port", str(number))
+        ]
         shared = environment | {SANDBOX_DSN: dsn}
-        return replace(own_program("sandbox", port["sandbox"], ready, shared, *options), also=also)
+        return replace(own_program("sandbox", port["sandbox"], ready, shared, *options), also=extra_ports)
 
 
 def own_program(
     name: str, port: int, ready: Callable[[int], bool], environment: dict[str, str], *options: str
 ) -> Program:
-    """One of the servers that `python -m embedded` has; `ready` is asked with its port."""
+    """Describe a `python -m embedded` server. `ready` is called with its port."""
     command = [
         sys.executable,
         "-m",
@@ -76,5 +77,5 @@ def own_program(
 
 
 def http_probe(path: str) -> Callable[[int], bool]:
-    """True once this path answers with JSON, and no error."""
+    """Return a readiness probe that passes when `path` responds successfully with JSON."""
     return lambda port: ask(f"http://{ports.LOOPBACK}:{port}{path}") is not None

@@ -1,4 +1,4 @@
-"""What is known of running stand-ins, in one file that others find them by."""
+"""The state file through which other processes discover the fake services."""
 
 from pathlib import Path
 from typing import Literal
@@ -9,7 +9,7 @@ from rescind_dev import state
 
 
 class ContainerProvider(BaseModel):
-    """Where containers are deployed, and why there; `socket` is the engine's if it is Docker."""
+    """The selected container provider and the reason. `socket` is set for Docker."""
 
     model_config = ConfigDict(frozen=True)
     name: Literal["docker", "ecs"]
@@ -18,16 +18,16 @@ class ContainerProvider(BaseModel):
 
 
 class Description(state.Description):
-    """Everything a client needs to use stand-ins that another process started."""
+    """Connection details of the fake services."""
 
     containers: ContainerProvider
 
 
 def recorded(directory: Path) -> Description | None:
-    """What was written last, running or not; None if there is nothing readable."""
+    """Return the last recorded state, even if stale, or None if it is unreadable."""
     return state.recorded(directory, Description)
 
 
 def running(directory: Path | str) -> Description | None:
-    """The stand-ins of this folder if they are up: all processes live and every port answers."""
+    """Return the recorded state if all processes are alive and all ports accept connections."""
     return state.running(directory, Description)

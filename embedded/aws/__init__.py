@@ -1,4 +1,4 @@
-"""The stand-in of AWS: S3, ECS and EC2 by moto, with what moto lacks of them."""
+"""Fake AWS: S3, ECS and EC2, served by a patched moto."""
 
 from embedded.aws._server import Remembering, serve
 

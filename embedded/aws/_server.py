@@ -1,8 +1,7 @@
-"""S3, ECS and EC2 by moto in one process, which writes down every change and repeats them when it starts again.
+"""A moto server for S3, ECS and EC2 whose state survives restarts.
 
-moto keeps everything in memory. Here each request that changed something is appended to a file, and answered
-only once it is on the disk. A restart repeats them in order with the same random numbers, so that buckets,
-objects, tags, services and generated ids come back; creation times are those of the restart.
+Moto stores state in memory, so each write is synced to a journal file before the response is sent. A restart
+replays the journal with the same random seeds, which restores resources and their IDs but not their creation times.
 """
 
 import base64
@@ -36,7 +35,7 @@ READS = ("Describe", "List", "Get")
 
 
 class Remembering:
-    """A WSGI application around moto whose changes survive a kill; it answers one request at a time."""
+    """A WSGI wrapper that persists moto's state. Handles one request at a time."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -50,22 +49,24 @@ class Remembering:
         self.replay()
 
     def replay(self) -> None:
-        """Repeats what the file holds; a last line that a kill left half written is cut off."""
+        """Replay the journal, truncating an incomplete last line."""
         self.path.touch()
-        whole = self.path.read_bytes()
-        end = whole.rfind(b"\n") + 1
-        if end < len(whole):
+        journal = self.path.read_bytes()
+        end = journal.rfind(b"\n") + 1
+        if end < len(journal):
             os.truncate(self.path, end)
-        for line in whole[:end].splitlines():
+        for line in journal[:end].splitlines():
             change = json.loads(line)
             _, status, _ = self.answer(change["environ"], base64.b64decode(change["body"]), change["seed"])
             if status >= "4":
-                where = change["environ"].get("PATH_INFO")
-                LOG.warning("change %s (%s) is lost: repeating it gave %s", change["seed"], where, status)
+                request_path = change["environ"].get("PATH_INFO")
+                LOG.warning(
+                    "change %s (%s) is lost: its replay returned %s", change["seed"], request_path, status
+                )
             self.changes = change["seed"]
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        """Answers one request; a change is on the disk before its sender hears of it."""
+        """Handle a request, persisting any write before responding."""
         body = get_input_stream(environ).read()
         with self.lock:
             seed = self.changes + 1
@@ -78,21 +79,21 @@ class Remembering:
         return [content]
 
     def answer(self, environ: Environ, body: bytes, seed: int) -> tuple[bytes, str, list[tuple[str, str]]]:
-        """What moto says; a given seed gives the same ids at every repetition."""
+        """Return moto's response. The seed determines generated IDs."""
         mock_random.seed(seed)
-        asked = {**environ, "wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))}
-        asked.setdefault("wsgi.errors", io.StringIO())
-        asked.setdefault("wsgi.url_scheme", "http")
-        asked.pop("HTTP_TRANSFER_ENCODING", None)
-        chunks, status, headers = run_wsgi_app(self.moto, asked)
+        request = {**environ, "wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))}
+        request.setdefault("wsgi.errors", io.StringIO())
+        request.setdefault("wsgi.url_scheme", "http")
+        request.pop("HTTP_TRANSFER_ENCODING", None)
+        chunks, status, headers = run_wsgi_app(self.moto, request)
         if status < "3":
             tag_new_bucket(environ, body)
         return b"".join(chunks), status, list(headers)
 
     def keep(self, environ: Environ, body: bytes, seed: int) -> None:
-        """Appends one request to the file; returns once it is on the disk."""
-        plain = {name: value for name, value in environ.items() if isinstance(value, str)}
-        change = {"seed": seed, "environ": plain, "body": base64.b64encode(body).decode()}
+        """Append a request to the journal and sync it to disk."""
+        string_values = {name: value for name, value in environ.items() if isinstance(value, str)}
+        change = {"seed": seed, "environ": string_values, "body": base64.b64encode(body).decode()}
         with self.path.open("a") as file:
             file.write(json.dumps(change) + "\n")
             file.flush()
@@ -100,7 +101,7 @@ class Remembering:
 
 
 def changes_something(environ: Environ, body: bytes) -> bool:
-    """False only for requests that are known to read."""
+    """Return True unless the request is known to be read-only."""
     action = str(environ.get("HTTP_X_AMZ_TARGET", "")).rpartition(".")[2]
     if not action and environ.get("CONTENT_TYPE", "").startswith("application/x-www-form-urlencoded"):
         action = parse_qs(body.decode(errors="replace")).get("Action", [""])[0]
@@ -110,5 +111,5 @@ def changes_something(environ: Environ, body: bytes) -> bool:
 
 
 def serve(host: str, port: int, path: Path) -> None:
-    """Serves until the process is ended; changes are kept in `path`."""
+    """Serve until the process exits, with the journal at `path`."""
     run_simple(host, port, Remembering(path), threaded=True, request_handler=MotoRequestHandler)

@@ -1,1 +1,1 @@
-"""Providers that can be told to misbehave: CRM, flights, hotels, chat and mail over HTTP, kept in PostgreSQL."""
+"""Fake HTTP providers (CRM, flights, hotels, chat and others) with fault injection, backed by PostgreSQL."""

@@ -1,4 +1,4 @@
-"""What tests and people tell the sandbox, and ask it; never a part of what a provider offers."""
+"""The admin API for injecting faults and inspecting calls. Real providers have no equivalent."""
 
 from typing import Annotated
 
@@ -21,13 +21,13 @@ class Stock(BaseModel):
 
 @routes.get("/operations")
 async def list_operations() -> list[str]:
-    """Every operation that a plan can name."""
+    """List the operations that a fault plan can target."""
     return sorted(OPERATIONS)
 
 
 @routes.post("/faults", status_code=201)
 async def add_fault(plan: Plan, plans: Planned) -> KeptPlan:
-    """Plans a fault, for every call that arrives after this answer; 422 for an operation that does not exist."""
+    """Add a fault plan for subsequent calls. Responds with 422 if the operation is unknown."""
     if plan.operation != "*" and plan.operation not in OPERATIONS | SYSTEMS:
         raise refused(
             422, "unknown_operation", f"There is no operation {plan.operation}. Nothing was planned."
@@ -37,31 +37,31 @@ async def add_fault(plan: Plan, plans: Planned) -> KeptPlan:
 
 @routes.get("/faults")
 async def list_faults(plans: Planned) -> list[KeptPlan]:
-    """Every plan, spent ones too."""
+    """List all fault plans, including exhausted ones."""
     return await plans.all()
 
 
 @routes.delete("/faults", status_code=204)
 async def remove_faults(plans: Planned) -> None:
-    """Forgets every plan."""
+    """Delete all fault plans."""
     await plans.remove()
 
 
 @routes.delete("/faults/{number}", status_code=204)
 async def remove_fault(number: int, plans: Planned) -> None:
-    """Forgets one plan."""
+    """Delete a fault plan."""
     await plans.remove(number)
 
 
 @routes.get("/calls")
 async def list_calls(plans: Planned, operation: str | None = None, key: str | None = None) -> list[Seen]:
-    """The calls since the log was emptied, of one operation or system, or of one key."""
+    """List logged calls, optionally filtered by operation, system or idempotency key."""
     return await plans.calls(operation, key)
 
 
 @routes.delete("/calls", status_code=204)
 async def forget_calls(plans: Planned) -> None:
-    """Empties the log, but for the calls that are still under way."""
+    """Clear the call log, except for calls in progress."""
     await plans.forget()
 
 
@@ -72,7 +72,7 @@ async def set_stock(
     stock: Stock,
     storage: Stored,
 ) -> None:
-    """Limits a flight or hotel to what is left; 0 sells it out."""
+    """Set the remaining seats, rooms or account balance. 0 means sold out."""
     await storage.rows(
         "insert into stock (system, name, left_over) values (%s, %s, %s) "
         "on conflict (system, name) do update set left_over = excluded.left_over",
@@ -82,5 +82,5 @@ async def set_stock(
 
 @routes.get("/blind/bookings")
 async def list_blind(storage: Stored) -> list[RoomBooking]:
-    """What the supplier without a lookup holds; only its own staff could tell."""
+    """List the bookings of the supplier that has no lookup API."""
     return await BLIND.all(storage)

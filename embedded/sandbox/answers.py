@@ -1,4 +1,4 @@
-"""The errors of the sandbox's providers, and what its endpoints have in common."""
+"""Error responses and dependencies shared by the fake providers' endpoints."""
 
 from typing import Annotated, cast
 
@@ -14,18 +14,18 @@ Key = Annotated[
         alias="Idempotency-Key",
         min_length=1,
         max_length=200,
-        description="The same key and body give the same answer; the same key with another body is 422.",
+        description="Repeating a key returns the first response, or 422 if the body differs.",
     ),
 ]
 
 
 def refused(status: int, code: str, message: str) -> HTTPException:
-    """An error that a client can tell by its code."""
+    """Build an HTTP error with a machine-readable code."""
     return HTTPException(status, {"code": code, "message": message})
 
 
 class Detail(BaseModel):
-    """What went wrong."""
+    """An error's code and message."""
 
     code: str
     message: str
@@ -38,18 +38,18 @@ class Problem(BaseModel):
 
 
 def said(*statuses: int) -> dict[int | str, dict[str, object]]:
-    """The errors of an endpoint, for the OpenAPI page."""
-    words = {
-        402: "Too little money",
-        404: "No such thing",
-        409: "Not possible as things stand; with the code `sold_out` nothing was booked",
-        410: "It was cancelled",
-        412: "It has changed since it was read",
+    """Return the OpenAPI descriptions of these error statuses."""
+    descriptions = {
+        402: "Insufficient funds",
+        404: "Not found",
+        409: "Conflicts with the current state; with the code `sold_out` nothing was booked",
+        410: "Cancelled",
+        412: "Modified since it was read",
         428: "If-Match is missing",
         422: "Not valid, or the key was used with another body",
     }
     return {
-        status: {"description": words[status], **({} if status in (410, 422) else {"model": Problem})}
+        status: {"description": descriptions[status], **({} if status in (410, 422) else {"model": Problem})}
         for status in statuses
     }
 

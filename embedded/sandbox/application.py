@@ -1,4 +1,4 @@
-"""The providers of the sandbox behind one address, with their faults."""
+"""The ASGI application that serves all fake providers."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -13,13 +13,13 @@ from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import Storage
 
 DESCRIPTION = """
-Providers that keep what they did, and misbehave as they are told: by `POST /admin/faults` for the next calls, or by
+Fake providers with persistent state. Inject faults with `POST /admin/faults` for subsequent calls, or with
 the header `Sandbox-Fault: drop_after` (or `late; seconds=3`) for the call that carries it.
 """
 
 
 def application(dsn: str) -> ASGIApp:
-    """The ASGI application that keeps its state in this database, which it waits for when it starts."""
+    """Build the application. It stores its state in `dsn` and waits for that database at startup."""
     storage = Storage(dsn)
     plans = Plans(storage)
 
@@ -29,14 +29,14 @@ def application(dsn: str) -> ASGIApp:
             await crm.seed(storage)
             yield
 
-    app = FastAPI(title="Rescind's sandbox", version="1", description=DESCRIPTION, lifespan=lifespan)
+    app = FastAPI(title="Rescind fake providers", version="1", description=DESCRIPTION, lifespan=lifespan)
     app.state.storage, app.state.plans = storage, plans
-    for part in (crm, flights, hotels, chat, events, sms, payments, mails, admin):
-        app.include_router(part.routes)
+    for module in (crm, flights, hotels, chat, events, sms, payments, mails, admin):
+        app.include_router(module.routes)
 
     @app.get("/health", tags=["admin"])
     async def health() -> dict[str, str]:  # pyright: ignore[reportUnusedFunction] # FastAPI calls it
-        """Answers once the database does."""
+        """Check the database connection."""
         await storage.rows("select 1")
         return {"status": "ok"}
 

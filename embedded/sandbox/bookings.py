@@ -1,4 +1,4 @@
-"""What all suppliers share: a booking is made once for each key, and is cancelled once."""
+"""Idempotent booking and cancellation, shared by all suppliers."""
 
 import secrets
 from collections.abc import Callable
@@ -14,39 +14,39 @@ from embedded.sandbox.answers import refused
 from embedded.sandbox.keys import answered, digest_of, keep_answer
 from embedded.sandbox.storage import Connection, Storage, find, find_all, locked, put
 
-LETTERS = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"  # without those that are taken for one another
+LETTERS = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"  # omits easily confused characters
 
 
 class Rate(StrEnum):
-    """What a cancellation costs."""
+    """The fare type, which determines the cancellation fee."""
 
     STANDARD = "standard"
     FLEXIBLE = "flexible"
-    """Nothing."""
+    """Free cancellation."""
 
 
 class State(StrEnum):
-    """Whether a booking stands."""
+    """The status of a booking."""
 
     BOOKED = "booked"
     CANCELLED = "cancelled"
     NEVER = "never"
-    """Its key was cancelled before a booking came; none will be made with it."""
+    """The key was cancelled before any booking and can no longer be used."""
 
 
 class Booking(BaseModel):
-    """What every supplier's booking has."""
+    """Fields common to all bookings."""
 
     reference: str
     status: State = State.BOOKED
     rate: Rate = Rate.STANDARD
     price: int = Field(description="In cents.")
     currency: str = "eur"
-    fee: int = Field(0, description="What the cancellation cost, in cents.")
+    fee: int = Field(0, description="The cancellation fee, in cents.")
 
 
 class Fence(BaseModel):
-    """The answer to the cancellation of a key that was never booked with."""
+    """The response to cancelling a key that has no booking."""
 
     status: State = State.NEVER
     fee: int = 0
@@ -57,7 +57,7 @@ B = TypeVar("B", bound=Booking)
 
 @dataclass(frozen=True)
 class Wish:
-    """A request that was found valid, and what it takes from the stock."""
+    """A validated booking request and the stock it needs."""
 
     stock: str
     quantity: int
@@ -66,7 +66,7 @@ class Wish:
 
 @dataclass(frozen=True)
 class Supplier(Generic[B]):
-    """One supplier's bookings; the share of the price that a cancellation keeps is in percent."""
+    """A supplier's bookings. A cancellation costs `fee_percent` of the price."""
 
     system: str
     booking: type[B]
@@ -75,34 +75,34 @@ class Supplier(Generic[B]):
     async def book(
         self, storage: Storage, wish: Wish, make: Callable[[str], B], key: str | None
     ) -> tuple[B, bool]:
-        """The booking, and whether it had been made with this key before.
+        """Return the booking and whether it already existed for this key.
 
-        Another call with the same key is waited for. 409 with the code `sold_out` when there is no room, 410 for a
-        key that was cancelled before, 422 for one that was used with another body; nothing is kept of such a call.
+        Waits for concurrent calls with the same key. Raises 409 if sold out, 410 if the key was cancelled and 422
+        if it was used with another body. A failed call stores nothing.
         """
         async with storage.transaction() as connection:
             if key is not None and (
-                before := await answered(connection, self.system, key, digest_of(wish.body))
+                previous := await answered(connection, self.system, key, digest_of(wish.body))
             ):
-                return self.booking.model_validate(before), True
+                return self.booking.model_validate(previous), True
             await self._take(connection, wish)
             booking = make("".join(secrets.choice(LETTERS) for _ in range(8)))
             state = booking.model_dump(mode="json")
-            kept = {**state, "_stock": wish.stock, "_quantity": wish.quantity}
-            await put(connection, self.system, booking.reference, kept, key)
+            stored = {**state, "_stock": wish.stock, "_quantity": wish.quantity}
+            await put(connection, self.system, booking.reference, stored, key)
             await keep_answer(connection, self.system, key, state)
             return booking, False
 
     async def cancel(self, storage: Storage, reference: str) -> B:
-        """The cancelled booking with its fee; a second cancellation answers the same and costs nothing."""
+        """Cancel a booking and return it with its fee. Idempotent."""
         async with storage.transaction() as connection:
-            found = await locked(connection, self.system, reference)
-            if found is None:
+            record = await locked(connection, self.system, reference)
+            if record is None:
                 raise self.unknown(reference)
-            return await self._cancel(connection, found)
+            return await self._cancel(connection, record)
 
     async def cancel_by_key(self, storage: Storage, key: str) -> B | Fence:
-        """As `cancel`; a key without a booking is fenced, so that none can be made with it any more."""
+        """Cancel the key's booking. If there is none, fence the key so that it cannot be used."""
         async with storage.transaction() as connection:
             await connection.execute(
                 "insert into idempotency (system, key) values (%s, %s) on conflict do nothing",
@@ -115,44 +115,44 @@ class Supplier(Generic[B]):
                 "select id from thing where (system, key) = (%s, %s)", (self.system, key)
             )
             row = await cursor.fetchone()
-            found = await locked(connection, self.system, row["id"]) if row else None
-            return await self._cancel(connection, found) if found else Fence()
+            record = await locked(connection, self.system, row["id"]) if row else None
+            return await self._cancel(connection, record) if record else Fence()
 
     async def find(
         self, storage: Storage, *, reference: str | None = None, key: str | None = None
     ) -> JSONResponse:
-        """200 with a booking that stands, 410 with one that was cancelled, 404 if there is none."""
-        found = await find(storage, self.system, name=reference, key=key)
-        if found is None:
+        """Respond with 200 for an active booking, 410 for a cancelled one and 404 otherwise."""
+        record = await find(storage, self.system, name=reference, key=key)
+        if record is None:
             raise self.unknown(str(reference if key is None else key))
-        booking = self.booking.model_validate(found["state"])
+        booking = self.booking.model_validate(record["state"])
         status = 200 if booking.status is State.BOOKED else 410
         return JSONResponse(booking.model_dump(mode="json"), status)
 
     async def all(self, storage: Storage) -> list[B]:
-        """Every booking by reference, cancelled ones too."""
+        """Return all bookings ordered by reference, including cancelled ones."""
         return [self.booking.model_validate(state) for state in await find_all(storage, self.system)]
 
     def unknown(self, name: str) -> Exception:
-        """The error for a booking that is not there."""
+        """Build the 404 error for a missing booking."""
         return refused(404, "unknown_booking", f"There is no booking {name}.")
 
-    async def _take(self, connection: Connection, wish: Wish) -> None:
+    async def _take(self, connection: Connection, request: Wish) -> None:
         cursor = await connection.execute(
             "update stock set left_over = left_over - %(n)s where (system, name) = (%(system)s, %(name)s) "
             "and left_over >= %(n)s returning true",
-            {"n": wish.quantity, "system": self.system, "name": wish.stock},
+            {"n": request.quantity, "system": self.system, "name": request.stock},
         )
         if await cursor.fetchone():
             return
         cursor = await connection.execute(
-            "select from stock where (system, name) = (%s, %s)", (self.system, wish.stock)
+            "select from stock where (system, name) = (%s, %s)", (self.system, request.stock)
         )
         if await cursor.fetchone() is not None:
-            raise refused(409, "sold_out", f"{wish.stock} is sold out. Nothing was booked.")
+            raise refused(409, "sold_out", f"{request.stock} is sold out. Nothing was booked.")
 
-    async def _cancel(self, connection: Connection, found: DictRow) -> B:
-        state = found["state"]
+    async def _cancel(self, connection: Connection, record: DictRow) -> B:
+        state = record["state"]
         booking = self.booking.model_validate(state)
         if booking.status is State.CANCELLED:
             return booking

@@ -1,4 +1,4 @@
-"""Slack-compatible webhooks whose messages are kept."""
+"""Slack-compatible webhooks that store their messages."""
 
 import json
 from typing import Any, cast
@@ -12,7 +12,7 @@ from pydantic import BaseModel
 
 from embedded.sandbox.answers import Stored
 
-LONGEST = 40_000  # characters; Slack cuts longer texts, a stand-in should not hide that
+LONGEST = 40_000  # characters; Slack truncates longer texts, so the fake rejects them
 routes = APIRouter(tags=["chat"])
 
 
@@ -27,21 +27,21 @@ class Message(BaseModel):
 
 @routes.post("/hook/{name}", response_class=PlainTextResponse)
 async def post_message(name: str, request: Request, storage: Stored) -> PlainTextResponse:
-    """Takes what Slack's webhook takes, and answers `ok`, or 400 and Slack's word for what is wrong."""
+    """Accept a Slack webhook payload. Responds with `ok`, or with 400 and Slack's error code."""
     body = await read(request)
-    wrong = complaint(body)
-    if wrong or body is None:
-        return PlainTextResponse(wrong, 400)
+    error_code = complaint(body)
+    if error_code or body is None:
+        return PlainTextResponse(error_code, 400)
     try:
         await storage.rows("insert into message (hook, body) values (%s, %s)", name, Jsonb(body))
-    except DataError:  # PostgreSQL keeps no NUL and no half of a surrogate pair
+    except DataError:  # PostgreSQL cannot store NUL or a lone surrogate
         return PlainTextResponse("invalid_payload", 400)
     return PlainTextResponse("ok")
 
 
 @routes.get("/messages")
 async def list_messages(storage: Stored) -> list[Message]:
-    """Every message, oldest first."""
+    """List all messages, oldest first."""
     rows = await storage.rows(
         "select number, hook, extract(epoch from at)::float as at, body from message order by number"
     )
@@ -49,7 +49,7 @@ async def list_messages(storage: Stored) -> list[Message]:
 
 
 async def read(request: Request) -> dict[str, Any] | None:
-    """The JSON object of the request, sent as JSON or as the form field `payload`; None if it is none."""
+    """Return the JSON object in the body or the `payload` form field, or None if it is invalid."""
     raw = await request.body()
     if request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded"):
         raw = parse_qs(raw.decode(errors="replace")).get("payload", [""])[0].encode()
@@ -61,7 +61,7 @@ async def read(request: Request) -> dict[str, Any] | None:
 
 
 def complaint(body: dict[str, Any] | None) -> str:
-    """Slack's word for what is wrong with a payload; empty if nothing is."""
+    """Return Slack's error code for the payload, or an empty string if it is valid."""
     text = "" if body is None else body.get("text", "")
     if body is None or not isinstance(text, str):
         return "invalid_payload"

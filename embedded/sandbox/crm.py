@@ -1,4 +1,4 @@
-"""A CRM with orders; an order's version is its ETag, and a change can be made conditional on it."""
+"""A fake CRM. An order's version is its ETag, which allows conditional updates."""
 
 from enum import StrEnum
 from typing import Annotated
@@ -14,7 +14,7 @@ routes = APIRouter(prefix="/crm", tags=["crm"])
 
 
 class Status(StrEnum):
-    """How far an order is."""
+    """The status of an order."""
 
     NEW = "new"
     PENDING = "pending"
@@ -25,7 +25,7 @@ class Status(StrEnum):
 
 
 class NewOrder(BaseModel):
-    """An order to be entered."""
+    """A request to create an order."""
 
     model_config = ConfigDict(extra="forbid")
     id: str = Field(pattern=r"^[A-Za-z0-9._-]{1,80}$")
@@ -37,11 +37,9 @@ class NewOrder(BaseModel):
 
 
 class Order(NewOrder):
-    """An order as it is kept."""
+    """A stored order."""
 
-    reference: str | None = Field(
-        default=None, description="What the last change of the status called itself."
-    )
+    reference: str | None = Field(default=None, description="The reference sent with the last status change.")
     version: int = 1
 
 
@@ -55,7 +53,7 @@ class Change(BaseModel):
 
 @routes.post("/orders", status_code=201, responses=said(409))
 async def create_order(new: NewOrder, storage: Stored, response: Response) -> Order:
-    """Enters an order; 409 if there is one with this id."""
+    """Create an order. Responds with 409 if the ID exists."""
     async with storage.transaction() as connection:
         await connection.execute("select pg_advisory_xact_lock(hashtext(%s))", (f"{SYSTEM} {new.id}",))
         if await locked(connection, SYSTEM, new.id):
@@ -68,17 +66,17 @@ async def create_order(new: NewOrder, storage: Stored, response: Response) -> Or
 
 @routes.get("/orders")
 async def list_orders(storage: Stored) -> list[Order]:
-    """Every order by id."""
+    """List all orders, sorted by ID."""
     return [Order.model_validate(state) for state in await find_all(storage, SYSTEM)]
 
 
 @routes.get("/orders/{order_id}", responses=said(404))
 async def get_order(order_id: str, storage: Stored, response: Response) -> Order:
-    """One order; its ETag is for If-Match."""
-    found = await find(storage, SYSTEM, name=order_id)
-    if found is None:
+    """Return an order and its ETag."""
+    row = await find(storage, SYSTEM, name=order_id)
+    if row is None:
         raise unknown(order_id)
-    order = Order.model_validate(found["state"])
+    order = Order.model_validate(row["state"])
     response.headers["ETag"] = tag(order)
     return order
 
@@ -91,12 +89,12 @@ async def change_order(
     response: Response,
     if_match: Annotated[str | None, Header(alias="If-Match")] = None,
 ) -> Order:
-    """Sets the status; with If-Match only if the order is still as it was read. A shipped order stays as it is."""
+    """Set the status, subject to If-Match if given. Shipped orders cannot be changed."""
     async with storage.transaction() as connection:
-        found = await locked(connection, SYSTEM, order_id)
-        if found is None:
+        row = await locked(connection, SYSTEM, order_id)
+        if row is None:
             raise unknown(order_id)
-        order = Order.model_validate(found["state"])
+        order = Order.model_validate(row["state"])
         if if_match not in (None, "*", tag(order)):
             raise refused(
                 412, "changed", f"Order {order_id} is now {tag(order)}, not {if_match}. Nothing was changed."
@@ -110,17 +108,17 @@ async def change_order(
 
 
 def tag(order: Order) -> str:
-    """The order's ETag."""
+    """Return the order's ETag."""
     return f'"{order.version}"'
 
 
 def unknown(order_id: str) -> Exception:
-    """The error for an order that is not there."""
+    """Build the 404 error for a missing order."""
     return refused(404, "unknown_order", f"There is no order {order_id}.")
 
 
 async def seed(storage: Storage) -> None:
-    """Enters the three orders that a new CRM has."""
+    """Create the three sample orders if they are missing."""
     async with storage.transaction() as connection:
         await connection.execute("select pg_advisory_xact_lock(7264312)")
         for number in (1001, 1002, 1003):

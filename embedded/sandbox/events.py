@@ -1,4 +1,4 @@
-"""Webhooks of other programs, which keep every event that they are posted, also one that comes twice."""
+"""Fake webhook receivers that store every event, including duplicates."""
 
 import secrets
 import time
@@ -15,7 +15,7 @@ routes = APIRouter(prefix="/webhooks", tags=["webhooks"])
 
 
 class Event(BaseModel):
-    """One event as it was received; the number grows."""
+    """A received event. `number` increases over time."""
 
     number: str
     hook: str
@@ -24,13 +24,13 @@ class Event(BaseModel):
 
 @routes.get("/events")
 async def list_events(storage: Stored) -> list[Event]:
-    """Every event that any hook was posted, oldest first."""
+    """List the events of all webhooks, oldest first."""
     return [Event.model_validate(state) for state in await find_all(storage, SYSTEM)]
 
 
 @routes.post("/{name}", status_code=202)
 async def post_event(name: str, body: dict[str, Any], storage: Stored) -> Event:
-    """Keeps the event; this receiver does not know an id again."""
+    """Store the event without deduplication."""
     event = Event(number=f"{time.time_ns():020d}-{secrets.token_hex(2)}", hook=name, body=body)
     async with storage.transaction() as connection:
         await put(connection, SYSTEM, event.number, event.model_dump(mode="json"))

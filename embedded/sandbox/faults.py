@@ -1,4 +1,4 @@
-"""What a provider can be told to do to a call, in one vocabulary for HTTP, mail and Stripe."""
+"""Fault types and fault plans, shared by the HTTP, SMTP and Stripe fakes."""
 
 import re
 from enum import StrEnum
@@ -11,44 +11,44 @@ BALLAST = "x" * 3_000_000
 
 
 class Fault(StrEnum):
-    """What happens to one call; "acts" means that its effect is in the world, for good."""
+    """A fault injected into one call."""
 
     REFUSE = "refuse"
-    """Does not act, and says so for good: 403; mail 550."""
+    """No effect. Permanent rejection: 403, or SMTP 550."""
     UNAVAILABLE = "unavailable"
-    """Does not act: 503 with Retry-After; mail 451."""
+    """No effect. 503 with Retry-After, or SMTP 451."""
     THROTTLED = "throttled"
-    """Does not act: 429 with Retry-After; mail 421, after which the connection is closed."""
+    """No effect. 429 with Retry-After, or SMTP 421 and a closed connection."""
     DROP_BEFORE = "drop_before"
-    """Does not act, and cuts the connection without a byte of answer."""
+    """No effect. Drops the connection without a response."""
     HANG = "hang"
-    """Never acts; the connection stays open until the client has gone."""
+    """No effect. Hangs until the client disconnects."""
     ERROR_BEFORE = "error_before"
-    """Does not act, and answers 503 without a word of that; Stripe keeps the answer with the key."""
+    """No effect, but an ambiguous 503. Stripe stores that response under the idempotency key."""
     ERROR_AFTER = "error_after"
-    """The same, but it acts first; a mail server does not, since RFC 5321, 4.2.5, forbids that, and answers 451."""
+    """Takes effect, then responds like `ERROR_BEFORE`. SMTP replies 451 with no effect (RFC 5321, 4.2.5)."""
     DROP_AFTER = "drop_after"
-    """Acts, then cuts the connection without a byte of answer."""
+    """Takes effect, then drops the connection without a response."""
     FORGET = "forget"
-    """The same; by the next call Stripe has forgotten the key, as it does after a day. Others keep keys for good."""
+    """Like `DROP_AFTER`, and Stripe expires the key as it does after a day. Other providers never expire keys."""
     SLOW = "slow"
-    """Acts, then takes `seconds` to give its true answer."""
+    """Takes effect, then delays the response by `seconds`."""
     HANG_AFTER = "hang_after"
-    """Acts, then never answers."""
+    """Takes effect, then never responds."""
     LATE = "late"
-    """Stands still until the client has gone, and acts `seconds` later; nobody is there to be answered."""
+    """Takes effect `seconds` after the client disconnects."""
     GARBAGE = "garbage"
-    """Acts, then answers 200 with a body that is no JSON; mail: a line that is no reply."""
+    """Takes effect, then sends 200 with invalid JSON, or an invalid SMTP reply."""
     NO_HTTP = "no_http"
-    """Acts, then answers bytes that are no HTTP; mail: as garbage."""
+    """Takes effect, then sends invalid HTTP. For SMTP, the same as `GARBAGE`."""
     HUGE = "huge"
-    """Acts, then gives its true answer with 3 MB more in it; mail: a reply of 3 MB."""
+    """Takes effect, then pads the response with 3 MB."""
     STALE = "stale"
-    """A read answers what was true `seconds` ago; anything but a read is served as ever."""
+    """Reads return the state of `seconds` ago. Writes are unaffected."""
 
     @property
     def acts(self) -> bool:
-        """Whether the effect of such a call is in the world in the end."""
+        """Whether a call with this fault eventually takes effect."""
         return self not in _HARMLESS
 
 
@@ -68,7 +68,7 @@ _HARMLESS = frozenset(
 
 
 class Plan(BaseModel):
-    """Which calls are to go wrong, and how; the oldest plan that matches a call has it."""
+    """A rule that injects a fault into matching calls. The oldest matching plan wins."""
 
     model_config = ConfigDict(extra="forbid")
     operation: str = Field(
@@ -79,41 +79,39 @@ class Plan(BaseModel):
     calls: int | None = Field(
         1, ge=1, description="The next N matching calls; null means until it is deleted."
     )
-    skip: int = Field(0, ge=0, description="So many matching calls are served before the first fault.")
+    skip: int = Field(0, ge=0, description="Matching calls to serve before the first fault.")
     key: str | None = Field(None, description="Only calls with this idempotency key.")
     contains: str | None = Field(None, description="Only calls whose path or body contains this text.")
-    seconds: float = Field(1.0, ge=0, le=600, description="How late, how stale, or what Retry-After says.")
-    among: list[Fault] = Field([], description="Each hit meets one of these instead, drawn by the seed.")
-    chance: float = Field(1.0, gt=0, le=1, description="The share of matching calls that are hit.")
-    seed: int = Field(
-        0, description="Makes `chance` repeatable: the n-th match is always hit or always spared."
-    )
+    seconds: float = Field(1.0, ge=0, le=600, description="The delay, staleness or Retry-After value.")
+    among: list[Fault] = Field([], description="If set, `seed` picks each fault from this list.")
+    chance: float = Field(1.0, gt=0, le=1, description="The probability that a matching call gets the fault.")
+    seed: int = Field(0, description="Makes `chance` repeatable: the n-th match always has the same outcome.")
 
 
 class KeptPlan(Plan):
-    """A plan as the sandbox keeps it."""
+    """A stored fault plan with its counters."""
 
     number: int
     matched: int = Field(description="Calls that matched so far.")
-    used: int = Field(description="Calls that were hit so far.")
+    used: int = Field(description="Faults injected so far.")
 
 
 class Seen(BaseModel):
-    """One call, from its arrival on; `status` and `acted` are filled in when the provider has dealt with it."""
+    """A call log entry. `status` and `acted` are set when the provider has handled the call."""
 
     number: int
     operation: str
     key: str | None
     call: str = Field(description="Method and path, or the mail command.")
     fault: Fault | None
-    status: int | None = Field(description="The true answer's status, whether or not the client got it.")
+    status: int | None = Field(description="The provider's actual status, whether or not the client got it.")
     acted: bool
     under_way: bool
     at: float
 
 
 class Meeting(BaseModel):
-    """The fault that one call meets."""
+    """The fault selected for one call."""
 
     fault: Fault
     seconds: float = 1.0
@@ -123,7 +121,7 @@ Row = dict[str, Any]
 
 
 def told(value: str) -> Meeting:
-    """The fault that a header names, as in `late; seconds=3`; raises ValueError for one that does not exist."""
+    """Parse a fault header such as `late; seconds=3`. Raise ValueError if it is invalid."""
     name, _, rest = value.partition(";")
     seconds = re.fullmatch(r"\s*seconds=(\d+(\.\d+)?)\s*", rest) if rest else None
     if rest and not seconds:

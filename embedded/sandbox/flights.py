@@ -14,7 +14,7 @@ routes = APIRouter(prefix="/flights", tags=["flights"])
 
 
 class BookFlight(BaseModel):
-    """Seats on one flight. There is room on every flight that nobody has given a stock."""
+    """A request to book seats. Capacity is unlimited unless a stock is set."""
 
     model_config = ConfigDict(extra="forbid")
     flight: str = Field(pattern=r"^[A-Z0-9]{2}[0-9]{1,4}$", examples=["LH123"])
@@ -38,7 +38,7 @@ FLIGHTS = Supplier("flights", FlightBooking, fee_percent=10)
 
 @routes.post("/bookings", status_code=201, responses=said(409, 410, 422))
 async def book_flight(wish: BookFlight, key: Key, storage: Stored, response: Response) -> FlightBooking:
-    """Books once for each key; repeated, the first answer comes again, with Idempotent-Replayed."""
+    """Book a flight. A repeated key returns the first response, with Idempotent-Replayed."""
 
     def make(reference: str) -> FlightBooking:
         return FlightBooking(reference=reference, price=SEAT * wish.seats, **wish.model_dump())
@@ -51,29 +51,29 @@ async def book_flight(wish: BookFlight, key: Key, storage: Stored, response: Res
 
 @routes.get("/bookings")
 async def list_flights(storage: Stored) -> list[FlightBooking]:
-    """Every booking, cancelled ones too."""
+    """List all bookings, including cancelled ones."""
     return await FLIGHTS.all(storage)
 
 
 @routes.get("/bookings/by-key/{key}", response_model=FlightBooking, responses=said(404, 410))
 async def find_flight(key: str, storage: Stored) -> JSONResponse:
-    """The booking that was made with this key; consistent after a write."""
+    """Return the booking for this key, with read-after-write consistency."""
     return await FLIGHTS.find(storage, key=key)
 
 
 @routes.delete("/bookings/by-key/{key}")
 async def cancel_flight_by_key(key: str, storage: Stored) -> FlightBooking | Fence:
-    """Cancels what was booked with the key; if nothing was, nothing can be any more."""
+    """Cancel the key's booking, or fence the key if it has none."""
     return await FLIGHTS.cancel_by_key(storage, key)
 
 
 @routes.get("/bookings/{reference}", response_model=FlightBooking, responses=said(404, 410))
 async def get_flight(reference: str, storage: Stored) -> JSONResponse:
-    """One booking; once cancelled, 410 with what it was."""
+    """Return a booking, with status 410 if it is cancelled."""
     return await FLIGHTS.find(storage, reference=reference)
 
 
 @routes.delete("/bookings/{reference}", responses=said(404))
 async def cancel_flight(reference: str, storage: Stored) -> FlightBooking:
-    """Cancels for a fee of 10 %; repeated, the same answer, and no second fee."""
+    """Cancel a booking for a 10% fee. Idempotent."""
     return await FLIGHTS.cancel(storage, reference)

@@ -1,4 +1,4 @@
-"""Two hotel suppliers: one with idempotency keys and a lookup, one that knows neither."""
+"""Two fake hotel suppliers: one with idempotency keys and a lookup, and a "blind" one with neither."""
 
 from datetime import date
 
@@ -14,7 +14,7 @@ routes = APIRouter(prefix="/hotels", tags=["hotels"])
 
 
 class BookRoom(BaseModel):
-    """Rooms in one hotel. There is room in every hotel that nobody has given a stock."""
+    """A request to book rooms. Capacity is unlimited unless a stock is set."""
 
     model_config = ConfigDict(extra="forbid")
     hotel: str = Field(min_length=1, max_length=200, examples=["Grand"])
@@ -39,16 +39,16 @@ HOTELS = Supplier("hotels", RoomBooking, fee_percent=20)
 BLIND = Supplier("blind", RoomBooking, fee_percent=20)
 
 
-def _making(wish: BookRoom, reference: str) -> RoomBooking:
-    price = NIGHT * wish.nights * wish.rooms
-    return RoomBooking(reference=reference, price=price, **wish.model_dump())
+def _making(request: BookRoom, reference: str) -> RoomBooking:
+    price = NIGHT * request.nights * request.rooms
+    return RoomBooking(reference=reference, price=price, **request.model_dump())
 
 
 @routes.post("/bookings", status_code=201, responses=said(409, 410, 422))
 async def book_room(wish: BookRoom, key: Key, storage: Stored, response: Response) -> RoomBooking:
-    """Books once for each key; repeated, the first answer comes again, with Idempotent-Replayed."""
-    asked = Wish(wish.hotel, wish.rooms, wish)
-    booking, replayed = await HOTELS.book(storage, asked, lambda reference: _making(wish, reference), key)
+    """Book rooms. A repeated key returns the first response, with Idempotent-Replayed."""
+    request = Wish(wish.hotel, wish.rooms, wish)
+    booking, replayed = await HOTELS.book(storage, request, lambda reference: _making(wish, reference), key)
     if replayed:
         response.headers["Idempotent-Replayed"] = "true"
     return booking
@@ -56,37 +56,37 @@ async def book_room(wish: BookRoom, key: Key, storage: Stored, response: Respons
 
 @routes.get("/bookings")
 async def list_rooms(storage: Stored) -> list[RoomBooking]:
-    """Every booking, cancelled ones too."""
+    """List all bookings, including cancelled ones."""
     return await HOTELS.all(storage)
 
 
 @routes.get("/bookings/by-key/{key}", response_model=RoomBooking, responses=said(404, 410))
 async def find_room(key: str, storage: Stored) -> JSONResponse:
-    """The booking that was made with this key; consistent after a write."""
+    """Return the booking for this key, with read-after-write consistency."""
     return await HOTELS.find(storage, key=key)
 
 
 @routes.delete("/bookings/by-key/{key}")
 async def cancel_room_by_key(key: str, storage: Stored) -> RoomBooking | Fence:
-    """Cancels what was booked with the key; if nothing was, nothing can be any more."""
+    """Cancel the key's booking, or fence the key if it has none."""
     return await HOTELS.cancel_by_key(storage, key)
 
 
 @routes.get("/bookings/{reference}", response_model=RoomBooking, responses=said(404, 410))
 async def get_room(reference: str, storage: Stored) -> JSONResponse:
-    """One booking; once cancelled, 410 with what it was."""
+    """Return a booking, with status 410 if it is cancelled."""
     return await HOTELS.find(storage, reference=reference)
 
 
 @routes.delete("/bookings/{reference}", responses=said(404))
 async def cancel_room(reference: str, storage: Stored) -> RoomBooking:
-    """Cancels for a fee of 20 %; repeated, the same answer, and no second fee."""
+    """Cancel a booking for a 20% fee. Idempotent."""
     return await HOTELS.cancel(storage, reference)
 
 
 @routes.post("/blind/bookings", status_code=201, responses=said(409))
 async def book_blind(wish: BookRoom, storage: Stored) -> RoomBooking:
-    """Books anew at every call: this supplier reads no key, and its bookings cannot be looked up."""
+    """Create a booking on every call. This supplier has no idempotency keys and no lookup."""
     booking, _ = await BLIND.book(
         storage, Wish(wish.hotel, wish.rooms, wish), lambda reference: _making(wish, reference), None
     )
@@ -95,5 +95,5 @@ async def book_blind(wish: BookRoom, storage: Stored) -> RoomBooking:
 
 @routes.delete("/blind/bookings/{reference}", responses=said(404))
 async def cancel_blind(reference: str, storage: Stored) -> RoomBooking:
-    """Cancels for a fee of 20 %; repeated, the same answer, and no second fee."""
+    """Cancel a booking for a 20% fee. Idempotent."""
     return await BLIND.cancel(storage, reference)

@@ -1,4 +1,4 @@
-"""Idempotency keys: what a key was answered with is answered again, and nothing is done twice."""
+"""Idempotency keys and their stored responses."""
 
 import hashlib
 from typing import Any
@@ -11,15 +11,15 @@ from embedded.sandbox.storage import Connection, canonical
 
 
 def digest_of(body: BaseModel) -> str:
-    """Equal for equal requests."""
+    """Return the SHA-256 of the request's canonical JSON."""
     return hashlib.sha256(canonical(body.model_dump(mode="json"))).hexdigest()
 
 
 async def answered(connection: Connection, system: str, key: str, digest: str) -> dict[str, Any] | None:
-    """What was answered to this key; None if the key is new, and then ours until the transaction ends.
+    """Return the key's stored response. For a new key, lock it for this transaction and return None.
 
-    Another call with the same key is waited for. 410 for a key that was cancelled before, 422 for one that was used
-    with another body.
+    Waits for concurrent calls with the same key. Raises 410 if the key was cancelled and 422 if it was used with
+    another body.
     """
     cursor = await connection.execute(
         "insert into idempotency (system, key, digest) values (%s, %s, %s) on conflict do nothing "
@@ -36,12 +36,12 @@ async def answered(connection: Connection, system: str, key: str, digest: str) -
         raise refused(410, "cancelled_key", f"The key {key} was cancelled before. Nothing was done.")
     if row["digest"] != digest:
         raise refused(422, "key_reused", f"The key {key} was used with another body. Nothing was done.")
-    answer: dict[str, Any] = row["answer"]
-    return answer
+    response: dict[str, Any] = row["answer"]
+    return response
 
 
 async def keep_answer(connection: Connection, system: str, key: str | None, answer: dict[str, Any]) -> None:
-    """Answer this key so from now on."""
+    """Store the response for this key."""
     await connection.execute(
         "update idempotency set answer = %s where (system, key) = (%s, %s)", (Jsonb(answer), system, key)
     )

@@ -1,4 +1,4 @@
-"""A view of the mails that the mail server has kept."""
+"""Lists the email stored by the fake SMTP server."""
 
 import email
 import email.policy
@@ -13,7 +13,7 @@ routes = APIRouter(tags=["mail"])
 
 
 class Mail(BaseModel):
-    """One mail as it was kept; the sender and recipients are the envelope's. `at` is in seconds since 1970."""
+    """A stored email. The sender and recipients come from the envelope, and `at` is a Unix timestamp."""
 
     number: int
     at: float
@@ -28,7 +28,7 @@ class Mail(BaseModel):
 @routes.get("/mails")
 @routes.get("/admin/mails", include_in_schema=False)
 async def list_mails(storage: Stored, message_id: str | None = None) -> list[Mail]:
-    """Every mail, or those with this Message-ID, oldest first."""
+    """List email, oldest first, optionally filtered by Message-ID."""
     rows = await storage.rows(
         "select number, extract(epoch from at)::float as at, sender, recipients, content from mail order by number"
     )
@@ -36,7 +36,7 @@ async def list_mails(storage: Stored, message_id: str | None = None) -> list[Mai
     return [mail for mail in mails if message_id in (None, mail.message_id)]
 
 
-@functools.lru_cache(maxsize=10_000)  # who waits for a mail asks for all of them again and again
+@functools.lru_cache(maxsize=10_000)  # clients poll the whole list
 def _mail(number: int, at: float, sender: str, recipients: tuple[str, ...], content: bytes) -> Mail:
     message = email.message_from_bytes(content, policy=email.policy.default)
     body = message.get_body(("plain", "html"))

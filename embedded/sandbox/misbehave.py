@@ -1,4 +1,4 @@
-"""The gate in front of a provider's HTTP interface, at which each call meets the fault that was planned for it."""
+"""ASGI middleware that injects faults into a provider's calls."""
 
 import asyncio
 import json
@@ -14,47 +14,47 @@ from embedded.sandbox.faults import BALLAST, HEADER, Fault, Meeting, told
 from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import seen_as_of
 
-MOST = 1_000_000  # bytes of a request's body
+MOST = 1_000_000  # maximum request body size in bytes
 
 Named = Callable[[str, str], str | None]
-"""The operation that a method and a path stand for; None for what never misbehaves."""
+"""Maps a method and path to an operation name, or to None if exempt from faults."""
 
 
 @dataclass
 class Answer:
-    """A whole response."""
+    """A buffered HTTP response."""
 
     status: int = 0
     headers: list[tuple[bytes, bytes]] = field(default_factory=list[tuple[bytes, bytes]])
     body: bytes = b""
 
     async def collect(self, message: Message) -> None:
-        """Takes the response in as an application sends it."""
+        """Buffer an ASGI response message."""
         if message["type"] == "http.response.start":
             self.status, self.headers = message["status"], list(message.get("headers", []))
         else:
             self.body += message.get("body", b"")
 
     async def give(self, send: Send) -> None:
-        """Sends it; its length is told anew."""
-        kept = [(name, value) for name, value in self.headers if name.lower() != b"content-length"]
+        """Send the response with a recomputed Content-Length."""
+        headers = [(name, value) for name, value in self.headers if name.lower() != b"content-length"]
         length = (b"content-length", str(len(self.body)).encode())
-        await send({"type": "http.response.start", "status": self.status, "headers": [*kept, length]})
+        await send({"type": "http.response.start", "status": self.status, "headers": [*headers, length]})
         await send({"type": "http.response.body", "body": self.body})
 
 
 def problem(status: int, code: str, message: str, **headers: str) -> Answer:
-    """An error as every endpoint of the sandbox gives it."""
+    """Build an error response in the fake providers' format."""
     body = json.dumps({"detail": {"code": code, "message": message}}).encode()
-    told = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-    return Answer(status, [(b"content-type", b"application/json"), *told], body)
+    extra_headers = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
+    return Answer(status, [(b"content-type", b"application/json"), *extra_headers], body)
 
 
 Problem = Callable[[Fault, float], Answer]
 
 
 def sandbox_problem(fault: Fault, seconds: float) -> Answer:
-    """How the sandbox's own providers word the errors that they are told to give."""
+    """Build the fake providers' error response for a fault."""
     match fault:
         case Fault.REFUSE:
             return problem(403, "refused", "The provider refuses this call. Nothing was done.")
@@ -69,26 +69,26 @@ def sandbox_problem(fault: Fault, seconds: float) -> Answer:
 
 
 class Keys(Protocol):
-    """What a provider does with idempotency keys when it fails."""
+    """A provider's idempotency key store, as modified by faults."""
 
     async def keep(self, method: str, target: str, body: bytes, key: str, answer: Answer) -> None:
-        """Give this answer to the same request with the same key from now on."""
+        """Store the response for this request and key."""
         ...
 
     async def forget(self, key: str) -> None:
-        """Take the next request with this key for a new one."""
+        """Expire the key."""
         ...
 
 
 class Misbehaving:
-    """An ASGI application in front of another one, which it lets act, fail, hang or come too late.
+    """ASGI middleware that makes calls fail, hang or take effect late.
 
     Args:
-        inner: That one.
-        plans: What is to go wrong.
-        named: The names of its operations.
-        problem: How it words its errors.
-        keys: What its keys are to it when it fails; None keeps the true answer, for good.
+        inner: The wrapped application.
+        plans: The fault plans.
+        named: Maps requests to operation names.
+        problem: Builds the provider's error responses.
+        keys: The key store that faults modify. If None, keys permanently keep the actual response.
     """
 
     def __init__(
@@ -106,75 +106,74 @@ class Misbehaving:
         self._keys = keys
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serves one call; a call without a fault is passed on as it came."""
+        """Handle a call, passing it through unchanged if no fault applies."""
         operation = self._named(scope["method"], scope["path"]) if scope["type"] == "http" else None
         if operation is None:
             await self._inner(scope, receive, send)
             return
         body = await read(receive)
         if body is None:
-            return  # the client went before its request was whole
+            return  # the client disconnected mid-request
         if len(body) > MOST:
             await problem(413, "too_large", f"A body has at most {MOST} bytes. Nothing was done.").give(send)
             return
         call = _Call(self._inner, scope, receive, send, body)
         try:
-            told = call.told()
+            header_fault = call.told()
         except ValueError as error:
             await problem(400, "unknown_fault", f"The header Sandbox-Fault: {error}. Nothing was done.").give(
                 send
             )
             return
         line = f"{scope['method']} {scope['path']}"
-        number, met = await self._plans.arrive(operation, call.key(), line, body, told)
+        number, injected = await self._plans.arrive(operation, call.key(), line, body, header_fault)
         try:
-            await self._act(call, met)
-        finally:  # before the answer, so that whoever has that finds the call in the log as it was
+            await self._act(call, injected)
+        finally:  # log first, so that the entry is complete when the client gets the response
             acted = not call.reads and 0 < call.true.status < 400
             await self._plans.leave(number, call.true.status or None, acted=acted)
-        if met is None:
+        if injected is None:
             await call.true.give(call.send)
         else:
-            await self._answer(call, met)
+            await self._answer(call, injected)
 
-    async def _act(self, call: "_Call", met: Meeting | None) -> None:
-        """Do all that comes before the answer; after it the call can do nothing more."""
-        if met is None:
+    async def _act(self, call: "_Call", injected: Meeting | None) -> None:
+        """Do everything that precedes the response. The call has no further effect afterwards."""
+        if injected is None:
             await call.act()
             return
-        if met.fault.acts or met.fault is Fault.STALE:
-            if met.fault is Fault.LATE:
+        if injected.fault.acts or injected.fault is Fault.STALE:
+            if injected.fault is Fault.LATE:
                 await call.gone()
-                await asyncio.sleep(met.seconds)
-            async with seen_as_of(met.seconds if met.fault is Fault.STALE and call.reads else 0):
+                await asyncio.sleep(injected.seconds)
+            async with seen_as_of(injected.seconds if injected.fault is Fault.STALE and call.reads else 0):
                 await call.act()
-        if met.fault in (Fault.HANG, Fault.HANG_AFTER):
+        if injected.fault in (Fault.HANG, Fault.HANG_AFTER):
             await call.gone()
-        if met.fault is Fault.SLOW:
-            await asyncio.sleep(met.seconds)
-        await self._lose(call, met)
+        if injected.fault is Fault.SLOW:
+            await asyncio.sleep(injected.seconds)
+        await self._lose(call, injected)
 
-    async def _lose(self, call: "_Call", met: Meeting) -> None:
-        """What the failure makes of the call's key."""
+    async def _lose(self, call: "_Call", injected: Meeting) -> None:
         key = call.key()
         if self._keys is None or key is None or call.reads:
             return
-        if met.fault is Fault.FORGET:
+        if injected.fault is Fault.FORGET:
             await self._keys.forget(key)
-        if met.fault in (Fault.ERROR_BEFORE, Fault.ERROR_AFTER):
-            problem = self._problem(met.fault, met.seconds)
+        if injected.fault in (Fault.ERROR_BEFORE, Fault.ERROR_AFTER):
+            problem = self._problem(injected.fault, injected.seconds)
             await self._keys.keep(call.scope["method"], call.scope["path"], call.body, key, problem)
 
-    async def _answer(self, call: "_Call", met: Meeting) -> None:
-        match met.fault:
+    async def _answer(self, call: "_Call", injected: Meeting) -> None:
+        match injected.fault:
             case Fault.STALE | Fault.SLOW:
                 await call.true.give(call.send)
             case Fault.REFUSE | Fault.UNAVAILABLE | Fault.THROTTLED | Fault.ERROR_BEFORE | Fault.ERROR_AFTER:
-                await self._problem(met.fault, met.seconds).give(call.send)
+                await self._problem(injected.fault, injected.seconds).give(call.send)
             case Fault.DROP_BEFORE | Fault.DROP_AFTER | Fault.FORGET | Fault.LATE:
                 wire.cut(call.scope)
             case Fault.HANG | Fault.HANG_AFTER:
-                pass  # nobody is there any more
+                pass  # the client has disconnected
             case Fault.GARBAGE:
                 await Answer(200, [(b"content-type", b"application/json")], b'{"status": "bo').give(call.send)
             case Fault.NO_HTTP:
@@ -185,7 +184,7 @@ class Misbehaving:
 
 @dataclass
 class _Call:
-    """One request, whole, and what the provider truly answered to it."""
+    """A buffered request and the provider's actual response."""
 
     inner: ASGIApp
     scope: Scope
@@ -196,45 +195,45 @@ class _Call:
 
     @property
     def reads(self) -> bool:
-        """Whether it can change nothing; AWS's query interface names its reads in the body."""
+        """Whether the call is read-only. AWS's query API puts the action in the body."""
         return self.scope["method"] in ("GET", "HEAD") or self.body.startswith(b"Action=Describe")
 
     def header(self, name: str) -> str | None:
-        """The value of a header; None if it is not there."""
+        """Return a header's value, or None if it is missing."""
         values = [value for key, value in self.scope["headers"] if key == name.encode()]
         return values[0].decode("latin-1") if values else None
 
     def key(self) -> str | None:
-        """The idempotency key, told by the header or, in a lookup, by the path."""
+        """Return the idempotency key from a lookup's path, or else from the header."""
         _, by_key, key = self.scope["path"].partition("/by-key/")
         return key if by_key else self.header("idempotency-key")
 
     def told(self) -> Meeting | None:
-        """The fault that this call itself asks for; raises ValueError for one that does not exist."""
+        """Return the fault requested by the header. Raise ValueError if it is invalid."""
         value = self.header(HEADER)
         return None if value is None else told(value)
 
     async def act(self) -> None:
-        """Lets the provider deal with the request; its answer is kept, and not yet sent."""
+        """Run the provider and buffer its response."""
         sent = False
 
-        async def again() -> Message:
+        async def replay_body() -> Message:
             nonlocal sent
             if sent:
                 return await asyncio.Future[Message]()
             sent = True
             return {"type": "http.request", "body": self.body, "more_body": False}
 
-        await self.inner(self.scope, again, self.true.collect)
+        await self.inner(self.scope, replay_body, self.true.collect)
 
     async def gone(self) -> None:
-        """Returns when the client has closed the connection."""
+        """Wait until the client disconnects."""
         while (await self.receive())["type"] != "http.disconnect":
             pass
 
 
 async def read(receive: Callable[[], Awaitable[Message]]) -> bytes | None:
-    """The whole body of a request; None if the client went. What is beyond MOST is not kept."""
+    """Return the request body, or None if the client disconnected. Buffering stops above `MOST` bytes."""
     body, more = b"", True
     while more:
         message = await receive()
@@ -247,7 +246,7 @@ async def read(receive: Callable[[], Awaitable[Message]]) -> bytes | None:
 
 
 def huge(answer: Answer) -> Answer:
-    """The same answer with 3 MB more: another field where it is a JSON object, else trailing text."""
+    """Pad a response with 3 MB, as an extra JSON field or as trailing text."""
     try:
         value: Any = json.loads(answer.body)
     except ValueError:
@@ -256,5 +255,5 @@ def huge(answer: Answer) -> Answer:
         body = json.dumps({**value, "ballast": BALLAST}).encode()
     else:
         body = answer.body + BALLAST.encode()
-    # 204 is the status of an answer without a body.
+    # A 204 response cannot have a body.
     return Answer(200 if answer.status == 204 else answer.status, answer.headers, body)

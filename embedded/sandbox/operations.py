@@ -1,4 +1,4 @@
-"""The names of what can be called, by which faults are planned and calls are logged."""
+"""Operation names used in fault plans and the call log."""
 
 import re
 
@@ -49,26 +49,30 @@ STRIPE = {
     "stripe.get_credit_note": ("GET", r"/v1/credit_notes/[^/]+"),
 }
 OTHERS = {"aws.get", "aws.put", "aws.delete", "aws.ask", "engine.create", "engine.remove"}
-"""Known only where a test puts the gate in front of AWS or of a Docker engine too."""
+"""Used only by tests that put the fault middleware in front of AWS or Docker."""
 
 MAIL = {"mail.ehlo", "mail.from", "mail.rcpt", "mail.data", "mail.end"}
-"""EHLO; MAIL FROM; RCPT TO; DATA; and the final dot, before or after which the mail was kept."""
+"""EHLO, MAIL FROM, RCPT TO, DATA and the terminating dot, at which the message is stored."""
 
 OPERATIONS = _HTTP.keys() | STRIPE.keys() | MAIL | OTHERS | {"stripe.other"}
 SYSTEMS = frozenset(name.partition(".")[0] for name in OPERATIONS)
 
 
 def sandbox_operation(method: str, path: str) -> str | None:
-    """The operation of the sandbox's own providers that this request stands for."""
+    """Return the operation name of a request to the fake providers."""
     return _named(_HTTP, method, path)
 
 
 def stripe_operation(method: str, path: str) -> str | None:
-    """The operation of the Stripe stand-in that this request stands for."""
+    """Return the operation name of a Stripe request."""
     return _named(STRIPE, method, path) or ("stripe.other" if path.startswith("/v1/") else None)
 
 
 def _named(operations: dict[str, tuple[str, str]], method: str, path: str) -> str | None:
     verb = "GET" if method == "HEAD" else method
-    found = (name for name, (its, form) in operations.items() if its == verb and re.fullmatch(form, path))
-    return next(found, None)
+    matches = (
+        name
+        for name, (route_method, pattern) in operations.items()
+        if route_method == verb and re.fullmatch(pattern, path)
+    )
+    return next(matches, None)

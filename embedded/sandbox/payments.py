@@ -1,4 +1,4 @@
-"""A bank: one transfer for each key, found again by its key, and never called back."""
+"""A fake bank with idempotent, irreversible transfers and a lookup by key."""
 
 import secrets
 
@@ -33,10 +33,10 @@ class Transfer(NewTransfer):
 
 @routes.post("/transfers", status_code=201, responses=said(402, 422))
 async def make_transfer(new: NewTransfer, key: Key, storage: Stored) -> Transfer:
-    """Makes it, once for each key; 402 if the source is known by `PUT /admin/stock/payments/...` to have too little."""
+    """Transfer once per key. Responds with 402 if a balance set by `PUT /admin/stock/payments/...` is too low."""
     async with storage.transaction() as connection:
-        if before := await answered(connection, SYSTEM, key, digest_of(new)):
-            return Transfer.model_validate(before)
+        if previous := await answered(connection, SYSTEM, key, digest_of(new)):
+            return Transfer.model_validate(previous)
         await _take(connection, new)
         transfer = Transfer(id=f"tr_{secrets.token_hex(8)}", **new.model_dump())
         await put(connection, SYSTEM, transfer.id, transfer.model_dump(mode="json"), key)
@@ -46,34 +46,34 @@ async def make_transfer(new: NewTransfer, key: Key, storage: Stored) -> Transfer
 
 @routes.get("/transfers")
 async def list_transfers(storage: Stored) -> list[Transfer]:
-    """Every transfer by id."""
+    """List all transfers, sorted by ID."""
     return [Transfer.model_validate(state) for state in await find_all(storage, SYSTEM)]
 
 
 @routes.get("/transfers/by-key/{key}", responses=said(404))
 async def find_transfer(key: str, storage: Stored) -> Transfer:
-    """The transfer that was made with this key."""
-    found = await find(storage, SYSTEM, key=key)
-    if found is None:
+    """Return the transfer for this key."""
+    row = await find(storage, SYSTEM, key=key)
+    if row is None:
         raise refused(404, "unknown_transfer", f"No transfer was made with the key {key}.")
-    return Transfer.model_validate(found["state"])
+    return Transfer.model_validate(row["state"])
 
 
 class Funds(BaseModel):
-    """Whether an account has an amount; the amount that it has is nobody's business."""
+    """The result of a funds check, which does not reveal the balance."""
 
     available: bool
 
 
 @routes.get("/accounts/{account}/funds")
 async def confirm_funds(account: str, amount: int, storage: Stored) -> Funds:
-    """Whether the account has this amount now, in the currency's smallest unit."""
-    found = await storage.rows("select left_over from stock where (system, name) = (%s, %s)", SYSTEM, account)
-    return Funds(available=all(row["left_over"] >= amount for row in found))
+    """Check that the account covers `amount`, in the currency's smallest unit."""
+    rows = await storage.rows("select left_over from stock where (system, name) = (%s, %s)", SYSTEM, account)
+    return Funds(available=all(row["left_over"] >= amount for row in rows))
 
 
 async def _take(connection: Connection, new: NewTransfer) -> None:
-    """Takes the amount from the account's balance, where one is known."""
+    """Debit the source account if it has a balance set."""
     cursor = await connection.execute(
         "select left_over from stock where (system, name) = (%s, %s) for update", (SYSTEM, new.source)
     )
@@ -81,7 +81,9 @@ async def _take(connection: Connection, new: NewTransfer) -> None:
     if row is None:
         return
     if row["left_over"] < new.amount:
-        raise refused(402, "insufficient_funds", f"{new.source} has too little. Nothing was transferred.")
+        raise refused(
+            402, "insufficient_funds", f"{new.source} has insufficient funds. Nothing was transferred."
+        )
     await connection.execute(
         "update stock set left_over = left_over - %s where (system, name) = (%s, %s)",
         (new.amount, SYSTEM, new.source),

@@ -1,4 +1,4 @@
-"""The plans of faults and the log of calls, kept beside what the calls do, so that every stand-in shares them."""
+"""Fault plans and the call log, stored in PostgreSQL and shared by the fake services."""
 
 import random
 from typing import LiteralString
@@ -8,7 +8,7 @@ from psycopg.types.json import Jsonb
 from embedded.sandbox.faults import Fault, KeptPlan, Meeting, Plan, Row, Seen
 from embedded.sandbox.storage import Storage
 
-# The log need not be on the disk before a call goes on, so its commits are not waited for; what a call does is.
+# The call log commits asynchronously. Only the effects of a call must be durable.
 _ARRIVED: LiteralString = """
     insert into call (operation, key, call, fault) select %s, %s, %s, %s
     from (select set_config('synchronous_commit', 'off', true)) as quick
@@ -23,24 +23,24 @@ _CALLS: LiteralString = """
 
 
 class Plans:
-    """What is to go wrong, and what came; safe to be used by several processes at once."""
+    """The store for fault plans and the call log. Safe to use from several processes."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
     async def add(self, plan: Plan) -> KeptPlan:
-        """Holds for every call that arrives after this has returned."""
+        """Add a plan that applies to subsequent calls."""
         (row,) = await self._storage.rows(
             "insert into fault (plan) values (%s) returning *", Jsonb(plan.model_dump(mode="json"))
         )
         return _kept(row)
 
     async def all(self) -> list[KeptPlan]:
-        """Every plan, spent ones too, oldest first."""
+        """Return all plans, oldest first, including exhausted ones."""
         return [_kept(row) for row in await self._storage.rows("select * from fault order by number")]
 
     async def remove(self, number: int | None = None) -> None:
-        """Forgets one plan, or all of them; calls that have met one already are not changed."""
+        """Delete one plan, or all. Calls in progress keep their fault."""
         if number is None:
             await self._storage.rows("delete from fault")
         else:
@@ -49,31 +49,33 @@ class Plans:
     async def arrive(
         self, operation: str, key: str | None, call: str, body: bytes, told: Meeting | None = None
     ) -> tuple[int, Meeting | None]:
-        """A call is logged and meets its fault, `told` before any plan; `leave` must follow with its number."""
+        """Log a call and return its number and fault. `told` overrides the plans. Call `leave` afterwards."""
         fault = told.fault if told else None
         (row,) = await self._storage.rows(_ARRIVED, operation, key, call, fault)
         if told or not row["planned"]:
             return row["number"], told
-        met = await self._take(operation, key, call.encode() + b"\n" + body)
-        if met:
-            await self._storage.rows("update call set fault = %s where number = %s", met.fault, row["number"])
-        return row["number"], met
+        injected = await self._take(operation, key, call.encode() + b"\n" + body)
+        if injected:
+            await self._storage.rows(
+                "update call set fault = %s where number = %s", injected.fault, row["number"]
+            )
+        return row["number"], injected
 
     async def leave(self, number: int, status: int | None, *, acted: bool) -> None:
-        """A call that arrived can change nothing any more."""
+        """Record that a call has finished and can have no further effect."""
         await self._storage.rows(_LEFT, status, acted, number)
 
     async def calls(self, operation: str | None = None, key: str | None = None) -> list[Seen]:
-        """The calls since the last `forget`, in order of arrival."""
+        """Return the logged calls in order of arrival."""
         rows = await self._storage.rows(_CALLS, operation, operation, f"{operation}.%", key, key)
         return [Seen.model_validate(row) for row in rows]
 
     async def forget(self) -> None:
-        """Empties the log."""
+        """Delete finished calls from the log."""
         await self._storage.rows("delete from call where not under_way")
 
     async def _take(self, operation: str, key: str | None, text: bytes) -> Meeting | None:
-        """The oldest matching plan's fault; a plan gives out no more faults than it has."""
+        """Return the fault of the oldest matching plan and count it against the plan's limit."""
         async with self._storage.transaction() as connection:
             await connection.execute("select pg_advisory_xact_lock(7264311)")
             cursor = await connection.execute("select * from fault where not spent order by number")
@@ -93,22 +95,22 @@ class Plans:
 
 
 def matches(plan: Plan, operation: str, key: str | None, text: bytes) -> bool:
-    """Whether this plan is for such a call; the text is its first line and its body."""
-    named = plan.operation in ("*", operation, operation.partition(".")[0])
-    keyed = plan.key is None or plan.key == key
-    return named and keyed and (plan.contains is None or plan.contains.encode() in text)
+    """Return True if the plan matches the call. `text` is the request line and body."""
+    operation_matches = plan.operation in ("*", operation, operation.partition(".")[0])
+    key_matches = plan.key is None or plan.key == key
+    return operation_matches and key_matches and (plan.contains is None or plan.contains.encode() in text)
 
 
 def _hits(plan: Plan, matched: int) -> bool:
-    drawn = random.Random(f"{plan.seed} {plan.operation} {matched}").random()  # noqa: S311 - repeatable by intent
-    return matched >= plan.skip and drawn < plan.chance
+    sample = random.Random(f"{plan.seed} {plan.operation} {matched}").random()  # noqa: S311 - repeatable by intent
+    return matched >= plan.skip and sample < plan.chance
 
 
 def _fault(plan: Plan, matched: int) -> Fault:
     if not plan.among:
         return plan.fault
-    drawn = random.Random(f"{plan.seed} {plan.operation} {matched} fault")  # noqa: S311 - as above
-    return drawn.choice(plan.among)
+    rng = random.Random(f"{plan.seed} {plan.operation} {matched} fault")  # noqa: S311 - as above
+    return rng.choice(plan.among)
 
 
 def _kept(row: Row) -> KeptPlan:

@@ -1,4 +1,4 @@
-"""A provider of text messages: one for each key, and what was sent can't be called back."""
+"""A fake SMS provider. Sending is idempotent and irreversible."""
 
 import secrets
 
@@ -29,10 +29,10 @@ class Sms(NewSms):
 
 @routes.post("/messages", status_code=201, responses=said(422))
 async def send_sms(new: NewSms, key: Key, storage: Stored) -> Sms:
-    """Sends it, once for each key."""
+    """Send the message once per key."""
     async with storage.transaction() as connection:
-        if before := await answered(connection, SYSTEM, key, digest_of(new)):
-            return Sms.model_validate(before)
+        if previous := await answered(connection, SYSTEM, key, digest_of(new)):
+            return Sms.model_validate(previous)
         sms = Sms(id=f"sms_{secrets.token_hex(8)}", **new.model_dump())
         await put(connection, SYSTEM, sms.id, sms.model_dump(mode="json"), key)
         await keep_answer(connection, SYSTEM, key, sms.model_dump(mode="json"))
@@ -41,5 +41,5 @@ async def send_sms(new: NewSms, key: Key, storage: Stored) -> Sms:
 
 @routes.get("/messages")
 async def list_sms(storage: Stored) -> list[Sms]:
-    """Every text message by id."""
+    """List all text messages, sorted by ID."""
     return [Sms.model_validate(state) for state in await find_all(storage, SYSTEM)]

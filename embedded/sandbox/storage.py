@@ -1,4 +1,4 @@
-"""The sandbox's PostgreSQL: its tables, its connections, and things whose every version is kept."""
+"""PostgreSQL storage for the fake providers. Records are versioned to support stale reads."""
 
 import asyncio
 import json
@@ -44,13 +44,13 @@ SCHEMA: LiteralString = """
         target text not null, headers jsonb not null, body bytea not null);
     create table if not exists stripe_dump (number bigint not null, content bytea not null);
 """
-PATIENCE = 60.0  # seconds that a start waits for the database, which is started at the same time
+PATIENCE = 60.0  # seconds to wait for the database, which starts concurrently
 
 _seconds_ago: ContextVar[float] = ContextVar("_seconds_ago", default=0.0)
 
 
 class Storage:
-    """Connections to one database; used as an async context manager, which installs the tables."""
+    """A connection pool. Entering it as an async context manager creates the tables."""
 
     def __init__(self, dsn: str, *, most: int = 12) -> None:
         self._dsn = dsn
@@ -73,32 +73,32 @@ class Storage:
 
     @asynccontextmanager
     async def transaction(self) -> AsyncGenerator[Connection]:
-        """One connection in a transaction; an exception rolls everything back."""
+        """Yield a connection in a transaction that rolls back on an exception."""
         async with self._pool.connection() as connection, connection.transaction():
             yield connection
 
     async def rows(self, query: LiteralString, *values: object) -> list[DictRow]:
-        """The rows of one statement, which is a transaction of its own."""
+        """Run a statement in its own transaction and return its rows."""
         async with self._pool.connection() as connection:
             cursor = await connection.execute(query, values)
             return await cursor.fetchall() if cursor.description else []
 
     async def _install(self) -> None:
-        limit = asyncio.get_running_loop().time() + PATIENCE
+        deadline = asyncio.get_running_loop().time() + PATIENCE
         while True:
             try:
                 async with await psycopg.AsyncConnection.connect(self._dsn) as connection:
                     await connection.execute(SCHEMA)
                     return
             except psycopg.OperationalError:
-                if asyncio.get_running_loop().time() > limit:
+                if asyncio.get_running_loop().time() > deadline:
                     raise
                 await asyncio.sleep(0.05)
 
 
 @asynccontextmanager
 async def seen_as_of(seconds_ago: float) -> AsyncGenerator[None]:
-    """Inside the block `find` and `find_all` see what was true so many seconds ago."""
+    """Make `find` and `find_all` return the state of `seconds_ago` inside the block."""
     token = _seconds_ago.set(seconds_ago)
     try:
         yield
@@ -107,48 +107,48 @@ async def seen_as_of(seconds_ago: float) -> AsyncGenerator[None]:
 
 
 def is_stale() -> bool:
-    """Whether the present call is to see an older state."""
+    """Return True if the current call must read stale state."""
     return _seconds_ago.get() > 0
 
 
 async def find(
     storage: Storage, system: str, *, name: str | None = None, key: str | None = None
 ) -> DictRow | None:
-    """The thing with this id or key as `version` and `state`; None if there is (or was) none."""
+    """Return the `version` and `state` of the record with this ID or key, or None."""
     column = "id" if key is None else "key"
     value = name if key is None else key
     if ago := _seconds_ago.get():
-        found = await storage.rows(
+        rows = await storage.rows(
             "select version, state from past where system = %s and case %s when 'id' then id else key end = %s "
             "and at <= clock_timestamp() - make_interval(secs => %s) order by version desc limit 1",
             *(system, column, value, ago),
         )
     elif key is None:
-        found = await storage.rows(
+        rows = await storage.rows(
             "select version, state from thing where (system, id) = (%s, %s)", system, name
         )
     else:
-        found = await storage.rows(
+        rows = await storage.rows(
             "select version, state from thing where (system, key) = (%s, %s)", system, key
         )
-    return found[0] if found else None
+    return rows[0] if rows else None
 
 
 async def find_all(storage: Storage, system: str) -> list[dict[str, Any]]:
-    """Every thing of a system by id, cancelled ones too."""
+    """Return a system's records sorted by ID, including cancelled ones."""
     if ago := _seconds_ago.get():
-        found = await storage.rows(
+        rows = await storage.rows(
             "select distinct on (id) state from past where system = %s "
             "and at <= clock_timestamp() - make_interval(secs => %s) order by id, version desc",
             *(system, ago),
         )
     else:
-        found = await storage.rows("select state from thing where system = %s order by id", system)
-    return [row["state"] for row in found]
+        rows = await storage.rows("select state from thing where system = %s order by id", system)
+    return [row["state"] for row in rows]
 
 
 async def locked(connection: Connection, system: str, thing: str) -> DictRow | None:
-    """The thing as it is now, locked until the transaction ends; None if there is none."""
+    """Lock the record for this transaction and return it, or None if it does not exist."""
     cursor = await connection.execute(
         "select id, version, key, state from thing where (system, id) = (%s, %s) for update", (system, thing)
     )
@@ -158,7 +158,7 @@ async def locked(connection: Connection, system: str, thing: str) -> DictRow | N
 async def put(
     connection: Connection, system: str, thing: str, state: dict[str, Any], key: str | None = None
 ) -> int:
-    """Writes a new version of the thing and returns its number; the first one is 1."""
+    """Write a new version of the record and return its number, starting at 1."""
     cursor = await connection.execute(
         "with now as (insert into thing values (%s, %s, 1, %s, %s) on conflict (system, id) "
         "do update set version = thing.version + 1, state = excluded.state returning *) "
@@ -172,5 +172,5 @@ async def put(
 
 
 def canonical(value: object) -> bytes:
-    """One spelling for equal JSON values."""
+    """Serialize a value as canonical JSON."""
     return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()

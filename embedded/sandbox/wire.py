@@ -1,4 +1,4 @@
-"""HTTP servers that can cut a connection, or answer bytes that are no HTTP."""
+"""HTTP servers that can drop a connection or send invalid HTTP."""
 
 import asyncio
 import sys
@@ -13,14 +13,14 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 _Ends: TypeAlias = tuple[tuple[str, int], tuple[str, int]]
 _connections: dict[_Ends, asyncio.Transport] = {}
 NOT_HTTP = b"\x00\xff<<this is no answer>>\r\n\r\n"
-GRACE = 1  # seconds that a stop waits for calls that hang on purpose
-NOT_SERVED = 3  # the exit code that uvicorn itself ends with when an application does not start
+GRACE = 1  # seconds that shutdown waits for deliberately hanging calls
+NOT_SERVED = 3  # uvicorn's exit code for a startup failure
 
 
 class _Known(H11Protocol):
-    """Uvicorn's own protocol, whose connections can be found by their two ends."""
+    """A uvicorn protocol that registers each connection by its endpoints."""
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # as uvicorn has it
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # matches uvicorn
         self._ends = _ends(transport.get_extra_info("peername"), transport.get_extra_info("sockname"))
         _connections[self._ends] = transport
         super().connection_made(transport)
@@ -31,7 +31,7 @@ class _Known(H11Protocol):
 
 
 class _Server(uvicorn.Server):
-    """One of the servers of a process, which itself hears the signals and ends all of them."""
+    """A server that leaves signal handling to the process, which runs several servers."""
 
     @contextmanager
     def capture_signals(self) -> Generator[None]:
@@ -39,29 +39,29 @@ class _Server(uvicorn.Server):
 
 
 def cut(scope: Scope) -> None:
-    """Ends this call's connection without a byte more; does nothing if the client has gone."""
+    """Abort the call's connection if it is still open."""
     if transport := _connections.get(_ends(scope["client"], scope["server"])):
         transport.abort()
 
 
 def speak_no_http(scope: Scope) -> None:
-    """Sends this call's client what no HTTP client can read, and closes."""
+    """Send invalid HTTP and close the connection."""
     if transport := _connections.get(_ends(scope["client"], scope["server"])):
         transport.write(NOT_HTTP)
         transport.close()
 
 
 async def serve(applications: Mapping[int, ASGIApp], host: str, stopped: asyncio.Event) -> None:
-    """Serves each application on its port until `stopped` is set; exits the process if one can't be served."""
+    """Serve each application on its port until `stopped` is set. Exit the process if one fails to start."""
     servers = [_Server(_config(application, host, port)) for port, application in applications.items()]
-    running = [asyncio.create_task(one.serve()) for one in servers]
-    asked = asyncio.create_task(stopped.wait())
-    await asyncio.wait([asked, *running], return_when=asyncio.FIRST_COMPLETED)
-    for one in servers:
-        one.should_exit = True
+    running = [asyncio.create_task(server.serve()) for server in servers]
+    stop_requested = asyncio.create_task(stopped.wait())
+    await asyncio.wait([stop_requested, *running], return_when=asyncio.FIRST_COMPLETED)
+    for server in servers:
+        server.should_exit = True
     await asyncio.gather(*running)
-    if not asked.done():
-        asked.cancel()
+    if not stop_requested.done():
+        stop_requested.cancel()
         sys.exit(NOT_SERVED)
 
 

@@ -1,1 +1,1 @@
-"""A Stripe that needs no account: localstripe, and in front of it what it lacks."""
+"""A fake Stripe API: localstripe, extended with the features it lacks."""

@@ -1,29 +1,29 @@
-"""The time and the dice of localstripe, set for each request, so that a repetition gives the same ids and times."""
+"""A per-request clock and random seed, so that replay produces the same IDs and timestamps."""
 
 import random
 
 
 class Clock:
-    """Stands where localstripe has the module `time`."""
+    """Replaces the `time` module in localstripe."""
 
     def __init__(self) -> None:
         self.at = 0.0
 
     def time(self) -> float:
-        """Seconds since 1970 at the present request."""
+        """Return the Unix time of the current request."""
         return self.at
 
 
 CLOCK = Clock()
-DICE = random.Random()  # noqa: S311 - ids of a stand-in
+DICE = random.Random()  # noqa: S311 - only generates fake IDs
 
 
 def now() -> int:
-    """The present request's time in whole seconds since 1970."""
+    """Return the Unix time of the current request in whole seconds."""
     return int(CLOCK.at)
 
 
 def set_for(number: int, at: float) -> None:
-    """What the request of this number, come at this time, will see."""
+    """Set the clock and the random seed for a request."""
     CLOCK.at = at
     DICE.seed(number)

@@ -1,4 +1,4 @@
-"""Credit notes, which localstripe lacks, and refunds, of which it makes more than was paid."""
+"""Adds credit notes to localstripe and stops it from refunding more than was paid."""
 # ruff: noqa: SLF001 - localstripe is extended by its underscore names
 # pyright: basic, reportAttributeAccessIssue=false, reportArgumentType=false
 # localstripe has no types, and those that pyright guesses are wrong.
@@ -12,38 +12,38 @@ from embedded.stripe._invoices import Bill, bill, listed, no_more, notes, refuse
 
 
 def create_refund(
-    charge: str | None = None, payment_intent: str | None = None, amount: object = None, **told: Any
+    charge: str | None = None, payment_intent: str | None = None, amount: object = None, **params: Any
 ) -> Any:
-    """Gives a payment back, or a part of it, and never more than is left of it."""
+    """Refund all or part of a payment, up to the unrefunded amount."""
     paid = Charge._api_retrieve(charge) if charge else charge_of(str(payment_intent))
-    wanted = paid.amount - paid.amount_refunded if amount is None else whole(amount, "amount")
-    refuse_beyond(paid, wanted)
-    return Refund(charge=charge, payment_intent=payment_intent, amount=wanted, **told)
+    refund_amount = paid.amount - paid.amount_refunded if amount is None else whole(amount, "amount")
+    refuse_beyond(paid, refund_amount)
+    return Refund(charge=charge, payment_intent=payment_intent, amount=refund_amount, **params)
 
 
 def charge_of(payment_intent: str) -> Any:
-    """The charge of a payment."""
+    """Return the latest charge of a payment intent."""
     return PaymentIntent._api_retrieve(payment_intent).latest_charge
 
 
 def refuse_beyond(charge: Any, amount: int) -> None:
-    """Refuses to give more back than is left of a charge."""
-    left = charge.amount - charge.amount_refunded
-    if amount > left:
+    """Raise if `amount` exceeds the unrefunded amount of the charge."""
+    remaining = charge.amount - charge.amount_refunded
+    if amount > remaining:
         raise refuse(
-            f"Refund amount ({amount}) is greater than unrefunded amount on charge ({left})",
-            "charge_already_refunded" if not left else None,
+            f"Refund amount ({amount}) is greater than unrefunded amount on charge ({remaining})",
+            "charge_already_refunded" if not remaining else None,
             "amount",
         )
 
 
 class CreditNote(StripeObject):  # type: ignore[misc] # untyped
-    """Takes something off an open invoice, or gives something of a paid one back."""
+    """A credit against an open or paid invoice. The class name is stored in pickled dumps."""
 
     object = "credit_note"
     _id_prefix = "cn_"
 
-    def __init__(self, invoice: Bill, amount: int, shares: dict[str, int], told: dict[str, Any]) -> None:
+    def __init__(self, invoice: Bill, amount: int, shares: dict[str, int], params: dict[str, Any]) -> None:
         super().__init__()
         paid = invoice.status == "paid"
         self.invoice, self.customer, self.currency = invoice.id, invoice.customer, invoice.currency
@@ -54,56 +54,58 @@ class CreditNote(StripeObject):  # type: ignore[misc] # untyped
         self.voided_at: int | None = None
         self.out_of_band_amount = shares["out_of_band_amount"]
         self.refunds: list[dict[str, Any]] = []
-        self.reason, self.memo = told.get("reason"), told.get("memo")
-        self.metadata = told.get("metadata") or {}
+        self.reason, self.memo = params.get("reason"), params.get("memo")
+        self.metadata = params.get("metadata") or {}
         if shares["refund_amount"]:
             refund = create_refund(payment_intent=invoice.payment_intent, amount=shares["refund_amount"])
             self.refunds = [{"refund": refund.id, "amount_refunded": shares["refund_amount"]}]
 
 
-def create_credit_note(invoice: str = "", amount: object = None, **told: Any) -> CreditNote:
-    """Takes `amount` off an open invoice; of a paid one the shares say how it is given back."""
-    found = bill(invoice)
-    if found.status not in ("open", "paid"):
-        raise refuse(f"A credit note is for an open or paid invoice; this one is {found.status}.")
-    asked = {
-        name: whole(told.pop(name, 0), name)
+def create_credit_note(invoice: str = "", amount: object = None, **params: Any) -> CreditNote:
+    """Credit an invoice. For a paid invoice, the refund, credit and out-of-band amounts must sum to `amount`."""
+    target = bill(invoice)
+    if target.status not in ("open", "paid"):
+        raise refuse(f"A credit note is for an open or paid invoice; this one is {target.status}.")
+    shares = {
+        name: whole(params.pop(name, 0), name)
         for name in ("refund_amount", "credit_amount", "out_of_band_amount")
     }
-    known = {name: told.pop(name, None) for name in ("reason", "memo", "metadata")}
-    no_more(told)
-    total = sum(asked.values()) if amount is None else whole(amount, "amount")
+    known = {name: params.pop(name, None) for name in ("reason", "memo", "metadata")}
+    no_more(params)
+    total = sum(shares.values()) if amount is None else whole(amount, "amount")
     credited = sum(note.amount for note in notes(invoice) if not note.voided_at)
-    if not 0 < total <= found.total - credited:
+    if not 0 < total <= target.total - credited:
         raise refuse(
-            f"The sum of credit notes must be within 1 and {found.total - credited}.", param="amount"
+            f"The sum of credit notes must be within 1 and {target.total - credited}.", param="amount"
         )
-    if sum(asked.values()) != (total if found.status == "paid" else 0):
-        raise refuse("refund, credit and out_of_band amounts must add up to what is given back.")
-    if asked["refund_amount"] and not found.payment_intent:
+    if sum(shares.values()) != (total if target.status == "paid" else 0):
+        raise refuse("refund, credit and out_of_band amounts must add up to the amount returned.")
+    if shares["refund_amount"] and not target.payment_intent:
         raise refuse("This invoice has no payment that could be refunded.", param="refund_amount")
-    if asked["refund_amount"]:
-        refuse_beyond(charge_of(found.payment_intent), asked["refund_amount"])
-    if asked["credit_amount"]:
-        Customer._api_retrieve(found.customer).account_balance += asked["credit_amount"]
-    return CreditNote(found, total, asked, known)
+    if shares["refund_amount"]:
+        refuse_beyond(charge_of(target.payment_intent), shares["refund_amount"])
+    if shares["credit_amount"]:
+        Customer._api_retrieve(target.customer).account_balance += shares["credit_amount"]
+    return CreditNote(target, total, shares, known)
 
 
 def retrieve_credit_note(id: str, **rest: Any) -> Any:  # noqa: A002
-    """One credit note."""
+    """Return a credit note."""
     no_more(rest)
     return CreditNote._api_retrieve(id)
 
 
-def list_credit_notes(invoice: str | None = None, customer: str | None = None, **told: Any) -> Any:
-    """The credit notes of an invoice or customer, newest first."""
-    every = [one for key, one in store.items() if key.startswith("credit_note:")]
-    found = [one for one in every if invoice in (None, one.invoice) and customer in (None, one.customer)]
-    return listed("/v1/credit_notes", found, told)
+def list_credit_notes(invoice: str | None = None, customer: str | None = None, **params: Any) -> Any:
+    """List the credit notes of an invoice or customer, newest first."""
+    all_notes = [note for key, note in store.items() if key.startswith("credit_note:")]
+    matches = [
+        note for note in all_notes if invoice in (None, note.invoice) and customer in (None, note.customer)
+    ]
+    return listed("/v1/credit_notes", matches, params)
 
 
 def void_credit_note(id: str, **rest: Any) -> Any:  # noqa: A002
-    """A note on an invoice that is still open can be taken back."""
+    """Void a credit note that was issued before payment."""
     no_more(rest)
     note = CreditNote._api_retrieve(id)
     if note.type != "pre_payment" or note.voided_at:

@@ -1,4 +1,4 @@
-"""Invoices as Stripe has them: drafts that are filled, finalized, paid, voided or deleted."""
+"""Stripe's invoice lifecycle: draft, finalize, pay, void and delete."""
 # ruff: noqa: SLF001 - localstripe is extended by its underscore names
 # pyright: basic, reportAttributeAccessIssue=false, reportArgumentType=false
 # localstripe has no types, and those that pyright guesses are wrong.
@@ -22,7 +22,7 @@ DAY = 86_400
 
 
 class Bill(Invoice):  # type: ignore[misc] # untyped
-    """An invoice that begins as a draft, as Stripe's do."""
+    """An invoice that starts as a draft. The class name is stored in pickled dumps."""
 
     def __init__(self, *, customer: str, metadata: dict[str, str] | None, description: str | None) -> None:
         self._out_of_band = False
@@ -42,35 +42,35 @@ class Bill(Invoice):  # type: ignore[misc] # untyped
 
     @property
     def pre_payment_credit_notes_amount(self) -> int:
-        """What was taken off before it was paid."""
+        """The amount credited before payment."""
         return sum(
             note.amount for note in notes(self.id) if note.type == "pre_payment" and not note.voided_at
         )
 
     @property
     def post_payment_credit_notes_amount(self) -> int:
-        """What was given back after it had been paid."""
+        """The amount credited after payment."""
         return sum(note.amount for note in notes(self.id) if note.type == "post_payment")
 
     @property
     def amount_due(self) -> int:
-        """What is to be paid in all."""
+        """The total less credits issued before payment."""
         return int(self.total - self.pre_payment_credit_notes_amount)
 
     @property
     def amount_remaining(self) -> int:
-        """What is still to be paid."""
+        """The unpaid amount."""
         return self.amount_due - int(self.amount_paid)
 
 
 def refuse(message: str, code: str | None = None, param: str | None = None) -> UserError:
-    """A parameter or state error in Stripe's form."""
+    """Build a 400 error in Stripe's format."""
     contents = {name: value for name, value in (("code", code), ("param", param)) if value}
     return UserError(400, message, contents)
 
 
 def whole(value: object, param: str) -> int:
-    """A number that is not negative."""
+    """Parse a non-negative integer parameter."""
     try:
         number = int(str(value))
     except ValueError:
@@ -81,18 +81,18 @@ def whole(value: object, param: str) -> int:
 
 
 def no_more(rest: dict[str, Any]) -> None:
-    """Refuses parameters that are not known here, as Stripe refuses those that it does not know."""
+    """Reject unknown parameters, as Stripe does."""
     if rest:
         name = next(iter(rest))
         raise refuse(f"Received unknown parameter: {name}", "parameter_unknown", name)
 
 
 def bill(invoice: str) -> Bill:
-    """The invoice of this id; localstripe's own, of subscriptions, are refused."""
-    found = Invoice._api_retrieve(invoice)
-    if not isinstance(found, Bill):
-        raise refuse("This stand-in takes no invoices of subscriptions here.")
-    return found
+    """Return an invoice. Raise if it is one of localstripe's subscription invoices."""
+    stored = Invoice._api_retrieve(invoice)
+    if not isinstance(stored, Bill):
+        raise refuse("The fake Stripe API does not support subscription invoices.")
+    return stored
 
 
 def create_invoice(  # noqa: PLR0917 - Stripe's parameters
@@ -106,7 +106,7 @@ def create_invoice(  # noqa: PLR0917 - Stripe's parameters
     pending_invoice_items_behavior: str = "exclude",
     **rest: Any,
 ) -> Bill:
-    """A draft; pending items of the customer are put on it only if that is asked for."""
+    """Create a draft, including the customer's pending items only on request."""
     no_more(rest)
     if not customer:
         raise refuse("Missing required param: customer.", "parameter_missing", "customer")
@@ -115,128 +115,132 @@ def create_invoice(  # noqa: PLR0917 - Stripe's parameters
     days = None if days_until_due is None else whole(days_until_due, "days_until_due")
     if (days is None) == (collection_method == "send_invoice"):
         raise refuse("days_until_due goes with collection_method=send_invoice.", param="days_until_due")
-    pending = [one for one in items(customer) if one.invoice is None]
-    left_off = pending if pending_invoice_items_behavior == "exclude" else []
-    for one in left_off:
-        one.invoice = "in_another"
+    pending = [entry for entry in items(customer) if entry.invoice is None]
+    excluded = pending if pending_invoice_items_behavior == "exclude" else []
+    for entry in excluded:
+        entry.invoice = "in_another"
     try:
-        made = Bill(customer=customer, metadata=metadata, description=description)
+        created = Bill(customer=customer, metadata=metadata, description=description)
     finally:
-        for one in left_off:
-            one.invoice = None
-    made.collection_method = collection_method
-    made.auto_advance = str(auto_advance).lower() == "true"
-    made.due_date = None if days is None else now() + days * DAY
-    if currency and not made.lines._list:
-        made.currency = currency.lower()
-    return made
+        for entry in excluded:
+            entry.invoice = None
+    created.collection_method = collection_method
+    created.auto_advance = str(auto_advance).lower() == "true"
+    created.due_date = None if days is None else now() + days * DAY
+    if currency and not created.lines._list:
+        created.currency = currency.lower()
+    return created
 
 
 def invoices(customer: str | None) -> list[Any]:
-    """Every invoice of a customer, or of all, oldest first."""
-    every = [one for key, one in store.items() if key.startswith("invoice:")]
-    return [one for one in every if customer in (None, one.customer)]
+    """Return the invoices of one customer or of all, oldest first."""
+    all_invoices = [entry for key, entry in store.items() if key.startswith("invoice:")]
+    return [entry for entry in all_invoices if customer in (None, entry.customer)]
 
 
 def notes(invoice: str) -> list[Any]:
-    """The credit notes of an invoice, oldest first."""
-    return [one for key, one in store.items() if key.startswith("credit_note:") and one.invoice == invoice]
+    """Return an invoice's credit notes, oldest first."""
+    return [
+        entry for key, entry in store.items() if key.startswith("credit_note:") and entry.invoice == invoice
+    ]
 
 
 def items(customer: str) -> list[Any]:
-    """Every invoice item of a customer."""
-    return [one for key, one in store.items() if key.startswith("invoiceitem:") and one.customer == customer]
+    """Return a customer's invoice items."""
+    return [
+        entry for key, entry in store.items() if key.startswith("invoiceitem:") and entry.customer == customer
+    ]
 
 
-def create_item(invoice: str | None = None, **told: Any) -> Any:
-    """An item that waits for the customer's next invoice, or stands on a draft at once."""
+def create_item(invoice: str | None = None, **params: Any) -> Any:
+    """Add an item to a draft, or leave it pending for the customer's next invoice."""
     target = bill(invoice) if invoice else None
     if target and target.status != "draft":
         raise refuse(
             "The invoice is no longer a draft, so it can't be changed.", "invoice_not_editable", "invoice"
         )
-    if target and target.customer != told.get("customer"):
+    if target and target.customer != params.get("customer"):
         raise refuse("The invoice belongs to another customer.", param="invoice")
-    if target and target.lines._list and target.currency != told.get("currency"):
+    if target and target.lines._list and target.currency != params.get("currency"):
         raise refuse("The invoice is in another currency.", param="currency")
-    made = InvoiceItem(invoice=invoice, **told)
+    created = InvoiceItem(invoice=invoice, **params)
     if target:
-        target.lines._list.append(InvoiceLineItem(made))
-        target.currency = made.currency
-    return made
+        target.lines._list.append(InvoiceLineItem(created))
+        target.currency = created.currency
+    return created
 
 
 def finalize(id: str, auto_advance: object = None, **rest: Any) -> Bill:  # noqa: A002 - Stripe's name
-    """A draft becomes open, or paid where there is nothing to pay."""
+    """Finalize a draft. It becomes open, or paid if nothing is due."""
     no_more(rest)
-    found = bill(id)
-    if found.status != "draft":
+    invoice = bill(id)
+    if invoice.status != "draft":
         raise refuse("This invoice is already finalized, you can't re-finalize a non-draft invoice.")
-    found._finalize()
-    count = sum(1 for one in invoices(found.customer) if getattr(one, "number", None))
-    found.number = f"{found.customer[-8:].upper()}-{count + 1:04}"
+    invoice._finalize()
+    count = sum(1 for entry in invoices(invoice.customer) if getattr(entry, "number", None))
+    invoice.number = f"{invoice.customer[-8:].upper()}-{count + 1:04}"
     if auto_advance is not None:
-        found.auto_advance = str(auto_advance).lower() == "true"
-    return found
+        invoice.auto_advance = str(auto_advance).lower() == "true"
+    return invoice
 
 
 def pay(id: str, paid_out_of_band: object = "false", **rest: Any) -> Bill:  # noqa: A002
-    """Charges the customer's default method, or takes Stripe's word that it was paid elsewhere."""
+    """Charge the default payment method, or mark the invoice as paid out of band."""
     no_more(rest)
-    found = bill(id)
-    elsewhere = str(paid_out_of_band).lower() == "true"
-    method = Customer._api_retrieve(found.customer)._get_default_payment_method_or_source()
-    if not elsewhere and found.total > 0 and method is None:
+    invoice = bill(id)
+    out_of_band = str(paid_out_of_band).lower() == "true"
+    method = Customer._api_retrieve(invoice.customer)._get_default_payment_method_or_source()
+    if not out_of_band and invoice.total > 0 and method is None:
         raise refuse("This customer has no default payment method.")
-    if found.status == "draft":
+    if invoice.status == "draft":
         finalize(id)
-    if found.status != "open":
-        raise refuse(f"Invoice is already {found.status}.", "invoice_not_open")
-    if elsewhere:
-        found._out_of_band = True
-        found.status_transitions["paid_at"] = now()
+    if invoice.status != "open":
+        raise refuse(f"Invoice is already {invoice.status}.", "invoice_not_open")
+    if out_of_band:
+        invoice._out_of_band = True
+        invoice.status_transitions["paid_at"] = now()
     else:
-        found.attempted, found.attempt_count = True, found.attempt_count + 1
+        invoice.attempted, invoice.attempt_count = True, invoice.attempt_count + 1
         Invoice._api_pay_invoice(id)
-    return found
+    return invoice
 
 
 def void(id: str, **rest: Any) -> Bill:  # noqa: A002
-    """An open invoice is void for good; its number stays taken."""
+    """Void an open invoice permanently. Its number is not reused."""
     no_more(rest)
-    found = bill(id)
-    if found.status != "open":
-        raise refuse(f"You can only void open invoices; this one is {found.status}.", "invoice_not_open")
-    if found.payment_intent:
-        PaymentIntent._api_cancel(found.payment_intent)
-    found._voided = True
-    found.status_transitions["voided_at"] = now()
-    return found
+    invoice = bill(id)
+    if invoice.status != "open":
+        raise refuse(f"You can only void open invoices; this one is {invoice.status}.", "invoice_not_open")
+    if invoice.payment_intent:
+        PaymentIntent._api_cancel(invoice.payment_intent)
+    invoice._voided = True
+    invoice.status_transitions["voided_at"] = now()
+    return invoice
 
 
 def delete(id: str, **rest: Any) -> Any:  # noqa: A002
-    """A draft goes, with the items that stood on it; anything else stays."""
+    """Delete a draft and its items. Raise for any other status."""
     no_more(rest)
-    found = Invoice._api_retrieve(id)
-    if found.status != "draft":
+    invoice = Invoice._api_retrieve(id)
+    if invoice.status != "draft":
         raise refuse("You can only delete draft invoices.", "invoice_not_editable")
-    for one in items(found.customer):
-        if one.invoice == id:
-            del store[f"invoiceitem:{one.id}"]
+    for entry in items(invoice.customer):
+        if entry.invoice == id:
+            del store[f"invoiceitem:{entry.id}"]
     return Invoice._api_delete(id)
 
 
-def listed(url: str, found: list[Any], told: dict[str, Any]) -> Any:
-    """A page of a list, newest first."""
-    page = List(url, limit=told.pop("limit", None), starting_after=told.pop("starting_after", None))
-    no_more(told)
-    page._list = found[::-1]  # they are kept in the order of their creation
+def listed(url: str, entries: list[Any], params: dict[str, Any]) -> Any:
+    """Return a page of a list, newest first."""
+    page = List(url, limit=params.pop("limit", None), starting_after=params.pop("starting_after", None))
+    no_more(params)
+    page._list = entries[::-1]  # stored in creation order
     return page
 
 
-def list_invoices(customer: str | None = None, status: str | None = None, **told: Any) -> Any:
-    """The invoices of a customer, or all, newest first; each write before it is seen."""
+def list_invoices(customer: str | None = None, status: str | None = None, **params: Any) -> Any:
+    """List invoices, newest first, with read-after-write consistency."""
     if customer:
         Customer._api_retrieve(customer)
-    found = [one for one in invoices(customer) if status in (None, one.status)]
-    return listed("/v1/invoices", found, told)
+    matches = [entry for entry in invoices(customer) if status in (None, entry.status)]
+    return listed("/v1/invoices", matches, params)

@@ -1,7 +1,6 @@
-"""Runs localstripe inside this process, behind a socket that only this process has.
+"""Runs localstripe in this process, on a private Unix socket.
 
-localstripe itself listens on every interface and writes all it has to one file in /tmp at every change; neither
-happens here.
+This avoids its defaults of listening on all interfaces and dumping its state to /tmp after every write.
 """
 # localstripe has no types, so what comes from it is unknown to a type checker.
 # pyright: reportUnknownVariableType=false, reportUnknownArgumentType=false
@@ -25,7 +24,7 @@ from embedded.stripe._routes import with_ours
 
 @dataclass(frozen=True)
 class Change:
-    """One request that changes something, with the number and the time in seconds since 1970 that it came with."""
+    """A write request with its sequence number and Unix timestamp."""
 
     number: int
     at: float
@@ -36,7 +35,7 @@ class Change:
 
 
 class Localstripe:
-    """All that localstripe has in memory, and a way to ask it; one request at a time may change it."""
+    """Access to localstripe's API and in-memory store. Callers must serialize writes."""
 
     def __init__(self, client: httpx.AsyncClient) -> None:
         self._client = client
@@ -45,21 +44,21 @@ class Localstripe:
     async def ask(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> tuple[int, bytes]:
-        """The status and body of its answer."""
-        answer = await self._client.request(method, target, headers=headers, content=body)
-        return answer.status_code, answer.content
+        """Return the status and body of the response."""
+        response = await self._client.request(method, target, headers=headers, content=body)
+        return response.status_code, response.content
 
     async def change(self, change: "Change") -> tuple[int, bytes]:
-        """As `ask`, for what changes something: repeated, it gives the same ids and times."""
+        """Send a write request with deterministic IDs and timestamps."""
         _clock.set_for(change.number, change.at)
         return await self.ask(change.method, change.target, change.headers, change.body)
 
     def dump(self) -> bytes:
-        """All there is."""
+        """Return the pickled store."""
         return pickle.dumps(dict(self._store))
 
     def load(self, dumped: bytes | None) -> None:
-        """Has what was dumped and nothing else; None is nothing."""
+        """Replace the store with a dump, or clear it if None."""
         self._store.clear()
         if dumped:
             self._store.update(pickle.loads(dumped))  # noqa: S301 - we wrote it
@@ -67,7 +66,7 @@ class Localstripe:
 
 @asynccontextmanager
 async def localstripe() -> AsyncGenerator[Localstripe]:
-    """Inside the block it answers; it begins empty. There is one in a process."""
+    """Run an empty localstripe inside the block. Only one can run per process."""
     prepare()
     application: web.Application = import_module("localstripe.server").app
     runner = web.AppRunner(application, access_log=None)
@@ -86,9 +85,9 @@ async def localstripe() -> AsyncGenerator[Localstripe]:
 
 
 def prepare() -> None:
-    """Gives localstripe our routes, clock and dice, and takes its file away; must come before its server."""
-    theirs: list[tuple[str, str, Any]] = resources.extra_apis
-    theirs[:] = with_ours(theirs)
+    """Patch localstripe's routes, clock, randomness and persistence. Call before importing its server."""
+    routes: list[tuple[str, str, Any]] = resources.extra_apis
+    routes[:] = with_ours(routes)
     for name, value in {"time": _clock.CLOCK, "random": _clock.DICE, "schedule_webhook": nothing}.items():
         setattr(resources, name, value)
     store: Any = resources.Store
@@ -96,4 +95,4 @@ def prepare() -> None:
 
 
 def nothing(*_: object) -> None:
-    """Neither files nor webhooks are written here."""
+    """Replace localstripe's disk dumps and webhooks."""

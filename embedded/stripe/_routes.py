@@ -1,4 +1,4 @@
-"""Which of Stripe's routes are ours; to be put into localstripe's table before its server is imported."""
+"""Route overrides, which must be installed before localstripe's server is imported."""
 
 from collections.abc import Callable
 from typing import Any
@@ -28,7 +28,7 @@ OURS: list[tuple[str, str, Callable[..., Any]]] = [
 ]
 
 
-def with_ours(theirs: list[tuple[str, str, Any]]) -> list[tuple[str, str, Any]]:
-    """Ours, which are looked at first, and of theirs those that are not replaced."""
-    taken = {(method, url) for method, url, _ in OURS}
-    return [*OURS, *(one for one in theirs if one[:2] not in taken)]
+def with_ours(defaults: list[tuple[str, str, Any]]) -> list[tuple[str, str, Any]]:
+    """Return the overrides, followed by the default routes that they do not replace."""
+    overridden = {(method, url) for method, url, _ in OURS}
+    return [*OURS, *(route for route in defaults if route[:2] not in overridden)]

@@ -1,4 +1,4 @@
-"""Stripe's HTTP interface in front of localstripe: idempotency keys, and a journal that survives a restart."""
+"""A proxy that adds idempotency keys and a persistent journal to localstripe."""
 
 import asyncio
 import hashlib
@@ -26,14 +26,14 @@ from embedded.stripe._localstripe import Change, Localstripe, localstripe
 
 SYSTEM = "stripe"
 KEPT_HOURS = 24  # docs.stripe.com/api/idempotent_requests: keys can be removed after they are 24 hours old
-DUMP_EVERY = 500  # changes, after which a start has no more than these to repeat
-NEVER_EXECUTED = (400, 401, 404, 405)  # Stripe keeps no answer under the key for these
+DUMP_EVERY = 500  # writes between dumps, which bounds the replay at startup
+NEVER_EXECUTED = (400, 401, 404, 405)  # Stripe does not store these responses under the key
 PASSED_ON = ("authorization", "content-type")
 
 
 @dataclass(frozen=True)
 class Asked:
-    """One request that changes something."""
+    """A write request."""
 
     method: str
     target: str
@@ -42,13 +42,13 @@ class Asked:
     key: str | None
 
     def digest(self) -> str:
-        """Equal for equal requests, whatever the order of their parameters."""
+        """Return a hash of the request that ignores parameter order."""
         fields = sorted(parse_qsl(self.body.decode(errors="replace"), keep_blank_values=True))
         return hashlib.sha256(json.dumps([self.method, self.target, fields]).encode()).hexdigest()
 
 
 class Front:
-    """One Stripe account; changes come one at a time, and each is in the database before it is answered."""
+    """A Stripe account. Writes are serialized and committed before the response is sent."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -57,75 +57,75 @@ class Front:
 
     @asynccontextmanager
     async def open(self) -> AsyncGenerator[None]:
-        """Inside the block it has all that it had."""
+        """Run localstripe with its restored state inside the block."""
         async with localstripe() as self._stripe:
             await self._restore()
             yield
 
     async def serve(self, request: Request) -> Response:
-        """Answers one request as Stripe does."""
+        """Handle a Stripe API request."""
         headers = {name: value for name, value in request.headers.items() if name in PASSED_ON}
         target = request.url.path + (f"?{request.url.query}" if request.url.query else "")
         if request.method == "GET":
             return await self._read(target, headers)
         key = request.headers.get("idempotency-key") if request.method == "POST" else None
-        asked = Asked(request.method, target, headers, await request.body(), key)
+        write = Asked(request.method, target, headers, await request.body(), key)
         async with self._changing:
             try:
                 async with self._storage.transaction() as connection:
-                    return await self._change(connection, asked)
+                    return await self._change(connection, write)
             except BaseException:
                 await asyncio.shield(
                     self._restore()
-                )  # localstripe may have done what the database does not know
+                )  # localstripe may have applied a write that was not committed
                 raise
 
     async def _read(self, target: str, headers: dict[str, str]) -> Response:
-        if is_stale() and (found := await self._as_it_was(target)):
-            return found
+        if is_stale() and (stale := await self._as_it_was(target)):
+            return stale
         return response(*await self._local.ask("GET", target, headers, b""))
 
     async def keep(self, method: str, target: str, body: bytes, key: str, answer: Answer) -> None:
-        """Keep an error as the answer to this key, as Stripe keeps all that it says once it has begun (API v1)."""
+        """Store an error under the key, as Stripe's API v1 does once execution has begun."""
         digest = Asked(method, target, {}, body, key).digest()
-        said = {"status": answer.status, "body": answer.body.decode()}
+        payload = {"status": answer.status, "body": answer.body.decode()}
         await self._storage.rows(
             "insert into idempotency (system, key, digest, answer) values (%s, %s, %s, %s) "
             "on conflict (system, key) do update set answer = excluded.answer",
-            *(SYSTEM, key, digest, Jsonb(said)),
+            *(SYSTEM, key, digest, Jsonb(payload)),
         )
 
     async def forget(self, key: str) -> None:
-        """A day has gone by since this key was used."""
+        """Expire the key, as Stripe does after a day."""
         await self._storage.rows("delete from idempotency where (system, key) = (%s, %s)", SYSTEM, key)
 
-    async def _change(self, connection: Connection, asked: Asked) -> Response:
-        if asked.key and (before := await self._before(connection, asked.key, asked.digest())):
-            return before
+    async def _change(self, connection: Connection, write: Asked) -> Response:
+        if write.key and (previous := await self._before(connection, write.key, write.digest())):
+            return previous
         cursor = await connection.execute("select nextval('stripe_journal_number_seq') as number")
         row = await cursor.fetchone()
         number, at = int(row["number"]) if row else 0, time.time()
-        change = Change(number, at, asked.method, asked.target, asked.headers, asked.body)
+        change = Change(number, at, write.method, write.target, write.headers, write.body)
         status, body = await self._local.change(change)
         if status != 401:
             await connection.execute(
                 "insert into stripe_journal (number, at, method, target, headers, body) "
                 "overriding system value values (%s, %s, %s, %s, %s, %s)",
-                (number, at, asked.method, asked.target, Jsonb(asked.headers), asked.body),
+                (number, at, write.method, write.target, Jsonb(write.headers), write.body),
             )
         if status not in NEVER_EXECUTED:
-            await self._keep_version(connection, asked, body)
-            if asked.key:
+            await self._keep_version(connection, write, body)
+            if write.key:
                 await connection.execute(
                     "insert into idempotency (system, key, digest, answer) values (%s, %s, %s, %s)",
-                    (SYSTEM, asked.key, asked.digest(), Jsonb({"status": status, "body": body.decode()})),
+                    (SYSTEM, write.key, write.digest(), Jsonb({"status": status, "body": body.decode()})),
                 )
         if number % DUMP_EVERY == 0:
             await self._dump(connection, number)
         return response(status, body)
 
     async def _before(self, connection: Connection, key: str, digest: str) -> Response | None:
-        """What was answered to this key within the last 24 hours; an error if the request was another one."""
+        """Return the key's response from the last 24 hours, or an error if the request differs."""
         await connection.execute(
             "delete from idempotency where system = %s and at < clock_timestamp() - make_interval(hours => %s)",
             (SYSTEM, KEPT_HOURS),
@@ -145,42 +145,44 @@ class Front:
                     f"same parameters they were first used with. The key was {key!r}.",
                 ),
             )
-        before = response(row["answer"]["status"], row["answer"]["body"].encode())
-        before.headers["Idempotent-Replayed"] = "true"
-        return before
+        previous = response(row["answer"]["status"], row["answer"]["body"].encode())
+        previous.headers["Idempotent-Replayed"] = "true"
+        return previous
 
-    async def _keep_version(self, connection: Connection, asked: Asked, body: bytes) -> None:
-        """Writes down what the invoice that was changed is now, for stale reads."""
-        said = json.loads(body)
-        thing = said.get("id", "") if said.get("object") == "invoice" else said.get("invoice")
-        if not isinstance(thing, str) or not thing.startswith("in_"):
+    async def _keep_version(self, connection: Connection, write: Asked, body: bytes) -> None:
+        """Store the current version of the changed invoice, for stale reads."""
+        payload = json.loads(body)
+        invoice_id = payload.get("id", "") if payload.get("object") == "invoice" else payload.get("invoice")
+        if not isinstance(invoice_id, str) or not invoice_id.startswith("in_"):
             return
-        if said.get("deleted"):
+        if payload.get("deleted"):
             state = {"deleted": True}
         else:
-            _, now = await self._local.ask("GET", f"/v1/invoices/{thing}", asked.headers, b"")
+            _, now = await self._local.ask("GET", f"/v1/invoices/{invoice_id}", write.headers, b"")
             state = json.loads(now)
-        await put(connection, SYSTEM, thing, state)
+        await put(connection, SYSTEM, invoice_id, state)
 
     async def _as_it_was(self, target: str) -> Response | None:
-        """A stale answer for one invoice or a list of them; None for other targets, which are never stale."""
+        """Return a stale invoice or invoice list, or None for other targets."""
         parts = urlsplit(target)
         if parts.path == "/v1/invoices":
-            told = dict(parse_qsl(parts.query))
-            every = [one for one in await find_all(self._storage, SYSTEM) if not one.get("deleted")]
-            every.sort(key=lambda one: int(one["created"]), reverse=True)
-            data = [one for one in every if told.get("customer") in (None, one["customer"])]
+            query = dict(parse_qsl(parts.query))
+            invoices = [
+                invoice for invoice in await find_all(self._storage, SYSTEM) if not invoice.get("deleted")
+            ]
+            invoices.sort(key=lambda invoice: int(invoice["created"]), reverse=True)
+            data = [invoice for invoice in invoices if query.get("customer") in (None, invoice["customer"])]
             page = {"object": "list", "url": parts.path, "has_more": False, "data": data}
             return response(200, json.dumps(page).encode())
         if stripe_operation("GET", parts.path) != "stripe.get_invoice":
             return None
-        found = await find(self._storage, SYSTEM, name=parts.path.rpartition("/")[2])
-        if found is None or found["state"].get("deleted"):
+        stale = await find(self._storage, SYSTEM, name=parts.path.rpartition("/")[2])
+        if stale is None or stale["state"].get("deleted"):
             return response(404, error("invalid_request_error", "No such invoice"))
-        return response(200, json.dumps(found["state"]).encode())
+        return response(200, json.dumps(stale["state"]).encode())
 
     async def _restore(self) -> None:
-        """Localstripe has what the database knows, and nothing else."""
+        """Rebuild localstripe's state from the last dump and the journal."""
         dumps = await self._storage.rows("select number, content from stripe_dump")
         number, content = (dumps[0]["number"], bytes(dumps[0]["content"])) if dumps else (0, None)
         self._local.load(content)
@@ -203,7 +205,7 @@ class Front:
 
 
 def application(dsn: str) -> ASGIApp:
-    """The ASGI application that keeps its state in this database, which it waits for when it starts."""
+    """Build the application. It stores its state in `dsn` and waits for that database at startup."""
     storage = Storage(dsn, most=8)
     front = Front(storage)
 
@@ -223,13 +225,13 @@ def application(dsn: str) -> ASGIApp:
 
 
 def change_of(row: DictRow) -> Change:
-    """A change as it was written down."""
-    plain = (row["number"], row["at"], row["method"], row["target"], row["headers"])
-    return Change(*plain, body=bytes(row["body"]))
+    """Parse a journal row."""
+    fields = (row["number"], row["at"], row["method"], row["target"], row["headers"])
+    return Change(*fields, body=bytes(row["body"]))
 
 
 def response(status: int, body: bytes) -> Response:
-    """An answer in Stripe's form; localstripe leaves out the code of what is not there."""
+    """Build a Stripe response, adding the `resource_missing` code that localstripe omits."""
     if status == 404:
         body = error(
             "invalid_request_error", json.loads(body)["error"].get("message", ""), "resource_missing"
@@ -238,25 +240,25 @@ def response(status: int, body: bytes) -> Response:
 
 
 def error(kind: str, message: str, code: str | None = None) -> bytes:
-    """The body of an error of Stripe's."""
+    """Build the body of a Stripe error."""
     return json.dumps(
         {"error": {"type": kind, "message": message, **({"code": code} if code else {})}}
     ).encode()
 
 
 def problem(fault: Fault, seconds: float) -> Answer:
-    """How Stripe words the errors that it is told to give."""
-    told = [(b"content-type", b"application/json")]
+    """Build Stripe's error response for a fault."""
+    headers = [(b"content-type", b"application/json")]
     wait = (b"retry-after", str(max(1, round(seconds))).encode())
     match fault:
         case Fault.REFUSE:
             return Answer(
-                403, told, error("invalid_request_error", "The key may not do this. Nothing was done.")
+                403, headers, error("invalid_request_error", "The key may not do this. Nothing was done.")
             )
         case Fault.THROTTLED:
             body = error("invalid_request_error", "Too many requests. Nothing was done.", "rate_limit")
-            return Answer(429, [*told, wait], body)
+            return Answer(429, [*headers, wait], body)
         case Fault.UNAVAILABLE:
-            return Answer(503, [*told, wait], error("api_error", "Try again later."))
+            return Answer(503, [*headers, wait], error("api_error", "Try again later."))
         case _:
-            return Answer(503, told, error("api_error", "Something went wrong on our side."))
+            return Answer(503, headers, error("api_error", "Something went wrong on our side."))

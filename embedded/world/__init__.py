@@ -1,4 +1,4 @@
-"""Full snapshots of everything outside: taken with the providers' own clients, compared value by value."""
+"""Snapshots of external state, read with each provider's own client and compared by value."""
 
 from embedded.world._diff import difference
 from embedded.world._listing import listing

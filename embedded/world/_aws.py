@@ -1,4 +1,4 @@
-"""Buckets with their tags and objects, what ECS runs, and EC2's machines, read with boto3."""
+"""Snapshots of S3, ECS and EC2, read with boto3."""
 
 import hashlib
 from collections.abc import Mapping
@@ -20,7 +20,7 @@ QUICK = Config(connect_timeout=5, read_timeout=20, retries={"total_max_attempts"
 
 
 class Object(BaseModel):
-    """One object: its content by hash, and what was said about it."""
+    """An S3 object's content hash and metadata."""
 
     model_config = ConfigDict(frozen=True)
     size: int
@@ -69,14 +69,14 @@ class Machine(BaseModel):
 
 
 def buckets(environment: Mapping[str, str]) -> dict[str, Bucket]:
-    """Every bucket by name."""
+    """Return all buckets by name."""
     s3 = s3_client(environment["RESCIND_S3_ENDPOINT"])
     names = [entry.get("Name", "") for entry in s3.list_buckets()["Buckets"]]
     return {name: bucket(s3, name) for name in names}
 
 
 def bucket(s3: "S3Client", name: str) -> Bucket:
-    """One bucket, read to the last byte."""
+    """Read a bucket and all its objects."""
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket=name)
     keys = [entry.get("Key", "") for page in pages for entry in page.get("Contents", [])]
     return Bucket(
@@ -87,7 +87,7 @@ def bucket(s3: "S3Client", name: str) -> Bucket:
 
 
 def bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
-    """The bucket's tags; S3 answers with an error when it has none."""
+    """Return the bucket's tags. S3 reports an empty tag set as an error."""
     try:
         return as_dict(s3.get_bucket_tagging(Bucket=name)["TagSet"])
     except ClientError as error:
@@ -97,103 +97,110 @@ def bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
 
 
 def stored(s3: "S3Client", name: str, key: str) -> Object:
-    """One object with its content's hash."""
-    answer = s3.get_object(Bucket=name, Key=key)
-    content = answer["Body"].read()
+    """Read an object and hash its content."""
+    response = s3.get_object(Bucket=name, Key=key)
+    content = response["Body"].read()
     return Object(
         size=len(content),
         sha256=hashlib.sha256(content).hexdigest(),
-        content_type=answer.get("ContentType", ""),
-        metadata=answer["Metadata"],
+        content_type=response.get("ContentType", ""),
+        metadata=response["Metadata"],
         tags=as_dict(s3.get_object_tagging(Bucket=name, Key=key)["TagSet"]),
     )
 
 
 def as_dict(tags: "list[TagTypeDef]") -> dict[str, str]:
-    """S3's list of tags by key."""
+    """Convert an S3 tag list to a dict."""
     return {tag["Key"]: tag["Value"] for tag in tags}
 
 
-@cache  # making one takes longer than using it
+@cache  # creating a client is slower than using it
 def s3_client(endpoint: str) -> "S3Client":
-    """A client of the stand-in."""
+    """Return a client for fake S3."""
     return boto3.Session().client("s3", endpoint_url=endpoint, config=QUICK)
 
 
 @cache
 def ecs_client(endpoint: str) -> "ECSClient":
-    """A client of the stand-in."""
+    """Return a client for fake ECS."""
     return boto3.Session().client("ecs", endpoint_url=endpoint, config=QUICK)
 
 
 @cache
 def ec2_client(endpoint: str) -> "EC2Client":
-    """A client of the stand-in."""
+    """Return a client for fake EC2."""
     return boto3.Session().client("ec2", endpoint_url=endpoint, config=QUICK)
 
 
 def machines(environment: Mapping[str, str]) -> dict[str, Machine]:
-    """Every virtual machine by id, but for those that end or have ended."""
+    """Return instances by ID, except those shutting down or terminated."""
     endpoint = environment.get("RESCIND_EC2_ENDPOINT")
     if not endpoint:
         return {}
     pages = ec2_client(endpoint).get_paginator("describe_instances").paginate()
-    every = [one for page in pages for each in page["Reservations"] for one in each.get("Instances", [])]
+    instances = [
+        instance
+        for page in pages
+        for reservation in page["Reservations"]
+        for instance in reservation.get("Instances", [])
+    ]
     return {
-        one.get("InstanceId", ""): Machine(
-            image=one.get("ImageId", ""),
-            type=str(one.get("InstanceType")),
-            state=str(one.get("State", {}).get("Name")),
-            tags={tag.get("Key", ""): tag.get("Value", "") for tag in one.get("Tags", [])},
+        instance.get("InstanceId", ""): Machine(
+            image=instance.get("ImageId", ""),
+            type=str(instance.get("InstanceType")),
+            state=str(instance.get("State", {}).get("Name")),
+            tags={tag.get("Key", ""): tag.get("Value", "") for tag in instance.get("Tags", [])},
         )
-        for one in every
-        if one.get("State", {}).get("Name") not in ("shutting-down", "terminated")
+        for instance in instances
+        if instance.get("State", {}).get("Name") not in ("shutting-down", "terminated")
     }
 
 
 def clusters(environment: Mapping[str, str]) -> dict[str, EcsCluster]:
-    """Every living cluster by name, with its living services."""
+    """Return the active clusters by name, with their services."""
     ecs = ecs_client(environment["RESCIND_ECS_ENDPOINT"])
     arns = [arn for page in ecs.get_paginator("list_clusters").paginate() for arn in page["clusterArns"]]
     if not arns:
         return {}
-    found = ecs.describe_clusters(clusters=arns, include=["TAGS"])["clusters"]
+    described = ecs.describe_clusters(clusters=arns, include=["TAGS"])["clusters"]
     return {
         entry.get("clusterName", ""): EcsCluster(
             status=entry.get("status", ""),
             tags={tag.get("key", ""): tag.get("value", "") for tag in entry.get("tags", [])},
             services=services(ecs, entry.get("clusterArn", "")),
         )
-        for entry in found
+        for entry in described
         if entry.get("status") != "INACTIVE"
     }
 
 
 def services(ecs: "ECSClient", cluster: str) -> dict[str, EcsService]:
-    """The living services of a cluster by name."""
+    """Return a cluster's active services by name."""
     pages = ecs.get_paginator("list_services").paginate(cluster=cluster)
     arns = [arn for page in pages for arn in page["serviceArns"]]
-    found: dict[str, EcsService] = {}
+    by_name: dict[str, EcsService] = {}
     for start in range(0, len(arns), 10):  # ECS describes at most ten at once
-        some = ecs.describe_services(cluster=cluster, services=arns[start : start + 10], include=["TAGS"])
-        for entry in some["services"]:
+        batch = ecs.describe_services(cluster=cluster, services=arns[start : start + 10], include=["TAGS"])
+        for entry in batch["services"]:
             if entry.get("status") != "INACTIVE":
-                found[entry.get("serviceName", "")] = EcsService(
+                by_name[entry.get("serviceName", "")] = EcsService(
                     status=entry.get("status", ""),
                     task_definition=entry.get("taskDefinition", "").rpartition("/")[2],
                     desired=entry.get("desiredCount", 0),
                     tags={tag.get("key", ""): tag.get("value", "") for tag in entry.get("tags", [])},
                 )
-    return found
+    return by_name
 
 
 def task_definitions(environment: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Every active task definition, as `family:revision`, with its containers' images by name."""
+    """Map each active `family:revision` to its images by container name."""
     ecs = ecs_client(environment["RESCIND_ECS_ENDPOINT"])
     pages = ecs.get_paginator("list_task_definitions").paginate(status="ACTIVE")
-    found: dict[str, dict[str, str]] = {}
+    by_name: dict[str, dict[str, str]] = {}
     for arn in [arn for page in pages for arn in page["taskDefinitionArns"]]:
         entry = ecs.describe_task_definition(taskDefinition=arn)["taskDefinition"]
         images = entry.get("containerDefinitions", [])
-        found[arn.rpartition("/")[2]] = {one.get("name", ""): one.get("image", "") for one in images}
-    return found
+        by_name[arn.rpartition("/")[2]] = {
+            container.get("name", ""): container.get("image", "") for container in images
+        }
+    return by_name

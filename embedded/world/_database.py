@@ -9,7 +9,7 @@ import psycopg
 from psycopg import sql
 from pydantic import BaseModel, ConfigDict
 
-# Each query's first column is the schema. Objects with a number from 16384 on were not made by initdb.
+# Each query's first column is the schema. OIDs below 16384 belong to initdb.
 SCHEMAS = """
     select n.nspname, obj_description(n.oid, 'pg_namespace')
     from pg_namespace n where n.oid >= 16384 or n.nspname = 'public'"""
@@ -73,7 +73,7 @@ class Relation(BaseModel):
 
 
 class Database(BaseModel):
-    """All schemas but the system's, without the last values of sequences, which no undo gives back."""
+    """All user schemas. Sequence values are omitted because no undo restores them."""
 
     model_config = ConfigDict(frozen=True)
     schemas: dict[str, str]
@@ -83,29 +83,29 @@ class Database(BaseModel):
 
 
 def database(dsn: str, without_schemas: Collection[str]) -> Database:
-    """The database as one transaction sees it."""
+    """Snapshot the database in a single transaction."""
     with psycopg.connect(dsn) as connection:
         connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         connection.read_only = True
         return read(connection, without_schemas)
 
 
-def read(connection: psycopg.Connection, without: Collection[str]) -> Database:
-    """Puts the catalogue's rows together by relation."""
+def read(connection: psycopg.Connection, excluded_schemas: Collection[str]) -> Database:
+    """Read the catalog and group it by relation."""
 
-    def ask(query: LiteralString) -> list[tuple[Any, ...]]:
-        found = connection.execute(query).fetchall()
-        return [row for row in found if row[0] not in without and not row[0].startswith("pg_")]
+    def fetch_rows(query: LiteralString) -> list[tuple[Any, ...]]:
+        results = connection.execute(query).fetchall()
+        return [row for row in results if row[0] not in excluded_schemas and not row[0].startswith("pg_")]
 
     def by_relation(query: LiteralString) -> dict[tuple[str, str], dict[str, str]]:
-        found: dict[tuple[str, str], dict[str, str]] = {}
-        for schema, relation, name, text in ask(query):
-            found.setdefault((schema, relation), {})[name] = text
-        return found
+        results: dict[tuple[str, str], dict[str, str]] = {}
+        for schema, relation, name, text in fetch_rows(query):
+            results.setdefault((schema, relation), {})[name] = text
+        return results
 
     parts = [by_relation(query) for query in (COLUMNS, CONSTRAINTS, INDEXES, TRIGGERS)]
     relations: dict[str, Relation] = {}
-    for schema, name, letter, comment, definition in ask(RELATIONS):
+    for schema, name, letter, comment, definition in fetch_rows(RELATIONS):
         columns, constraints, indexes, triggers = (part.get((schema, name), {}) for part in parts)
         relations[f"{schema}.{name}"] = Relation(
             kind=KINDS[letter],
@@ -118,14 +118,14 @@ def read(connection: psycopg.Connection, without: Collection[str]) -> Database:
             rows=rows(connection, schema, name) if KINDS[letter] in WITH_ROWS else {},
         )
     return Database(
-        schemas={schema: comment or "" for schema, comment in ask(SCHEMAS)},
+        schemas={schema: comment or "" for schema, comment in fetch_rows(SCHEMAS)},
         relations=relations,
-        routines={f"{schema}: {name}": text for schema, name, text in ask(ROUTINES)},
-        types={f"{schema}.{name}": labels or "" for schema, name, labels in ask(TYPES)},
+        routines={f"{schema}: {name}": text for schema, name, text in fetch_rows(ROUTINES)},
+        types={f"{schema}.{name}": labels or "" for schema, name, labels in fetch_rows(TYPES)},
     )
 
 
 def rows(connection: psycopg.Connection, schema: str, name: str) -> dict[str, int]:
-    """Each distinct row as JSON, and how often it is there."""
-    words = sql.SQL("select to_jsonb(t) from {} t").format(sql.Identifier(schema, name))
-    return dict(Counter(json.dumps(row, sort_keys=True) for (row,) in connection.execute(words)))
+    """Map each distinct row, as JSON, to its count."""
+    query = sql.SQL("select to_jsonb(t) from {} t").format(sql.Identifier(schema, name))
+    return dict(Counter(json.dumps(row, sort_keys=True) for (row,) in connection.execute(query)))

@@ -1,4 +1,4 @@
-"""Says in lines for people how two worlds differ."""
+"""A human-readable diff of two snapshots."""
 
 from collections.abc import Iterator
 from typing import Any, cast
@@ -6,24 +6,24 @@ from typing import Any, cast
 from embedded.world._snapshot import World
 
 Path = tuple[str, ...]
-EMPTY = ("= {}", "= []", "= ''")  # said only where nothing else of the same thing differs
+EMPTY = ("= {}", "= []", "= ''")  # reported only if nothing else under the same parent differs
 
 
 def difference(before: World, after: World) -> list[str]:
-    """One line for each value that came, went or changed; empty if and only if the worlds are equal."""
+    """Return a line per added, removed or changed value. The list is empty only if the snapshots are equal."""
     old, new = dict(leaves(before.model_dump(), ())), dict(leaves(after.model_dump(), ()))
     lines = {
         path: line(path, old, new)
         for path in sorted(old.keys() | new.keys())
         if old.get(path) != new.get(path)
     }
-    told = {path for path, one in lines.items() if not one.endswith(EMPTY)}
-    around = {path[:length] for path in told for length in range(len(path))}
-    return [one for path, one in lines.items() if path in told or path[:-1] not in around]
+    non_empty = {path for path, entry in lines.items() if not entry.endswith(EMPTY)}
+    ancestors = {path[:length] for path in non_empty for length in range(len(path))}
+    return [entry for path, entry in lines.items() if path in non_empty or path[:-1] not in ancestors]
 
 
 def line(path: Path, old: dict[Path, Any], new: dict[Path, Any]) -> str:
-    """What happened to the value at one path."""
+    """Describe the change at one path."""
     name = " / ".join(path)
     if path not in new:
         return f"gone: {name} = {old[path]!r}"
@@ -33,16 +33,16 @@ def line(path: Path, old: dict[Path, Any], new: dict[Path, Any]) -> str:
 
 
 def leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
-    """Every innermost value with the names that lead to it; empty dicts and lists are values too."""
-    named: dict[str, object]
+    """Yield each leaf value with its path. Empty dicts and lists count as leaves."""
+    children: dict[str, object]
     match value:
         case dict():
-            named = cast("dict[str, object]", value)
+            children = cast("dict[str, object]", value)
         case list():
-            named = {f"{number:06}": one for number, one in enumerate(cast("list[object]", value), 1)}
+            children = {f"{number:06}": entry for number, entry in enumerate(cast("list[object]", value), 1)}
         case _:
-            named = {}
-    if not named:
+            children = {}
+    if not children:
         yield path, value
-    for name, inner in named.items():
+    for name, inner in children.items():
         yield from leaves(inner, (*path, name))

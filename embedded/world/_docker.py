@@ -1,4 +1,4 @@
-"""The demo's containers and no others, read with Docker's own client."""
+"""A snapshot of the demo's Docker containers."""
 
 from collections.abc import Mapping
 from typing import Any, cast
@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict
 from embedded.demo_image import IMAGE
 from embedded.environment import SOCKET_VARIABLE
 
-OURS = "rescind"  # label names of ours start so
+OURS = "rescind"
 
 
 class Container(BaseModel):
@@ -22,19 +22,19 @@ class Container(BaseModel):
 
 
 def containers(environment: Mapping[str, str]) -> dict[str, Container]:
-    """Every container of the engine that has a label or an image of ours; none if there is no engine."""
+    """Return the containers with a Rescind label or the demo image. Empty if Docker is not in use."""
     socket = environment.get(SOCKET_VARIABLE)
     if not socket:
         return {}
     client = docker.DockerClient(base_url=f"unix://{socket}")
     try:
-        found: dict[str, Container] = {}
-        listed = cast("list[dict[str, Any]]", client.api.containers(all=True))
-        for one in listed:
-            labels: dict[str, str] = one.get("Labels") or {}
-            if one["Image"].startswith(f"{IMAGE}:") or any(label.startswith(OURS) for label in labels):
-                name = str(one["Names"][0]).removeprefix("/")
-                found[name] = Container(image=one["Image"], state=one["State"], labels=labels)
-        return found
+        by_name: dict[str, Container] = {}
+        entries = cast("list[dict[str, Any]]", client.api.containers(all=True))
+        for entry in entries:
+            labels: dict[str, str] = entry.get("Labels") or {}
+            if entry["Image"].startswith(f"{IMAGE}:") or any(label.startswith(OURS) for label in labels):
+                name = str(entry["Names"][0]).removeprefix("/")
+                by_name[name] = Container(image=entry["Image"], state=entry["State"], labels=labels)
+        return by_name
     finally:
         client.close()

@@ -1,4 +1,4 @@
-"""The files below the folders that tools may write to."""
+"""A snapshot of the directories that tools may write to."""
 
 import hashlib
 import json
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def files(environment: Mapping[str, str]) -> dict[str, str]:
-    """Every file as `folder/path`, with its permissions and its content's hash."""
+    """Map each `root/path` to the file's permissions and content hash."""
     roots: dict[str, str] = json.loads(environment.get("RESCIND_FILE_ROOTS") or "{}")
     return {
         f"{alias}/{file.relative_to(root)}": said_of(file)
@@ -18,5 +18,5 @@ def files(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def said_of(file: Path) -> str:
-    """A file's permissions and the hash of its content."""
+    """Return a file's permissions and content hash."""
     return f"{file.stat().st_mode & 0o7777:o} {hashlib.sha256(file.read_bytes()).hexdigest()}"

@@ -1,4 +1,4 @@
-"""Prints a world for people."""
+"""Renders a snapshot as tables."""
 
 from collections.abc import Sequence
 
@@ -8,18 +8,18 @@ from rich.text import Text
 
 from embedded.world._snapshot import World
 
-MOST = 20  # rows shown of one list; the rest is counted
+MOST = 20  # further rows are only counted
 
 
 def listing(world: World) -> RenderableType:
-    """Branches, buckets, tables, containers, messages, and what the business systems hold, as tables for Rich."""
+    """Render a snapshot as Rich tables."""
     branches = [
         (alias, ref, target[:12]) for alias, refs in world.git.items() for ref, target in refs.items()
     ]
     objects = [
         (name, ", ".join(f"{key}={value}" for key, value in bucket.tags.items()), key or "", size)
         for name, bucket in world.buckets.items()
-        for key, size in ([(key, str(one.size)) for key, one in bucket.objects.items()] or [("", "")])
+        for key, size in ([(key, str(item.size)) for key, item in bucket.objects.items()] or [("", "")])
     ]
     tables = [
         (alias, name, relation.kind, ", ".join(relation.columns), str(sum(relation.rows.values())))
@@ -33,23 +33,25 @@ def listing(world: World) -> RenderableType:
         table("Containers", ("where", "name", "image", "state"), deployed(world)),
         table("Machines", ("id", "name", "image", "state"), machines(world)),
         table("Files", ("file", "permissions and SHA-256"), list(world.files.items())),
-        table("Messages", ("hook", "text"), [(one.hook, one.text) for one in world.messages]),
+        table("Messages", ("hook", "text"), [(item.hook, item.text) for item in world.messages]),
         table(
-            "Sent for good", ("what", "to", "content"), [(one.kind, one.to, one.what) for one in world.sent]
+            "Sent (irreversible)",
+            ("kind", "to", "content"),
+            [(item.kind, item.to, item.what) for item in world.sent],
         ),
         *business(world),
     )
 
 
 def business(world: World) -> list[RenderableType]:
-    """Orders, bookings, invoices and mails."""
-    orders = [(name, one.status, one.customer, str(one.total)) for name, one in world.orders.items()]
-    booked = [(name, one.what, one.who, str(one.price)) for name, one in world.bookings.items()]
+    """Render orders, bookings, invoices and email."""
+    orders = [(name, item.status, item.customer, str(item.total)) for name, item in world.orders.items()]
+    booked = [(name, item.what, item.who, str(item.price)) for name, item in world.bookings.items()]
     invoices = [
-        (name, one.status, one.customer, str(one.total), str(one.amount_remaining))
-        for name, one in world.invoices.items()
+        (name, item.status, item.customer, str(item.total), str(item.amount_remaining))
+        for name, item in world.invoices.items()
     ]
-    mails = [(", ".join(one.recipients), one.subject, one.message_id) for one in world.mails]
+    mails = [(", ".join(item.recipients), item.subject, item.message_id) for item in world.mails]
     return [
         table("Orders", ("order", "status", "customer", "total, in the smallest unit"), orders),
         table("Bookings", ("booking", "what", "who", "price, in the smallest unit"), booked),
@@ -63,36 +65,38 @@ def business(world: World) -> list[RenderableType]:
 
 
 def machines(world: World) -> list[tuple[str, ...]]:
-    """EC2's machines that are not terminated."""
-    return [(name, one.tags.get("Name", ""), one.image, one.state) for name, one in world.machines.items()]
+    """Return a row per EC2 instance."""
+    return [
+        (name, item.tags.get("Name", ""), item.image, item.state) for name, item in world.machines.items()
+    ]
 
 
 def deployed(world: World) -> list[tuple[str, ...]]:
-    """Docker's containers and ECS's services alike."""
-    docker = [("Docker", name, one.image, one.state) for name, one in world.containers.items()]
+    """Return a row per Docker container and ECS service."""
+    docker = [("Docker", name, item.image, item.state) for name, item in world.containers.items()]
     services = [
-        (f"ECS {cluster}", name, images(world, one.task_definition), f"{one.status}, {one.desired} wanted")
-        for cluster, found in world.clusters.items()
-        for name, one in found.services.items()
+        (f"ECS {cluster}", name, images(world, item.task_definition), f"{item.status}, {item.desired} wanted")
+        for cluster, details in world.clusters.items()
+        for name, item in details.services.items()
     ]
     return [*docker, *services]
 
 
 def images(world: World, task_definition: str) -> str:
-    """The images of a task definition, after its name."""
-    found = world.task_definitions.get(task_definition, {})
-    return f"{task_definition} ({', '.join(found.values())})"
+    """Format a task definition's name and images."""
+    details = world.task_definitions.get(task_definition, {})
+    return f"{task_definition} ({', '.join(details.values())})"
 
 
 def table(title: str, headings: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> RenderableType:
-    """One table, or a line that says that there is nothing."""
+    """Render a table, or a single line if there are no rows."""
     if not rows:
         return Text(f"{title}: none")
-    made = Table(title=title, title_justify="left")
+    rendered = Table(title=title, title_justify="left")
     for heading in headings:
-        made.add_column(heading, overflow="fold")
+        rendered.add_column(heading, overflow="fold")
     for row in rows[:MOST]:
-        made.add_row(*map(Text, row))
+        rendered.add_row(*map(Text, row))
     if len(rows) > MOST:
-        made.caption = f"and {len(rows) - MOST} more"
-    return made
+        rendered.caption = f"and {len(rows) - MOST} more"
+    return rendered

@@ -1,4 +1,4 @@
-"""What the business systems hold, read over their own interfaces: orders, bookings, invoices and mails."""
+"""Snapshots of orders, bookings, invoices and email, read through the providers' APIs."""
 
 import json
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ STANDING = "booked"
 
 
 class Order(BaseModel):
-    """One order of the CRM; its version and the name of its last change are left out, since no undo gives them back."""
+    """A CRM order. The version and change reference are omitted because no undo restores them."""
 
     model_config = ConfigDict(frozen=True)
     status: str
@@ -24,7 +24,7 @@ class Order(BaseModel):
 
 
 class Booking(BaseModel):
-    """One booking that stands; a cancelled one is no part of the world."""
+    """An active booking."""
 
     model_config = ConfigDict(frozen=True)
     what: str
@@ -33,7 +33,7 @@ class Booking(BaseModel):
 
 
 class Invoice(BaseModel):
-    """One invoice that is not void; a deleted draft is gone."""
+    """An invoice that is neither void nor deleted."""
 
     model_config = ConfigDict(frozen=True)
     status: str
@@ -56,7 +56,7 @@ class Mail(BaseModel):
 
 
 class Sent(BaseModel):
-    """What can't be taken back: a text message, a transfer, or an event of a webhook, in words."""
+    """An irreversible effect: a text message, a transfer or a webhook event."""
 
     model_config = ConfigDict(frozen=True)
     kind: str
@@ -65,82 +65,89 @@ class Sent(BaseModel):
 
 
 def orders(environment: Mapping[str, str]) -> dict[str, Order]:
-    """Every order by id."""
-    return {one["id"]: Order.model_validate(one) for one in listed(environment, "RESCIND_CRM_URL", "/orders")}
+    """Return all orders by ID."""
+    return {
+        record["id"]: Order.model_validate(record)
+        for record in listed(environment, "RESCIND_CRM_URL", "/orders")
+    }
 
 
 def bookings(environment: Mapping[str, str]) -> dict[str, Booking]:
-    """Every booking that stands, as `supplier/reference`."""
-    found: dict[str, Booking] = {}
+    """Return the active bookings by `supplier/reference`."""
+    records: dict[str, Booking] = {}
     for supplier, (variable, path) in {
         "flights": ("RESCIND_FLIGHTS_URL", "/bookings"),
         "hotels": ("RESCIND_HOTELS_URL", "/bookings"),
         "blind": ("RESCIND_SANDBOX_ADMIN_URL", "/blind/bookings"),
     }.items():
-        for one in listed(environment, variable, path):
-            if one["status"] == STANDING:
-                found[f"{supplier}/{one['reference']}"] = booking(one)
-    return found
+        for record in listed(environment, variable, path):
+            if record["status"] == STANDING:
+                records[f"{supplier}/{record['reference']}"] = booking(record)
+    return records
 
 
-def booking(one: Mapping[str, Any]) -> Booking:
-    """A flight's or a room's booking in the same words."""
-    flight = one.get("flight")
-    what = (
-        f"{flight}, {one['seats']} seats"
+def booking(record: Mapping[str, Any]) -> Booking:
+    """Convert a flight or hotel booking to the common model."""
+    flight = record.get("flight")
+    description = (
+        f"{flight}, {record['seats']} seats"
         if flight
-        else f"{one['hotel']}, {one['rooms']} rooms, {one['nights']} nights"
+        else f"{record['hotel']}, {record['rooms']} rooms, {record['nights']} nights"
     )
-    return Booking(what=what, who=one.get("passenger") or one["guest"], price=one["price"])
+    return Booking(what=description, who=record.get("passenger") or record["guest"], price=record["price"])
 
 
 def mails(environment: Mapping[str, str]) -> list[Mail]:
-    """Every mail, oldest first."""
-    return [Mail.model_validate(one) for one in listed(environment, "RESCIND_SANDBOX_ADMIN_URL", "/mails")]
+    """Return all email, oldest first."""
+    return [
+        Mail.model_validate(record) for record in listed(environment, "RESCIND_SANDBOX_ADMIN_URL", "/mails")
+    ]
 
 
 def sent(environment: Mapping[str, str]) -> list[Sent]:
-    """Every text message, transfer and event."""
+    """Return all text messages, transfers and webhook events."""
     texts = listed(environment, "RESCIND_SMS_URL", "/messages")
     transfers = listed(environment, "RESCIND_PAYMENTS_URL", "/transfers")
     hook = next(iter(json.loads(environment.get("RESCIND_WEBHOOKS") or "{}").values()), "")
     events = listed({"hook": hook.rpartition("/")[0]}, "hook", "/events")
     return [
-        *(Sent(kind="text message", to=one["to"], what=one["text"]) for one in texts),
+        *(Sent(kind="text message", to=record["to"], what=record["text"]) for record in texts),
         *(
             Sent(
-                kind="transfer", to=one["target"], what=f"{one['amount']} {one['currency']}: {one['purpose']}"
+                kind="transfer",
+                to=record["target"],
+                what=f"{record['amount']} {record['currency']}: {record['purpose']}",
             )
-            for one in transfers
+            for record in transfers
         ),
-        *(Sent(kind="event", to=one["hook"], what=json.dumps(one["body"])) for one in events),
+        *(Sent(kind="event", to=record["hook"], what=json.dumps(record["body"])) for record in events),
     ]
 
 
 def invoices(environment: Mapping[str, str]) -> dict[str, Invoice]:
-    """Every invoice by id, but for void ones."""
+    """Return the non-void invoices by ID."""
     import stripe  # noqa: PLC0415 - takes a second to import, and this package is imported by many
 
     base, key = environment.get("RESCIND_STRIPE_API_BASE"), environment.get("RESCIND_STRIPE_API_KEY")
     if not base or not key:
         return {}
     client = stripe.StripeClient(key, base_addresses={"api": base}, max_network_retries=2)
-    every = client.v1.invoices.list({"limit": 100}).auto_paging_iter()
-    return {str(one.id): invoice(one.to_dict()) for one in every if one.status != "void"}
+    records = client.v1.invoices.list({"limit": 100}).auto_paging_iter()
+    return {str(record.id): invoice(record.to_dict()) for record in records if record.status != "void"}
 
 
-def invoice(one: Mapping[str, Any]) -> Invoice:
-    """Of Stripe's many fields those that a saga changes."""
-    credited = one["pre_payment_credit_notes_amount"] + one["post_payment_credit_notes_amount"]
-    return Invoice.model_validate({**one, "credited": credited})
+def invoice(record: Mapping[str, Any]) -> Invoice:
+    """Extract the invoice fields that a saga can change."""
+    credited = record["pre_payment_credit_notes_amount"] + record["post_payment_credit_notes_amount"]
+    return Invoice.model_validate({**record, "credited": credited})
 
 
 def listed(environment: Mapping[str, str], variable: str, path: str) -> list[dict[str, Any]]:
-    """What a provider lists; empty if the environment does not name it."""
+    """Return a provider's records, or an empty list if it is not configured."""
     base = environment.get(variable)
     if not base:
         return []
-    found = ask(base + path)
-    if found is None:
-        raise StandInError(f"{base}{path} does not list what it has. Is {variable} the stand-in?")
-    return list(found)
+    records = ask(base + path)
+    if records is None:
+        raise StandInError(f"Cannot list {base}{path}. Check that {variable} points to the fake service.")
+    return list(records)

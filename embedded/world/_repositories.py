@@ -1,4 +1,4 @@
-"""Refs of git remotes, read with git, and the chat's messages, read over HTTP."""
+"""Snapshots of git refs and chat messages."""
 
 import json
 import shutil
@@ -13,7 +13,7 @@ from rescind_dev.http import ask
 
 
 class Message(BaseModel):
-    """One message that the chat was sent."""
+    """A received chat message."""
 
     model_config = ConfigDict(frozen=True)
     hook: str
@@ -21,37 +21,39 @@ class Message(BaseModel):
 
     @property
     def text(self) -> str:
-        """What a person reads."""
+        """The message text, or the whole body if it has none."""
         return str(self.body.get("text", self.body))
 
 
 def references(remote: str, environment: Mapping[str, str]) -> dict[str, str]:
-    """Every ref of the remote with its object id, and HEAD with the name that it stands for."""
+    """Map each ref of the remote to its object ID, and HEAD to its symbolic target."""
     program = shutil.which("git", path=environment.get("PATH"))
     if program is None:
         raise StandInError("git is missing, so the repository cannot be read. Install git.")
     command = [program, "ls-remote", "--symref", remote]
-    done = subprocess.run(  # noqa: S603 - git, found above
+    process = subprocess.run(  # noqa: S603 - git, found above
         command, env=dict(environment), capture_output=True, text=True, timeout=60, check=False
     )
-    if done.returncode:
-        raise StandInError(f"git cannot read {remote}; nothing was changed. It said: {done.stderr.strip()}")
-    found: dict[str, str] = {}
-    for line in done.stdout.splitlines():
+    if process.returncode:
+        raise StandInError(f"git cannot read {remote}; nothing was changed. Output: {process.stderr.strip()}")
+    refs: dict[str, str] = {}
+    for line in process.stdout.splitlines():
         target, _, name = line.partition("\t")
         if target.startswith("ref: ") or name != "HEAD":
-            found[name] = target
-    return found
+            refs[name] = target
+    return refs
 
 
 def messages(environment: Mapping[str, str]) -> list[Message]:
-    """Every message of every hook's server, oldest first; raises `StandInError` if one does not answer."""
+    """Return all chat messages, oldest first. Raise `StandInError` if a server does not respond."""
     hooks: dict[str, str] = json.loads(environment["RESCIND_CHAT_WEBHOOKS"])
     servers = sorted({address.rpartition("/hook/")[0] for address in hooks.values()})
-    found: list[Message] = []
+    received: list[Message] = []
     for server in servers:
-        kept = ask(f"{server}/messages")
-        if kept is None:
-            raise StandInError(f"The chat at {server} does not list its messages. Is it the stand-in?")
-        found += [Message(hook=one["hook"], body=one["body"]) for one in kept]
-    return found
+        records = ask(f"{server}/messages")
+        if records is None:
+            raise StandInError(
+                f"Cannot list the chat messages at {server}. Check that it is the fake service."
+            )
+        received += [Message(hook=record["hook"], body=record["body"]) for record in records]
+    return received

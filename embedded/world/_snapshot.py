@@ -1,4 +1,4 @@
-"""One value that holds everything of the outside world that a saga could have changed."""
+"""A snapshot of all external state that a saga can change."""
 
 import json
 import threading
@@ -25,12 +25,12 @@ from embedded.world._providers import (
 )
 from embedded.world._repositories import Message, messages, references
 
-# The environment belongs to the whole process, so two snapshots at once would undo each other's swap.
+# A snapshot replaces the process-wide environment, so snapshots must not overlap.
 ONE_AT_A_TIME = threading.Lock()
 
 
 class World(BaseModel):
-    """What was outside at one moment; two are equal if nothing differs."""
+    """External state at one point in time, compared by value."""
 
     model_config = ConfigDict(frozen=True)
     git: dict[str, dict[str, str]]
@@ -50,12 +50,11 @@ class World(BaseModel):
 
 
 def snapshot(environment: Mapping[str, str], *, without_schemas: Collection[str] = ()) -> World:
-    """The world behind the addresses of `environment`, as `embedded.environment()` gives them.
+    """Snapshot the services in `environment`, as returned by `embedded.environment()`.
 
-    Raises `NotLoopbackError` before it asks anything if an address leads away from this machine, and the
-    client's own error if a provider does not answer. `without_schemas` names schemas of the databases to leave
-    out. While it runs, `os.environ` holds nothing but `environment`. The providers are read one after another,
-    so take it when nothing moves.
+    Raises `NotLoopbackError` before any request if an address is not local, and the client's error if a provider
+    does not respond. `without_schemas` lists database schemas to omit. `os.environ` is replaced during the call.
+    Providers are read sequentially, so avoid concurrent writes.
     """
     require_stand_ins(environment)
     databases: dict[str, str] = json.loads(environment["RESCIND_DATABASES"])
