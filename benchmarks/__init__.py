@@ -1,1 +1,1 @@
-"""Measurements, as ratios within one run."""
+"""Benchmarks. Timings are comparable only within one run."""

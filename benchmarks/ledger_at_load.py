@@ -1,7 +1,7 @@
-"""What the ledger's questions take when it has many sagas: `python -m benchmarks.ledger_at_load --sagas 1000000`.
+"""Measure query latency on a large ledger: `python -m benchmarks.ledger_at_load --sagas 1000000`.
 
-It fills a PostgreSQL of its own with sagas of five effects, of which some run and all others have ended
-well, and asks what workers, the sweeper and people ask.
+Fills a temporary PostgreSQL with committed and running five-step sagas, then times the queries of workers, the
+sweeper and operators.
 """
 
 import argparse
@@ -46,7 +46,7 @@ _RUN = (
 
 
 def fill(dsn: str, sagas: int, running: int) -> None:
-    """Write so many finished sagas and running ones, without the triggers that look at each."""
+    """Insert committed and running sagas with the row triggers disabled."""
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute("set synchronous_commit = off")
         for table in _TABLES:
@@ -59,46 +59,53 @@ def fill(dsn: str, sagas: int, running: int) -> None:
 
 
 async def one_saga(ledger: Ledger, number: int) -> None:
-    """A step, from its begin to its report."""
+    """Begin and finish one step of a new saga."""
     saga = f"ns/new-{number}-{time.monotonic_ns()}/run"
-    at = EffectAddress(saga, 0, f"{saga}/a#1", (1,))
-    begun = await ledger.begin(
-        at, tool="shop.tool1", version=1, repeat=Repeat.LOOKED_UP, digest="", request={}, ttl=10, owner="run"
+    address = EffectAddress(saga, 0, f"{saga}/a#1", (1,))
+    permit = await ledger.begin(
+        address,
+        tool="shop.tool1",
+        version=1,
+        repeat=Repeat.LOOKED_UP,
+        digest="",
+        request={},
+        ttl=10,
+        owner="run",
     )
-    assert isinstance(begun, Go)
-    await ledger.finish(at, begun.attempt, AttemptOutcome.APPLIED, result={"changed": True})
+    assert isinstance(permit, Go)
+    await ledger.finish(address, permit.attempt, AttemptOutcome.APPLIED, result={"changed": True})
 
 
 async def measure(dsn: str, sagas: int) -> dict[str, float]:
-    """The median milliseconds of each question."""
+    """Return each query's median latency in milliseconds."""
     middle = f"order-{sagas // 2}"
     async with Ledger(dsn, connections=1) as ledger:
-        questions: dict[str, Callable[[], Awaitable[object]]] = {
+        queries: dict[str, Callable[[], Awaitable[object]]] = {
             "a step: begin and finish": lambda: one_saga(ledger, sagas),
             "the sweeper's page of 500 sagas": lambda: ledger.sweep("ns", 500),
-            "namespaces that no sweeper looks at": lambda: ledger.unattended("ns", timedelta(hours=1)),
-            "tools that are still needed (a worker's start)": lambda: ledger.open_tools("ns"),
+            "namespaces without a sweeper": lambda: ledger.unattended("ns", timedelta(hours=1)),
+            "tools still in use (worker startup)": lambda: ledger.open_tools("ns"),
             "list": lambda: ledger.sagas("", 20),
             "list of one namespace": lambda: ledger.sagas("ns/", 20),
             "list of a namespace with one old saga": lambda: ledger.sagas("another/", 20),
-            "show by the workflow's id, Temporal being away": lambda: ledger.sagas_of(middle),
-            "desk": lambda: ledger.desk("ns/", 50),
+            "show by workflow ID, without Temporal": lambda: ledger.sagas_of(middle),
+            "unresolved steps": lambda: ledger.desk("ns/", 50),
             "approvals": lambda: ledger.gates("ns/", 50),
         }
-        return {name: await _median(ask) for name, ask in questions.items()}
+        return {name: await _median(query) for name, query in queries.items()}
 
 
-async def _median(ask: Callable[[], Awaitable[object]]) -> float:
-    took: list[float] = []
+async def _median(query: Callable[[], Awaitable[object]]) -> float:
+    elapsed_ms: list[float] = []
     for _ in range(_TIMES):
-        began = time.perf_counter()
-        await ask()
-        took.append(1000 * (time.perf_counter() - began))
-    return statistics.median(took)
+        started = time.perf_counter()
+        await query()
+        elapsed_ms.append(1000 * (time.perf_counter() - started))
+    return statistics.median(elapsed_ms)
 
 
 def main() -> None:
-    """Fill, ask, and print a table."""
+    """Populate a ledger, time the queries and print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sagas", type=int, default=20_000)
     parser.add_argument("--running", type=int, default=1_000)
@@ -106,14 +113,14 @@ def main() -> None:
     sagas: int = options.sagas
     with own_database() as dsn:
         install(dsn)
-        began = time.perf_counter()
+        started = time.perf_counter()
         fill(dsn, sagas, options.running)
         print(
-            f"{sagas:,} sagas and {options.running:,} that run, filled in {time.perf_counter() - began:.0f} s\n"
+            f"{sagas:,} sagas + {options.running:,} running, filled in {time.perf_counter() - started:.0f} s\n"
         )
-        print("| question | ms |\n|---|---:|")
-        for name, took in asyncio.run(measure(dsn, sagas)).items():
-            print(f"| {name} | {took:.1f} |")
+        print("| query | ms |\n|---|---:|")
+        for name, elapsed_ms in asyncio.run(measure(dsn, sagas)).items():
+            print(f"| {name} | {elapsed_ms:.1f} |")
 
 
 if __name__ == "__main__":

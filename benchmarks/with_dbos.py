@@ -1,4 +1,4 @@
-"""The same steps with DBOS, which records each of them in PostgreSQL."""
+"""The cost benchmark's workload on DBOS, which checkpoints each step in PostgreSQL."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from benchmarks.workloads import Order, provider
 
 
 class Refused(Exception):
-    """The provider has refused."""
+    """The provider rejected the call."""
 
 
 @DBOS.step()
 async def do(seconds: float, *, fails: bool) -> float:
-    """One step."""
+    """Apply one step."""
     await provider(seconds)
     if fails:
         raise Refused
@@ -28,17 +28,17 @@ async def do(seconds: float, *, fails: bool) -> float:
 
 @DBOS.step()
 async def undo(seconds: float) -> None:
-    """Its compensation."""
+    """Undo one step."""
     await provider(seconds)
 
 
 @DBOS.workflow()
-async def steps(seconds: float, number: int, *, fails: bool) -> float:
-    """All of them, and back where the last one is refused."""
+async def steps(seconds: float, count: int, *, fails: bool) -> float:
+    """Run all steps, and undo them if the last is rejected."""
     done = 0
     try:
-        for each in range(1, number + 1):
-            await do(seconds, fails=fails and each == number)
+        for index in range(1, count + 1):
+            await do(seconds, fails=fails and index == count)
             done += 1
     except Refused:
         for _ in range(done):
@@ -57,7 +57,7 @@ class WithDbos:
 
     @asynccontextmanager
     async def working(self) -> AsyncGenerator[None]:
-        """Make its tables, and work until the block ends."""
+        """Create the DBOS tables and run DBOS inside the block."""
         await asyncio.to_thread(run_dbos_database_migrations, self._postgres)
         config: Any = {"name": "cost", "system_database_url": self._postgres, "run_admin_server": False}
         DBOS(config=config)
@@ -67,13 +67,13 @@ class WithDbos:
         finally:
             await asyncio.to_thread(DBOS.destroy)
 
-    async def once(self, order: Order) -> float:
-        """Run it once; answer with the seconds that it took."""
+    async def once(self, params: Order) -> float:
+        """Run the workflow once and return the elapsed seconds."""
         started = time.perf_counter()
-        handle = await DBOS.start_workflow_async(steps, order.seconds, order.steps, fails=order.fails)
+        handle = await DBOS.start_workflow_async(steps, params.seconds, params.steps, fails=params.fails)
         try:
             await handle.get_result()
         except Refused:
-            if not order.fails:
+            if not params.fails:
                 raise
         return time.perf_counter() - started

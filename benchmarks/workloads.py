@@ -1,4 +1,4 @@
-"""Five steps twice: as a saga, and by hand without any guarantee; they are done, or the last one fails."""
+"""The cost benchmark's workload, as a saga and as a hand-written workflow without guarantees."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -16,11 +16,11 @@ STEPS = 5
 
 
 class Work(Request):
-    """Take some time.
+    """A simulated provider call.
 
     Attributes:
-        seconds: How long the provider takes to answer.
-        fails: Whether it refuses then.
+        seconds: The provider's latency.
+        fails: Whether the provider rejects the call.
     """
 
     seconds: float
@@ -28,30 +28,30 @@ class Work(Request):
 
 
 class Done(Result):
-    """It took its time."""
+    """The result of a simulated call."""
 
     seconds: float
 
 
 class Order(Work):
-    """Five steps.
+    """The workflow input.
 
     Attributes:
-        fails: Whether the last one is refused.
-        steps: How many there are.
-        local: By hand: whether they are local activities.
+        fails: Whether the last step is rejected.
+        steps: The number of steps.
+        local: Whether the hand-written workflow uses local activities.
     """
 
     steps: int = STEPS
     local: bool = False
 
     def work(self, number: int) -> Work:
-        """What one step is asked for."""
+        """Return the request for a step, counting from 1."""
         return Work(seconds=self.seconds, fails=self.fails and number == self.steps)
 
 
 async def provider(seconds: float) -> None:
-    """Stands for what an outside system takes."""
+    """Simulate the latency of an external service."""
     if seconds:
         await asyncio.sleep(seconds)
 
@@ -74,7 +74,7 @@ async def unwork(receipt: Receipt[Work, Done]) -> Restoration:
 
 @activity.defn
 async def bare_work(work: Work) -> Done:
-    """The same work, by hand."""
+    """The hand-written forward activity."""
     await provider(work.seconds)
     if work.fails:
         raise ApplicationError("refused", type="Refused", non_retryable=True)
@@ -83,7 +83,7 @@ async def bare_work(work: Work) -> Done:
 
 @activity.defn
 async def bare_unwork(work: Work) -> None:
-    """Its compensation, by hand."""
+    """The hand-written compensation."""
     await provider(work.seconds)
 
 
@@ -102,41 +102,41 @@ WORK = Tool(
 
 @workflow.defn
 class WithSaga:
-    """Steps that are undone when one fails."""
+    """The workload as a saga."""
 
     @workflow.run
-    async def run(self, order: Order) -> float:
-        """Do them."""
+    async def run(self, params: Order) -> float:
+        """Run the steps."""
         total = 0.0
         async with Saga() as saga:
-            for number in range(1, order.steps + 1):
-                total += (await saga.step(WORK, order.work(number))).seconds
+            for number in range(1, params.steps + 1):
+                total += (await saga.step(WORK, params.work(number))).seconds
             await saga.commit()
         return total
 
 
 @workflow.defn
 class ByHand:
-    """Activities with summaries as a saga's have, a list of what undoes them, and no guarantee."""
+    """The baseline: plain activities with saga-like summaries and a list of compensations."""
 
     @workflow.run
-    async def run(self, order: Order) -> float:
-        """Do them."""
+    async def run(self, params: Order) -> float:
+        """Run the steps."""
         run: Callable[..., Awaitable[Any]]
-        run = workflow.execute_local_activity if order.local else workflow.execute_activity
+        run = workflow.execute_local_activity if params.local else workflow.execute_activity
         options: dict[str, Any] = {"start_to_close_timeout": timedelta(seconds=8)}
         done: list[Work] = []
         total = 0.0
         try:
-            for number in range(1, order.steps + 1):
-                asked = order.work(number)
-                words = f"benchmark.work seconds={order.seconds}"
-                total += (await run(bare_work, asked, summary=words, **options)).seconds
-                done.append(asked)
+            for number in range(1, params.steps + 1):
+                request = params.work(number)
+                summary = f"benchmark.work seconds={params.seconds}"
+                total += (await run(bare_work, request, summary=summary, **options)).seconds
+                done.append(request)
         except Exception:
-            for asked in reversed(done):
+            for request in reversed(done):
                 await run(
-                    bare_unwork, asked, summary=f"undo: benchmark.work seconds={order.seconds}", **options
+                    bare_unwork, request, summary=f"undo: benchmark.work seconds={params.seconds}", **options
                 )
             raise
         return total

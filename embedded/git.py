@@ -7,7 +7,7 @@ from pathlib import Path
 
 from rescind_dev.errors import StandInError
 
-NAME = "Rescind stand-in"
+NAME = "Rescind stand-in"  # hashed into the ID of the first commit
 # A fixed author and time give the first commit the same id on every machine.
 AUTHOR = {
     f"GIT_{role}_{what}": value

@@ -1,1 +1,1 @@
-"""How well sagas are undone, by different systems, on one small world: `python -m benchmarks.undo`."""
+"""Compares how reliably different systems undo sagas: `python -m benchmarks.undo`."""

@@ -1,7 +1,7 @@
-"""What a contestant is: how others bring theirs. All of the interface is on this page.
+"""The interface that a system implements to take part in the benchmark.
 
-A contestant is a class named `Saga` in a module of its own. It gets tasks, which are lists of steps, and does each task
-all or not at all. `vendor.py` has the client of the vendors that everybody may use; whoever has a better one uses that.
+A contestant is a class named `Saga` in its own module. It runs each task, a list of steps, completely or not at
+all. It may use the shared client in `vendor.py` or its own.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Self
 
-from benchmarks.undo.judge import Said
+from benchmarks.undo.scoring import Said
 from benchmarks.undo.steps import Step
 
 
 @dataclass(frozen=True)
 class Servers:
-    """What runs already, for all contestants.
+    """The servers shared by all contestants.
 
     Attributes:
-        temporal: The address of a Temporal server.
-        postgres: A PostgreSQL's connection string, of an administrator.
-        folder: A folder for files and logs of this contestant.
+        temporal: The Temporal server address.
+        postgres: An administrator's PostgreSQL DSN.
+        folder: A directory for this contestant's files and logs.
     """
 
     temporal: str
@@ -32,35 +32,35 @@ class Servers:
 
     @property
     def path(self) -> Path:
-        """The folder."""
+        """`folder` as a path."""
         return Path(self.folder)
 
 
 TRIES = 4
-"""How often a call is made at most. Everybody has the same patience, so that nobody wins by waiting longer."""
+"""The attempt limit per call. All contestants share it, so that none wins by retrying longer."""
 
 SOON = 0.1
-"""Seconds until the second try; each further one comes after twice as long."""
+"""Seconds before the first retry. The interval doubles after each attempt."""
 
 LIMIT = 5.0
-"""Seconds within which a vendor's answer is waited for."""
+"""Seconds to wait for a vendor's response."""
 
 LATE = 2.0
-"""Seconds for which a vendor may still act on a call whose connection has ended, as its manual says."""
+"""Seconds after a disconnect in which a call may still take effect, according to the vendors."""
 
 THREADS = 64
-"""Calls that a worker makes side by side."""
+"""Concurrent calls per worker."""
 
 
 class Contestant(ABC):
-    """A system that does tasks, all or not at all.
+    """A system under test.
 
-    The benchmark makes one object in its own process, and calls all but `work`; and one in the worker's process, where
-    it calls only `work`. That process is killed without a warning, and started again.
+    The benchmark creates one instance in the worker process, where it calls only `work`, and one in its own process
+    for the other methods. The worker process may be killed and restarted.
 
     Attributes:
-        title: Its name in the table.
-        page: The documentation by which it is written.
+        title: The name in the result tables.
+        page: The documentation that the implementation follows.
     """
 
     title: ClassVar[str]
@@ -70,30 +70,33 @@ class Contestant(ABC):
         self.servers = servers
 
     async def __aenter__(self) -> Self:
-        """Connect, and start servers of its own, if it needs any."""
+        """Connect, and start any additional servers."""
         return self
 
-    async def __aexit__(  # noqa: B027  (only some have anything to stop)
-        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+    async def __aexit__(  # noqa: B027 - overriding is optional
+        self,
+        error_type: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
-        """Stop what was started."""
+        """Release connections and servers."""
 
     @abstractmethod
     async def work(self) -> None:
-        """Be the worker, until the process ends."""
+        """Run the worker until the process exits."""
 
     @abstractmethod
     async def begin(self, name: str, steps: list[Step]) -> None:
-        """Start a task under this name; return at once."""
+        """Start a task under this name without waiting for it."""
 
     @abstractmethod
     async def cancel(self, name: str) -> None:
-        """Ask the task to stop, as politely as the system can."""
+        """Request graceful cancellation of the task."""
 
     @abstractmethod
     async def terminate(self, name: str) -> None:
-        """Stop the task, as hard as the system can."""
+        """Terminate the task forcibly."""
 
     @abstractmethod
     async def ended(self, name: str) -> Said:
-        """Wait until the system is through with the task; answer with what it says."""
+        """Wait for the task to finish and return the outcome that the system reports."""

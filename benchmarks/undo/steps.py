@@ -1,4 +1,4 @@
-"""The tasks, and what the vendors offer: read from the files beside this one."""
+"""Loads tasks and vendor capabilities from the YAML files in this package."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Values: TypeAlias = dict[str, int | str]
 
 @dataclass(frozen=True)
 class Offer:
-    """What a vendor offers for one kind of its records; `vendors.yaml` explains the words."""
+    """A vendor's capabilities for one collection. `vendors.yaml` documents the fields."""
 
     offers: str
     back: str
@@ -29,20 +29,20 @@ class Offer:
 
     @property
     def can_be_found(self) -> bool:
-        """Whether it can be told afterwards if a call took effect: by its reference, or by the record it changes."""
+        """Whether a call's outcome can be looked up, by reference or by reading the changed record."""
         return self.search or self.offers == "change"
 
 
 @dataclass(frozen=True)
 class Step:
-    """One call of a vendor, as plain data.
+    """A serializable vendor call.
 
     Attributes:
-        verb: make, change or add.
-        where: The vendor and the kind of its records: `hotels/bookings`.
-        record: The record that is changed or added to; empty for a new one.
-        what: The values of a new record, or those that are changed, or how much is added.
-        world: The address of the vendors in this run.
+        verb: `make`, `change` or `add`.
+        where: The vendor and collection, such as `hotels/bookings`.
+        record: The ID of the target record. Empty for `make`.
+        what: The values to write or the amounts to add.
+        world: The base URL of this run's vendors.
     """
 
     verb: str
@@ -52,61 +52,61 @@ class Step:
     world: str = ""
 
     def __str__(self) -> str:
-        place = f"{self.where}/{self.record}" if self.record else self.where
-        return f"{self.verb} {place} {in_words(self.what)}"
+        target = f"{self.where}/{self.record}" if self.record else self.where
+        return f"{self.verb} {target} {in_words(self.what)}"
 
     @property
     def offer(self) -> Offer:
-        """What the vendor offers for it."""
+        """The capabilities of the step's vendor."""
         return offers()[self.where]
 
     def at(self, world: str) -> Step:
-        """The same step in the world of a run."""
+        """Return a copy that targets a run's base URL."""
         return replace(self, world=world)
 
 
 @dataclass(frozen=True)
 class Task:
-    """Something that a business wants done, all of it or nothing."""
+    """A business task whose steps must be applied completely or not at all."""
 
     name: str
     steps: tuple[Step, ...]
 
 
 class BadTask(ValueError):
-    """A task's file says something that the vendors do not offer. Nothing was run."""
+    """A task file is invalid. Nothing was run."""
 
 
-def in_words(what: Values) -> str:
-    """The values as the tasks' files write them, in one order whoever has sent them."""
-    return " ".join(f"{name}={value}" for name, value in sorted(what.items()))
+def in_words(values: Values) -> str:
+    """Format values in task file syntax, sorted by name."""
+    return " ".join(f"{name}={value}" for name, value in sorted(values.items()))
 
 
 @cache
 def offers() -> dict[str, Offer]:
-    """What each vendor offers."""
-    return {where: Offer(**said) for where, said in _read(HERE / "vendors.yaml").items()}
+    """Return the capabilities of each collection."""
+    return {collection: Offer(**fields) for collection, fields in _read(HERE / "vendors.yaml").items()}
 
 
 @cache
 def beginning() -> dict[str, dict[str, Values]]:
-    """The records that the vendors have before a task begins."""
-    found: dict[str, dict[str, Values]] = _read(HERE / "beginning.yaml")
-    return found
+    """Return the vendors' records at the start of a task."""
+    loaded: dict[str, dict[str, Values]] = _read(HERE / "initial_state.yaml")
+    return loaded
 
 
 def tasks(folder: Path = HERE / "tasks") -> list[Task]:
-    """All tasks, in the order of their files.
+    """Return all tasks in file order.
 
     Raises:
-        BadTask: A line is wrong; the message names it and says why.
+        InvalidTaskError: There are no tasks, or a task is invalid.
     """
-    found = [task for path in sorted(folder.glob("*.yaml")) for task in _tasks_of(path)]
-    if not found:
+    loaded = [task for path in sorted(folder.glob("*.yaml")) for task in _tasks_of(path)]
+    if not loaded:
         raise BadTask(f"{folder} has no tasks: put a file there like those in {HERE / 'tasks'}")
-    if wrong := [problem for task in found for problem in _problems(task)]:
-        raise BadTask("; ".join(wrong))
-    return found
+    if problems := [problem for task in loaded for problem in _problems(task)]:
+        raise BadTask("; ".join(problems))
+    return loaded
 
 
 _FILE = TypeAdapter(dict[str, list[str]])
@@ -114,10 +114,10 @@ _FILE = TypeAdapter(dict[str, list[str]])
 
 def _tasks_of(path: Path) -> Iterator[Task]:
     try:
-        written = _FILE.validate_python(_read(path), strict=True)
+        raw = _FILE.validate_python(_read(path), strict=True)
     except (yaml.YAMLError, ValidationError) as error:
-        raise BadTask(f"{path}: each task is a name with a list of steps. {error}") from error
-    for name, lines in written.items():
+        raise BadTask(f"{path}: each task must be a name with a list of steps. {error}") from error
+    for name, lines in raw.items():
         yield Task(name, tuple(_step(name, line) for line in lines))
 
 
@@ -129,29 +129,31 @@ _LINE = re.compile(r"(\w+) ([\w-]+/[\w-]+)(?:/([\w-]+))?((?: [\w-]+=[^\s=]+)+)")
 
 
 def _step(task: str, line: str) -> Step:
-    found = _LINE.fullmatch(line)
-    if not found:
-        raise BadTask(f"{task}: {line!r} is no step; write it like 'change crm/customers/ada level=gold'")
-    verb, where, record, pairs = found.groups("")
-    if where not in offers() or offers()[where].offers != verb or (verb == "make" and record):
-        raise BadTask(f"{task}: no vendor offers {line!r}; {HERE / 'vendors.yaml'} has what they do")
-    what = dict(pair.split("=") for pair in pairs.split())
-    return Step(verb, where, record, {name: _value(value) for name, value in what.items()})
+    match = _LINE.fullmatch(line)
+    if not match:
+        raise BadTask(
+            f"{task}: {line!r} is not a valid step; write it like 'change crm/customers/ada level=gold'"
+        )
+    verb, collection, record, pairs = match.groups("")
+    if collection not in offers() or offers()[collection].offers != verb or (verb == "make" and record):
+        raise BadTask(f"{task}: no vendor offers {line!r}; {HERE / 'vendors.yaml'} lists the operations")
+    values = dict(pair.split("=") for pair in pairs.split())
+    return Step(verb, collection, record, {name: _value(value) for name, value in values.items()})
 
 
-def _value(written: str) -> int | str:
-    return int(written) if written.lstrip("-").isdigit() else written
+def _value(raw: str) -> int | str:
+    return int(raw) if raw.lstrip("-").isdigit() else raw
 
 
 def _problems(task: Task) -> Iterator[str]:
     if not 2 <= len(task.steps) <= 8:
-        yield f"{task.name}: it has {len(task.steps)} steps, and a task has two to eight"
+        yield f"{task.name}: it has {len(task.steps)} steps, but a task needs two to eight"
     if len({str(step) for step in task.steps}) < len(task.steps):
-        yield f"{task.name}: a step comes twice, so that nobody could tell one from the other"
+        yield f"{task.name}: duplicate steps cannot be distinguished; remove or change one"
     changed = Counter((step.where, step.record) for step in task.steps if step.verb == "change")
-    for where, record in (each for each, times in changed.items() if times > 1):
-        yield f"{task.name}: two steps change {where}/{record}; write them as one"
+    for collection, record in (target for target, count in changed.items() if count > 1):
+        yield f"{task.name}: two steps change {collection}/{record}; write them as one"
     for step in task.steps:
         known = beginning().get(step.where, {}).get(step.record, {})
         if step.verb != "make" and step.what.keys() - known.keys():
-            yield f"{task.name}: beginning.yaml has no such record, or no such value: {step}"
+            yield f"{task.name}: initial_state.yaml has no such record, or no such value: {step}"

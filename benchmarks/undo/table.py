@@ -1,49 +1,49 @@
-"""The results as tables for a page."""
+"""Formats the results as Markdown tables."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from benchmarks.undo.judge import Verdict
-from benchmarks.undo.runs import Result
-from benchmarks.undo.trouble import Fault
+from benchmarks.undo.faults import Fault
+from benchmarks.undo.runner import Result
+from benchmarks.undo.scoring import Verdict
 
 WRONG = (Verdict.HALF, Verdict.FALSELY, Verdict.TWICE, Verdict.LOST, Verdict.HANGING)
-"""The world is not as the system says, or as it should be."""
+"""Verdicts for a final state that is wrong or contradicts the report."""
 
 Results = Mapping[str, Sequence[Result]]
 
 
-def table(found: Results) -> str:
-    """How often each contestant had which verdict."""
+def table(by_contestant: Results) -> str:
+    """Tabulate the verdict counts per contestant."""
     lines = [["", *Verdict], ["---", *["---:"] * len(Verdict)]]
-    for title, results in found.items():
-        counted = Counter(each.judgement.verdict for each in results)
-        lines.append([title, *(str(counted[verdict]) for verdict in Verdict)])
+    for title, results in by_contestant.items():
+        counts = Counter(result.judgement.verdict for result in results)
+        lines.append([title, *(str(counts[verdict]) for verdict in Verdict)])
     return _lines(lines)
 
 
-def by_fault(found: Results) -> str:
-    """How many runs were wrong, for each thing that goes wrong."""
-    lines = [["wrong, where", *found], ["---", *["---:"] * len(found)]]
+def by_fault(by_contestant: Results) -> str:
+    """Tabulate the incorrect runs per fault."""
+    lines = [["incorrect runs by fault", *by_contestant], ["---", *["---:"] * len(by_contestant)]]
     for fault in Fault:
         wrong = [
-            sum(each.judgement.verdict in WRONG for each in results if each.run.fault is fault)
-            for results in found.values()
+            sum(result.judgement.verdict in WRONG for result in results if result.run.fault is fault)
+            for results in by_contestant.values()
         ]
         lines.append([fault, *map(str, wrong)])
     return _lines(lines)
 
 
-def told(found: Results) -> str:
-    """Each run that was wrong, or in which a person was asked needlessly, in a line."""
+def told(by_contestant: Results) -> str:
+    """Return a line per incorrect or needlessly escalated run."""
     return "\n".join(
-        f"{title}: {each.run.task.name}: {each.run.fault} (step {each.run.at + 1}): {each.judgement.verdict}: "
-        f"{each.judgement.why}"
-        for title, results in found.items()
-        for each in results
-        if each.judgement.verdict in (*WRONG, Verdict.NEEDLESSLY)
+        f"{title}: {result.run.task.name}: {result.run.fault} (step {result.run.at + 1}): {result.judgement.verdict}: "
+        f"{result.judgement.why}"
+        for title, results in by_contestant.items()
+        for result in results
+        if result.judgement.verdict in (*WRONG, Verdict.NEEDLESSLY)
     )
 
 

@@ -1,12 +1,12 @@
-# What each vendor offers, as its manual says it. Contestants are given exactly this.
+# The documented capabilities of each vendor. Contestants get exactly this information.
 #
-#   offers   make: a new record. change: other values in a record. add: more or less of a number in a record.
-#   back     delete: it is gone. cancel: it is kept as cancelled. change, add: by another call. never: there is no way back.
-#   keys     a call that comes again with its Idempotency-Key is answered as before, and does nothing more
-#   search   records (of add: entries) are found again by the reference that the caller gave them
+#   offers   The operation. make: create a record. change: update fields. add: adjust a counter.
+#   back     The undo. delete: remove the record. cancel: mark it cancelled. change, add: an inverse call. never: irreversible.
+#   keys     A repeated Idempotency-Key returns the first response and has no further effect.
+#   search   Records (for add: entries) can be looked up by the reference that the caller supplied.
 #
-# A call whose connection has ended may still take effect within two seconds.
-# A record can always be read by its id, and changed on the condition that nobody else has changed it (If-Match).
+# A call may take effect up to two seconds after its connection closes.
+# Every record can be read by ID and updated conditionally (If-Match).
 
 bank/accounts:         {offers: add, back: add, keys: true, search: true}
 billing/invoices:      {offers: make, back: cancel, keys: false, search: true}

@@ -1,1 +1,1 @@
-"""Who takes part. Each module has one contestant, as its class `Saga`."""
+"""The systems under test. Each module defines one as its `Saga` class."""

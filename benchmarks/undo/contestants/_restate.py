@@ -1,4 +1,4 @@
-"""A Restate server on loopback, and the process that serves a handler to it."""
+"""Runs a local Restate server and its handler process."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ TASKS = "Tasks"
 
 
 class OnRestate(Contestant):
-    """A handler that is given the list of steps.
+    """Base class for contestants on Restate.
 
     Attributes:
-        service: The service, named `Tasks`, whose main handler is named `run`.
+        service: A service named `Tasks`, whose main handler `run` takes the list of steps.
     """
 
     service: ClassVar[Workflow]
@@ -64,19 +64,19 @@ class OnRestate(Contestant):
         await self._server.wait()
 
     async def work(self) -> None:
-        """Serve the handler, and tell the server where it is."""
+        """Serve the handler and register it with the server."""
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
-        config, (_, _, admin, own) = Config(), self._ports
-        config.bind = [f"127.0.0.1:{own}"]
+        config, (_, _, admin, handler_port) = Config(), self._ports
+        config.bind = [f"127.0.0.1:{handler_port}"]
         serving = asyncio.create_task(serve(app([self.service]), config))
-        here = {"uri": f"http://127.0.0.1:{own}", "force": True}
+        deployment = {"uri": f"http://127.0.0.1:{handler_port}", "force": True}
         async with httpx.AsyncClient(trust_env=False, timeout=30.0) as http:
-            await _until_well(lambda: http.post(f"http://127.0.0.1:{admin}/deployments", json=here))
+            await _until_well(lambda: http.post(f"http://127.0.0.1:{admin}/deployments", json=deployment))
         await serving
 
     @property
     def _ports(self) -> list[int]:
-        """Those of the server, its ingress and its admin, and of the handler: the same in both processes."""
+        """The internal, ingress, admin and handler ports, shared between both processes through a file."""
         file = self.servers.path / "ports"
         if not file.exists():
             file.write_text(" ".join(str(_free_port()) for _ in range(4)))
@@ -84,39 +84,39 @@ class OnRestate(Contestant):
 
     async def begin(self, name: str, steps: list[Step]) -> None:
         """Send the task to the server."""
-        where = f"http://127.0.0.1:{self._ports[1]}/{TASKS}/{name}/run/send"
-        sent = await _until_well(lambda: self._http.post(where, json=[asdict(step) for step in steps]))
-        self._invocations[name] = sent.json()["invocationId"]
+        url = f"http://127.0.0.1:{self._ports[1]}/{TASKS}/{name}/run/send"
+        response = await _until_well(lambda: self._http.post(url, json=[asdict(step) for step in steps]))
+        self._invocations[name] = response.json()["invocationId"]
 
     async def cancel(self, name: str) -> None:
-        """Cancel the invocation: the handler is told by a terminal error."""
+        """Cancel the invocation, which raises a terminal error in the handler."""
         await self._stop(name, "cancel")
 
     async def terminate(self, name: str) -> None:
-        """Kill the invocation: the handler is not told."""
+        """Kill the invocation without notifying the handler."""
         await self._stop(name, "kill")
 
-    async def _stop(self, name: str, how: str) -> None:
-        where = f"http://127.0.0.1:{self._ports[2]}/invocations/{self._invocations[name]}/{how}"
-        (await self._http.patch(where)).raise_for_status()
+    async def _stop(self, name: str, action: str) -> None:
+        url = f"http://127.0.0.1:{self._ports[2]}/invocations/{self._invocations[name]}/{action}"
+        (await self._http.patch(url)).raise_for_status()
 
     async def answer(self, name: str) -> httpx.Response:
-        """Wait for what the handler answers."""
-        where = f"http://127.0.0.1:{self._ports[1]}/restate/workflow/{TASKS}/{name}/attach"
-        return await self._http.get(where)
+        """Wait for the handler's response."""
+        url = f"http://127.0.0.1:{self._ports[1]}/restate/workflow/{TASKS}/{name}/attach"
+        return await self._http.get(url)
 
 
 def _free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port: int = free.getsockname()[1]
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port: int = probe.getsockname()[1]
         return port
 
 
-async def _until_well(ask: Callable[[], Awaitable[httpx.Response]]) -> httpx.Response:
-    """Ask until the server, or the handler behind it, is there."""
+async def _until_well(send: Callable[[], Awaitable[httpx.Response]]) -> httpx.Response:
+    """Retry a request until the server and its handler are ready."""
     while True:
         with suppress(httpx.TransportError):
-            if (answer := await ask()).is_success:
-                return answer
+            if (response := await send()).is_success:
+                return response
         await asyncio.sleep(0.1)

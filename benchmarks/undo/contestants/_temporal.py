@@ -1,4 +1,4 @@
-"""What all contestants on Temporal have in common: a client, and how a workflow is started and stopped."""
+"""Client and worker code shared by the Temporal contestants."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from benchmarks.undo.steps import Step
 
 
 class OnTemporal(Contestant):
-    """A workflow that is given the list of steps.
+    """Base class for contestants on Temporal.
 
     Attributes:
-        workflow: Its class.
-        activities: The activities of its worker.
+        workflow: The workflow class, which takes the list of steps.
+        activities: The activities to register.
     """
 
     workflow: ClassVar[type]
@@ -31,7 +31,7 @@ class OnTemporal(Contestant):
         return self
 
     async def connected(self) -> Client:
-        """A client."""
+        """Connect a Temporal client."""
         return await Client.connect(self.servers.temporal)
 
     async def work(self) -> None:
@@ -47,7 +47,7 @@ class OnTemporal(Contestant):
             await asyncio.Event().wait()
 
     def handle(self, name: str) -> WorkflowHandle[Any, Any]:
-        """The workflow of a task."""
+        """Return the handle of a task's workflow."""
         return self.client.get_workflow_handle(name)
 
     async def begin(self, name: str, steps: list[Step]) -> None:
@@ -56,9 +56,9 @@ class OnTemporal(Contestant):
         await self.client.start_workflow(self.workflow.__name__, steps, id=name, task_queue=queue)
 
     async def cancel(self, name: str) -> None:
-        """Cancel the workflow: its code is told."""
+        """Request cancellation, which workflow code can handle."""
         await self.handle(name).cancel()
 
     async def terminate(self, name: str) -> None:
-        """Terminate the workflow: its code is not told."""
-        await self.handle(name).terminate("planted by the benchmark")
+        """Terminate the workflow, which workflow code cannot handle."""
+        await self.handle(name).terminate("injected by the benchmark")

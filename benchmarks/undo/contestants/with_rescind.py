@@ -1,4 +1,4 @@
-"""The same with Rescind: each thing that a vendor offers is a tool, and the block undoes the steps."""
+"""The Rescind contestant, with one tool per vendor operation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ with workflow.unsafe.imports_passed_through():
     from benchmarks.undo import vendor
     from benchmarks.undo.contestant import LATE, LIMIT, SOON, TRIES
     from benchmarks.undo.contestants._temporal import OnTemporal
-    from benchmarks.undo.judge import Said
+    from benchmarks.undo.scoring import Said
     from benchmarks.undo.steps import Offer, Step, Values, offers
 
 from rescind import (
@@ -46,26 +46,26 @@ from rescind.recovery import Sweeping
 
 
 class Do(Request):
-    """A step."""
+    """The step to apply."""
 
     step: Step
 
 
 class Done(Result):
-    """The number of its record."""
+    """The ID of the affected record."""
 
     number: str
 
 
 class Before(BaseModel):
-    """What was there before the step."""
+    """The values before the step."""
 
     values: Values
 
 
-def tool(where: str, offer: Offer) -> Tool[Do, Done]:
-    """The tool for one kind of a vendor's records."""
-    name = where.replace("/", "_")
+def tool(collection: str, offer: Offer) -> Tool[Do, Done]:
+    """Build the tool for one collection of a vendor."""
+    name = collection.replace("/", "_")
 
     @activity.defn(name=f"{offer.offers}_{name}", no_thread_cancel_exception=True)
     def do(call: Call[Do]) -> Done:
@@ -79,26 +79,26 @@ def tool(where: str, offer: Offer) -> Tool[Do, Done]:
     def undo(receipt: Receipt[Do, Done]) -> Restoration:
         before = receipt.before_as(Before) or Before(values={})
         try:
-            left = vendor.undo(
+            residue = vendor.undo(
                 receipt.call.request.step, receipt.result.number, receipt.call.key, before.values
             )
         except vendor.Changed as changed:
             raise Conflict(str(changed)) from changed
-        return Restoration.residue(left) if left else Restoration.exact()
+        return Restoration.residue(residue) if residue else Restoration.exact()
 
     @activity.defn(name=f"find_{name}", no_thread_cancel_exception=True)
     def find(call: Call[Do]) -> Applied[Done] | Absent | Unknown:
         before = remembered(Before) or Before(values={})
         try:
-            number = vendor.find(call.request.step, call.key, before.values)
+            record_id = vendor.find(call.request.step, call.key, before.values)
         except vendor.CannotTell as why:
             return Unknown(why=str(why))
-        return Applied(result=Done(number=number)) if number else Absent()
+        return Applied(result=Done(number=record_id)) if record_id else Absent()
 
     can_repeat = Repeat.LOOKED_UP if offer.can_be_found else Repeat.NEVER
-    same: dict[str, Any] = {
-        "name": where.replace("/", "."),
-        "description": f"{offer.offers} {where}",
+    options: dict[str, Any] = {
+        "name": collection.replace("/", "."),
+        "description": f"{offer.offers} {collection}",
         "lookup": find if offer.can_be_found else None,
         "repeat": Repeat.DEDUPLICATED if offer.keys else can_repeat,
         "timeout": timedelta(seconds=LIMIT),
@@ -106,8 +106,8 @@ def tool(where: str, offer: Offer) -> Tool[Do, Done]:
         "retries": Retries(tries=TRIES, first_wait=timedelta(seconds=SOON)),
     }
     if offer.back == "never":
-        return Tool(forward=do, risk=Risk.HIGH, **same)
-    return Tool(forward=do, compensate=undo, is_reversible=True, **same)
+        return Tool(forward=do, risk=Risk.HIGH, **options)
+    return Tool(forward=do, compensate=undo, is_reversible=True, **options)
 
 
 TOOLS = {where: tool(where, offer) for where, offer in offers().items()}
@@ -115,11 +115,11 @@ TOOLS = {where: tool(where, offer) for where, offer in offers().items()}
 
 @workflow.defn
 class DoTask:
-    """Do all steps, or undo those that were done."""
+    """Applies all steps in a saga."""
 
     @workflow.run
     async def run(self, steps: list[Step]) -> None:
-        """Do them one after the other."""
+        """Run the steps sequentially."""
         async with Block(approved=[tool.name for tool in TOOLS.values()]) as saga:
             for step in steps:
                 await saga.step(TOOLS[step.where], Do(step=step))
@@ -140,17 +140,17 @@ class Saga(OnTemporal):
         return await super().__aenter__()
 
     async def __aexit__(self, *error: object) -> None:
-        """Leave the ledger."""
+        """Close the ledger connection."""
         await self.ledger.__aexit__(None, None, None)
 
     async def connected(self) -> Client:
-        """A client with the plugin; its sweeper comes more often than once in a minute, which saves time here."""
+        """Connect with the plugin, using a short sweep interval to speed up the benchmark."""
         sweeping = Sweeping(every=timedelta(seconds=3))
         plugin = RescindPlugin(TOOLS.values(), ledger=self.servers.postgres, sweeping=sweeping)
         return await Client.connect(self.servers.temporal, plugins=[plugin])
 
     async def ended(self, name: str) -> Said:
-        """The saga's report, from the ledger: that of a terminated workflow is there when the sweeper is through."""
+        """Poll the ledger for the saga's report. The sweeper finishes the saga of a terminated workflow."""
         with suppress(WorkflowFailureError):
             await self.handle(name).result()
         while True:
@@ -162,12 +162,14 @@ class Saga(OnTemporal):
 
 
 def said(report: SagaReport) -> Said:
-    """What the report says of each step."""
-    leaves = (Grade.RESIDUE, Grade.EQUIVALENT)
+    """Convert a saga report to the benchmark's format."""
+    inexact_grades = (Grade.RESIDUE, Grade.EQUIVALENT)
     steps = [*enumerate(report.steps)]
     return Said(
         is_done=report.outcome is Outcome.COMPLETED,
-        left=frozenset(n for n, step in steps if step.restoration and step.restoration.grade in leaves),
+        left=frozenset(
+            n for n, step in steps if step.restoration and step.restoration.grade in inexact_grades
+        ),
         asks=frozenset(n for n, step in steps if step in report.left),
         words="; ".join(f"{step.step} {step.state}: {step.error}" for step in report.left),
     )

@@ -1,7 +1,7 @@
-"""A saga with Restate: a handler whose steps are recorded by a server, which calls it again after a crash.
+"""A saga on Restate, which journals a handler's steps and invokes it again after a crash.
 
-It is written as Restate's guide to sagas says: undos are added to a list before the step, and run backwards when a
-terminal error ends the steps; a cancellation is one, too. It has the same care as the one by hand on Temporal.
+Following Restate's saga guide, compensations are registered before each step and run in reverse on a terminal
+error, including cancellation. It takes the same precautions as `careful_temporal.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from restate import RunOptions, TerminalError, Workflow, WorkflowContext
 from benchmarks.undo import vendor
 from benchmarks.undo.contestant import SOON, TRIES
 from benchmarks.undo.contestants._restate import TASKS, OnRestate
-from benchmarks.undo.judge import Said
+from benchmarks.undo.scoring import Said
 from benchmarks.undo.steps import Step, Values
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ SERVICE = Workflow(TASKS)
 
 
 def finally_so(action: Callable[..., T], *arguments: Any) -> Callable[[], T]:
-    """The action, whose errors end the step where another attempt is of no use."""
+    """Wrap an action so that non-retryable errors become `TerminalError`."""
 
     def run() -> T:
         try:
@@ -36,39 +36,39 @@ def finally_so(action: Callable[..., T], *arguments: Any) -> Callable[[], T]:
 
 
 def tries(count: int = TRIES) -> RunOptions[Any]:
-    """The options of a step that is tried so often."""
+    """Return run options that allow `count` attempts."""
     return RunOptions(max_attempts=count, initial_retry_interval=timedelta(seconds=SOON))
 
 
 @SERVICE.main(name="run")
 async def do_task(ctx: WorkflowContext, steps: list[dict[str, Any]]) -> dict[str, Any]:
-    """Do all steps, or undo those that were done, and answer with those that leave something, and why others stand."""
+    """Apply all steps, or undo them and return the result of `undo_steps`."""
     undos: list[tuple[Step, str, Values, str]] = []
     try:
-        for number, step in enumerate(Step(**each) for each in steps):
-            key = f"{ctx.key()}-{number}"
+        for index, step in enumerate(Step(**fields) for fields in steps):
+            key = f"{ctx.key()}-{index}"
             before = await ctx.run_typed("look", finally_so(vendor.look, step), tries())
             undos.append((step, key, before, ""))
-            at_most = tries(TRIES if vendor.can_repeat(step) else 1)
-            done = await ctx.run_typed("do", finally_so(vendor.do_once, step, key, before), at_most)
-            undos[-1] = (step, key, before, done)
+            options = tries(TRIES if vendor.can_repeat(step) else 1)
+            record_id = await ctx.run_typed("do", finally_so(vendor.do_once, step, key, before), options)
+            undos[-1] = (step, key, before, record_id)
     except TerminalError as error:
         if (error.metadata or {}).get("kind") == "Refused":
-            undos.pop()  # nothing has happened
+            undos.pop()  # a rejected call has no effect
         return await undo(ctx, undos)
     return {"done": True}
 
 
 async def undo(ctx: WorkflowContext, undos: list[tuple[Step, str, Values, str]]) -> dict[str, Any]:
-    """Undo the steps, last first; answers with those that leave something, and those that need a person."""
-    left, stuck = list[int](), dict[int, str]()
-    for number, call in reversed([*enumerate(undos)]):
+    """Undo in reverse order. Return the steps with residue and the errors of the stuck steps."""
+    residue, stuck = list[int](), dict[int, str]()
+    for index, call in reversed([*enumerate(undos)]):
         try:
             if await ctx.run_typed("undo", finally_so(vendor.undo_if_done, *call), tries()):
-                left.append(number)
+                residue.append(index)
         except TerminalError as error:
-            stuck[number] = error.message
-    return {"left": left, "stuck": stuck}
+            stuck[index] = error.message
+    return {"left": residue, "stuck": stuck}
 
 
 class Saga(OnRestate):
@@ -79,12 +79,12 @@ class Saga(OnRestate):
     service = SERVICE
 
     async def ended(self, name: str) -> Said:
-        """What the handler has answered; an invocation that was killed has no answer."""
-        answer = await self.answer(name)
-        if answer.is_error:
-            return Said(is_cut=True, words=answer.text)
-        said = answer.json()
-        if said.get("done"):
+        """Read the outcome from the handler's response. A killed invocation has no result."""
+        response = await self.answer(name)
+        if response.is_error:
+            return Said(is_cut=True, words=response.text)
+        result = response.json()
+        if result.get("done"):
             return Said(is_done=True)
-        asks = frozenset(int(number) for number in said["stuck"])
-        return Said(left=frozenset(said["left"]), asks=asks, words=str(said["stuck"]))
+        asks = frozenset(int(index) for index in result["stuck"])
+        return Said(left=frozenset(result["left"]), asks=asks, words=str(result["stuck"]))

@@ -12,7 +12,7 @@ from benchmarks.undo.__main__ import main
     ("arguments", "why"),
     [
         (["--only", "with_nothing"], "No module named 'with_nothing'. Nothing was run."),
-        (["--only", "benchmarks.undo.judge"], "benchmarks.undo.judge has no class Saga"),
+        (["--only", "benchmarks.undo.scoring"], "benchmarks.undo.scoring has no class Saga"),
         (["--tasks", "/nowhere"], "/nowhere has no tasks"),
     ],
 )

@@ -1,6 +1,6 @@
-"""The vendors: records that change by calls over HTTP. They know nothing of sagas, and nothing of who calls.
+"""The fake vendors' in-memory records, which are independent of sagas and contestants.
 
-Each run has a world of its own, at an address of its own, so that runs go side by side and all of a world is compared.
+Each run has its own state and URL, so runs can be concurrent and the whole state can be compared.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from typing import Any, TypeAlias
 from benchmarks.undo.steps import Offer, Step, Values, beginning, in_words, offers
 
 Place: TypeAlias = tuple[str, str]
-"""A thing, and what of it: `("shop/articles/chair", "stock")`. Things that were made are named by what was written."""
+"""A record and a field, such as `("shop/articles/chair", "stock")`. New records are named by their values."""
 
 
 @dataclass(frozen=True)
 class Snapshot:
-    """All there is in a world, by values and without ids.
+    """The vendors' state by value, without generated IDs.
 
     Attributes:
-        amounts: What is counted: how many records of a kind stand, and the numbers that are added to.
-        values: What is written in records.
-        traces: What vendors keep of what was taken back: cancelled records, and entries.
+        amounts: Counts of active records, and the values of counters.
+        values: Other field values.
+        residue: Cancelled records and account entries, which remain after an undo.
     """
 
     amounts: Counter[Place]
@@ -34,14 +34,14 @@ class Snapshot:
 
 @dataclass
 class Record:
-    """A record of a vendor.
+    """A vendor's record.
 
     Attributes:
-        values: What is written in it.
-        made: What was written in it when it was made; None for one that was there before.
-        reference: What its maker has given it to be found by.
-        version: It goes up with each change.
-        entries: For numbers that are added to: each call's reference and amounts.
+        values: The current fields.
+        created_with: The fields at creation, or None for a record of the initial state.
+        reference: The lookup reference supplied by the creator.
+        version: Incremented on each change.
+        entries: The reference and amounts of each `add` call.
     """
 
     values: Values
@@ -52,27 +52,27 @@ class Record:
     entries: list[tuple[str, Values]] = field(default_factory=list[tuple[str, Values]])
 
     def write(self, values: Values) -> None:
-        """Write other values."""
+        """Update fields and increment the version."""
         self.values.update(values)
         self.version += 1
 
-    def as_json(self, number: str) -> dict[str, Any]:
-        """The record as the vendor shows it."""
+    def as_json(self, record_id: str) -> dict[str, Any]:
+        """Return the record's API representation."""
         state = "cancelled" if self.is_cancelled else "active"
-        return {"id": number, "version": self.version, "state": state, "values": dict(self.values)}
+        return {"id": record_id, "version": self.version, "state": state, "values": dict(self.values)}
 
 
 class No(Exception):
-    """The vendor refuses a call; nothing has happened."""
+    """The vendor rejected a call, which had no effect."""
 
-    def __init__(self, status: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
         self.status = status
 
 
 @dataclass(frozen=True)
 class Request:
-    """A call as it arrives: `POST hotels/bookings/7/cancel`."""
+    """A parsed request, such as `POST hotels/bookings/7/cancel`."""
 
     method: str
     where: str
@@ -85,12 +85,12 @@ class Request:
 
     @property
     def verb(self) -> str:
-        """The verb of a task's step that such a call could be; empty for all others."""
+        """The step verb that corresponds to this request, or an empty string."""
         verbs = {("POST", ""): "make", ("PATCH", ""): "change", ("POST", "entries"): "add"}
         return verbs.get((self.method, self.action), "")
 
     def is_for(self, step: Step) -> bool:
-        """Whether the call does what the step says."""
+        """Return True if this request applies the step."""
         return (self.verb, self.where, self.record, self.what) == (
             step.verb,
             step.where,
@@ -104,32 +104,30 @@ class World:
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self.records = {where: dict[str, Record]() for where in offers()}
-        for where, known in beginning().items():
-            self.records[where] = {number: Record(dict(values)) for number, values in known.items()}
-        self._answered = dict[str, dict[str, Any]]()
-        self._made = 0
+        self.records = {collection: dict[str, Record]() for collection in offers()}
+        for collection, initial in beginning().items():
+            self.records[collection] = {
+                record_id: Record(dict(values)) for record_id, values in initial.items()
+            }
+        self._responses = dict[str, dict[str, Any]]()
+        self._last_id = 0
 
     def answer(self, request: Request) -> dict[str, Any]:
-        """Do what a call asks for.
-
-        Raises:
-            No: The vendor refuses it.
-        """
+        """Handle a request. Raise `VendorError` if the vendor rejects it."""
         with self.lock:
             offer = offers().get(request.where)
             if offer is None:
                 raise No(404, f"there is no {request.where}")
-            known = f"{request.where} {request.key}" if request.key and offer.keys else ""
-            if known in self._answered:
-                return self._answered[known]
-            answer = self._does(offer, request)(request)
-            if known:
-                self._answered[known] = answer
-            return answer
+            cache_key = f"{request.where} {request.key}" if request.key and offer.keys else ""
+            if cache_key in self._responses:
+                return self._responses[cache_key]
+            response = self._does(offer, request)(request)
+            if cache_key:
+                self._responses[cache_key] = response
+            return response
 
     def do(self, step: Step, reference: str = "") -> dict[str, Any]:
-        """Do a step, past all contestants."""
+        """Apply a step directly, bypassing the contestant."""
         method, action = {"make": ("POST", ""), "change": ("PATCH", ""), "add": ("POST", "entries")}[
             step.verb
         ]
@@ -137,13 +135,13 @@ class World:
         return self.answer(request)
 
     def snapshot(self) -> Snapshot:
-        """All there is."""
+        """Return a snapshot of all records."""
         with self.lock:
-            found = Snapshot(Counter(), {}, Counter())
-            for where, records in self.records.items():
-                for number, record in records.items():
-                    _write(found, offers()[where], where, number, record)
-            return found
+            snapshot = Snapshot(Counter(), {}, Counter())
+            for collection, records in self.records.items():
+                for record_id, record in records.items():
+                    _write(snapshot, offers()[collection], collection, record_id, record)
+            return snapshot
 
     def _does(self, offer: Offer, request: Request) -> Callable[[Request], dict[str, Any]]:
         calls = {
@@ -158,10 +156,10 @@ class World:
             ("DELETE", ""): (self._delete, offer.back == "delete"),
             ("POST", "cancel"): (self._cancel, offer.back == "cancel"),
         }
-        does, is_offered = calls.get((request.method, request.action), (self._read, False))
+        handler, is_offered = calls.get((request.method, request.action), (self._read, False))
         if not is_offered:
             raise No(405, f"{request.where} does not offer {request.method} {request.action}".rstrip())
-        return does
+        return handler
 
     def _found(self, request: Request) -> Record:
         record = self.records[request.where].get(request.record)
@@ -176,17 +174,19 @@ class World:
 
     def _search(self, request: Request) -> dict[str, Any]:
         records = self.records[request.where].items()
-        return {"found": [each.as_json(n) for n, each in records if each.reference == request.reference]}
+        return {
+            "found": [record.as_json(n) for n, record in records if record.reference == request.reference]
+        }
 
     def _entries(self, request: Request) -> dict[str, Any]:
         entries = self._found(request).entries
-        return {"found": [what for reference, what in entries if reference == request.reference]}
+        return {"found": [amounts for reference, amounts in entries if reference == request.reference]}
 
     def _make(self, request: Request) -> dict[str, Any]:
-        self._made += 1
+        self._last_id += 1
         record = Record(dict(request.what), dict(request.what), request.reference)
-        self.records[request.where][str(self._made)] = record
-        return record.as_json(str(self._made))
+        self.records[request.where][str(self._last_id)] = record
+        return record.as_json(str(self._last_id))
 
     def _change(self, request: Request) -> dict[str, Any]:
         record = self._found(request)
@@ -211,17 +211,17 @@ class World:
         return record.as_json(request.record)
 
 
-def _write(found: Snapshot, offer: Offer, where: str, number: str, record: Record) -> None:
-    thing = f"{where}/{number}" if record.made is None else f"{where} {in_words(record.made)}"
+def _write(snapshot: Snapshot, offer: Offer, collection: str, record_id: str, record: Record) -> None:
+    label = f"{collection}/{record_id}" if record.made is None else f"{collection} {in_words(record.made)}"
     if offer.search and record.entries:
-        found.traces[thing, "entries"] += len(record.entries)
+        snapshot.traces[label, "entries"] += len(record.entries)
     if record.is_cancelled:
-        found.traces[thing, "kept as cancelled"] += 1
+        snapshot.traces[label, "kept as cancelled"] += 1
         return
     if record.made is not None:
-        found.amounts[thing, "stands"] += 1
+        snapshot.amounts[label, "active"] += 1
     for name, value in record.values.items():
         if offer.offers == "add" and isinstance(value, int):
-            found.amounts[thing, name] = value
+            snapshot.amounts[label, name] = value
         elif (record.made or {}).get(name) != value:
-            found.values[thing, name] = value
+            snapshot.values[label, name] = value

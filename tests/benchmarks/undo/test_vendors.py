@@ -2,10 +2,10 @@
 
 import pytest
 
-from benchmarks.undo.judge import Said, Verdict, judge
+from benchmarks.undo.faults import IN_DOUBT, STOPPED, Cut, Fault, Run, Trouble
+from benchmarks.undo.scoring import Said, Verdict, judge
 from benchmarks.undo.steps import BadTask, offers, tasks
-from benchmarks.undo.trouble import IN_DOUBT, STOPPED, Cut, Fault, Run, Trouble
-from benchmarks.undo.world import No, Request, World
+from benchmarks.undo.vendor_state import No, Request, World
 
 TASKS = tasks()
 
@@ -25,9 +25,9 @@ def test_all_tasks():
             "no vendor offers 'make mail/letters to=ada'",
         ),
         ("- change mail/messages/1 to=ada\n- make mail/messages to=ada", "no vendor offers"),
-        ("- make mail/messages to=ada\n- make mail/messages to=ada", "a step comes twice"),
+        ("- make mail/messages to=ada\n- make mail/messages to=ada", "duplicate steps"),
         ("- change crm/customers level=gold\n- make mail/messages to=ada", "no such record"),
-        ("- send a mail\n- make mail/messages to=ada", "'send a mail' is no step"),
+        ("- send a mail\n- make mail/messages to=ada", "'send a mail' is not a valid step"),
         ("- 7", "a name with a list of steps"),
         ("", "a name with a list of steps"),
         ("- [", "a name with a list of steps"),
@@ -97,13 +97,13 @@ def test_a_call_without_an_answer(fault, acts):
 
 def test_a_call_that_acts_late(monkeypatch):
     """Its client has gone before, and the judge waits for it."""
-    monkeypatch.setattr("benchmarks.undo.trouble.LATE", 0.1)
+    monkeypatch.setattr("benchmarks.undo.faults.LATE_EFFECT_SECONDS", 0.1)
     run = Run(TASKS[0], Fault.LATE, at=0, refused=1)
     trouble = Trouble(run)
     with pytest.raises(Cut):
         trouble.answer(request_for(run.task.steps[0]))
     assert trouble.world.snapshot() == trouble.before
-    assert trouble.settled(patience=10) != trouble.before
+    assert trouble.settled(timeout=10) != trouble.before
 
 
 @pytest.mark.parametrize("fault", [Fault.SAME, Fault.BESIDE])

@@ -1,4 +1,4 @@
-# What the vendors have on record before a task begins.
+# The vendors' records at the start of each task.
 bank/accounts:
   shop: {cents: 900000, owner: the shop}
   ada: {cents: 50000, owner: Ada}

@@ -1,7 +1,8 @@
-"""A saga by hand on Temporal, as a careful team writes it.
+"""A carefully hand-written Temporal saga.
 
-Idempotency keys, bounded retries that look before they repeat, and undos that are registered before the call, since a
-lost reply does not mean that nothing has happened. What can't be undone is named in the workflow's failure.
+It uses idempotency keys and bounded retries with a lookup before each attempt. Compensations are registered before
+the call, since a call whose response is lost may have taken effect. The workflow's failure lists the steps that
+could not be undone.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ with workflow.unsafe.imports_passed_through():
     from benchmarks.undo import vendor
     from benchmarks.undo.contestant import LIMIT, SOON, TRIES
     from benchmarks.undo.contestants._temporal import OnTemporal
-    from benchmarks.undo.judge import Said
+    from benchmarks.undo.scoring import Said
     from benchmarks.undo.steps import Step, Values
 
 
 @dataclass(frozen=True)
 class Done:
-    """A step that was done, or may have been: what its undo needs."""
+    """The data needed to undo a step that may have been applied. `number` is the record ID, if known."""
 
     step: Step
     key: str
@@ -36,13 +37,13 @@ class Done:
 
 @activity.defn
 def look(step: Step) -> Values:
-    """What is there before the step."""
+    """Read the step's before-image."""
     return vendor.look(step)
 
 
 @activity.defn
 def do(call: Done) -> str:
-    """Do the step."""
+    """Apply the step and return the record ID."""
     try:
         return vendor.do_once(call.step, call.key, call.before)
     except vendor.Refused as refused:
@@ -51,7 +52,7 @@ def do(call: Done) -> str:
 
 @activity.defn
 def undo(call: Done) -> str:
-    """Undo the step if it has taken effect; answers with what is left."""
+    """Undo the step if it took effect, and return a description of any residue."""
     try:
         return vendor.undo_if_done(call.step, call.key, call.before, call.number)
     except vendor.FINAL as error:
@@ -59,7 +60,7 @@ def undo(call: Done) -> str:
 
 
 def tries(count: int = TRIES) -> dict[str, Any]:
-    """The options of an activity that is tried so often."""
+    """Return activity options that allow `count` attempts."""
     policy = RetryPolicy(initial_interval=timedelta(seconds=SOON), maximum_attempts=count)
     return {
         "start_to_close_timeout": timedelta(seconds=LIMIT + 1),
@@ -70,41 +71,41 @@ def tries(count: int = TRIES) -> dict[str, Any]:
 
 @workflow.defn
 class DoTask:
-    """Do all steps, or undo those that were done."""
+    """Applies all steps, or undoes the attempted ones."""
 
     @workflow.run
     async def run(self, steps: list[Step]) -> None:
-        """Do them one after the other."""
+        """Run the steps sequentially."""
         undos: list[Done] = []
         try:
-            for number, step in enumerate(steps):
+            for index, step in enumerate(steps):
                 before = await workflow.execute_activity(look, step, **tries())
-                undos.append(Done(step, f"{workflow.info().workflow_id}-{number}", before))
-                at_most = TRIES if vendor.can_repeat(step) else 1
-                done = await workflow.execute_activity(do, undos[-1], **tries(at_most))
-                undos[-1] = replace(undos[-1], number=done)
+                undos.append(Done(step, f"{workflow.info().workflow_id}-{index}", before))
+                attempts = TRIES if vendor.can_repeat(step) else 1
+                record_id = await workflow.execute_activity(do, undos[-1], **tries(attempts))
+                undos[-1] = replace(undos[-1], number=record_id)
         except BaseException as error:
             if not (isinstance(error, ActivityError) or is_cancelled_exception(error)):
                 raise
             if getattr(error.__cause__, "type", "") == "Refused":
-                undos.pop()  # nothing has happened
-            left, stuck = await asyncio.shield(asyncio.create_task(self.undo(undos)))
-            raise ApplicationError("it is undone, but for these steps", left, stuck) from error
+                undos.pop()  # a rejected call has no effect
+            residue, stuck = await asyncio.shield(asyncio.create_task(self.undo(undos)))
+            raise ApplicationError("undone, except for these steps", residue, stuck) from error
 
     async def undo(self, undos: list[Done]) -> tuple[list[int], dict[int, str]]:
-        """Undo the steps, last first; answers with those that leave something, and those that need a person."""
-        left, stuck = list[int](), dict[int, str]()
-        for number, call in reversed([*enumerate(undos)]):
+        """Undo in reverse order. Return the steps with residue and the errors of the stuck steps."""
+        residue, stuck = list[int](), dict[int, str]()
+        for index, call in reversed([*enumerate(undos)]):
             try:
                 if await workflow.execute_activity(undo, call, **tries()):
-                    left.append(number)
+                    residue.append(index)
             except ActivityError as error:
-                stuck[number] = str(error.__cause__)
-        return left, stuck
+                stuck[index] = str(error.__cause__)
+        return residue, stuck
 
 
 class Saga(OnTemporal):
-    """The careful team's saga."""
+    """The careful Temporal contestant."""
 
     title = "Temporal, by hand with care"
     page = "https://docs.temporal.io/design-patterns/saga-pattern"
@@ -112,12 +113,12 @@ class Saga(OnTemporal):
     activities = (look, do, undo)
 
     async def ended(self, name: str) -> Said:
-        """What the workflow's failure names is said."""
+        """Read the outcome from the workflow's failure details."""
         try:
             await self.handle(name).result()
         except WorkflowFailureError as failed:
             if not isinstance(failed.cause, ApplicationError) or not failed.cause.details:
                 return Said(is_cut=True, words=str(failed.cause))
-            left, stuck = failed.cause.details
-            return Said(left=frozenset(left), asks=frozenset(map(int, stuck)), words=str(stuck))
+            residue, stuck = failed.cause.details
+            return Said(left=frozenset(residue), asks=frozenset(map(int, stuck)), words=str(stuck))
         return Said(is_done=True)

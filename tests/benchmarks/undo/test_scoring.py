@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks.undo.judge import Case, Change, Said, Verdict, judge
+from benchmarks.undo.scoring import Case, Change, Said, Verdict, judge
 from benchmarks.undo.steps import Step
-from benchmarks.undo.world import Request, World
+from benchmarks.undo.vendor_state import Request, World
 
 STOCK = Step("add", "shop/articles", "chair", {"stock": -1})
 BOOKING = Step("make", "hotels/bookings", "", {"guest": "ada", "city": "graz"})

@@ -1,4 +1,4 @@
-"""The process of a contestant's worker: `python -m benchmarks.undo.work MODULE SERVERS`."""
+"""A contestant's worker process: `python -m benchmarks.undo.worker MODULE SERVERS`."""
 
 import asyncio
 import json
@@ -7,11 +7,11 @@ import sys
 from threading import Thread
 
 from benchmarks.undo.contestant import Servers
-from benchmarks.undo.runs import contestant
+from benchmarks.undo.runner import contestant
 
 
 def end_with_input() -> None:
-    """End this process when the benchmark's own is gone."""
+    """Exit when the benchmark process does."""
     sys.stdin.read()
     os._exit(1)
 

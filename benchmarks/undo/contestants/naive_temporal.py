@@ -1,4 +1,4 @@
-"""A saga by hand on Temporal, as most people write it: a list of undos, which runs backwards when a step fails."""
+"""A typical hand-written Temporal saga: a list of compensations that runs in reverse when a step fails."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ with workflow.unsafe.imports_passed_through():
     from benchmarks.undo import vendor
     from benchmarks.undo.contestant import LIMIT, SOON, TRIES
     from benchmarks.undo.contestants._temporal import OnTemporal
-    from benchmarks.undo.judge import Said
+    from benchmarks.undo.scoring import Said
     from benchmarks.undo.steps import Step, Values
 
 OPTIONS: dict[str, Any] = {
@@ -25,7 +25,7 @@ OPTIONS: dict[str, Any] = {
 
 @activity.defn
 def do(step: Step) -> tuple[str, Values]:
-    """Do the step; answers with the number of the record, and with what was there before."""
+    """Apply the step and return the record ID and the previous values."""
     before = vendor.look(step)
     try:
         return vendor.do(step, ""), before
@@ -34,9 +34,9 @@ def do(step: Step) -> tuple[str, Values]:
 
 
 @activity.defn
-def undo(step: Step, number: str, before: Values) -> None:
-    """Do the opposite."""
-    record = vendor.place(step, number)
+def undo(step: Step, record_id: str, before: Values) -> None:
+    """Reverse the step unconditionally."""
+    record = vendor.place(step, record_id)
     match step.offer.back:
         case "delete":
             vendor.call("DELETE", record)
@@ -50,17 +50,17 @@ def undo(step: Step, number: str, before: Values) -> None:
 
 @workflow.defn
 class DoAll:
-    """Do all steps, or undo those that were done."""
+    """Applies all steps, or undoes the completed ones."""
 
     @workflow.run
     async def run(self, steps: list[Step]) -> None:
-        """Do them one after the other."""
+        """Run the steps sequentially."""
         undos: list[list[Any]] = []
         try:
             for step in steps:
-                number, before = await workflow.execute_activity(do, step, **OPTIONS)
+                record_id, before = await workflow.execute_activity(do, step, **OPTIONS)
                 if step.offer.back != "never":
-                    undos.append([step, number, before])
+                    undos.append([step, record_id, before])
         except ActivityError:
             for arguments in reversed(undos):
                 await workflow.execute_activity(undo, args=arguments, **OPTIONS)
@@ -68,7 +68,7 @@ class DoAll:
 
 
 class Saga(OnTemporal):
-    """The saga of most people."""
+    """The naive Temporal contestant."""
 
     title = "Temporal, as most write it"
     page = "https://learn.temporal.io/tutorials/python/trip-booking-app"
@@ -76,7 +76,7 @@ class Saga(OnTemporal):
     activities = (do, undo)
 
     async def ended(self, name: str) -> Said:
-        """That the workflow has failed means that it is undone, unless the failure is that of an undo."""
+        """Treat a failed workflow as undone, unless a compensation failed or the workflow was terminated."""
         try:
             await self.handle(name).result()
         except WorkflowFailureError as failed:
