@@ -27,9 +27,9 @@ class Stack(stack.Servers[Description]):
     ports = (*stack.PORTS, "aws", "sandbox", "mail", "stripe")
     databases: Mapping[str, str] = {"app": "app", "sandbox": SANDBOX_LOGIN}
 
-    def _describe(self, description: state.Description, environment: dict[str, str]) -> Description:
+    def _describe(self, found: state.Description, environment: dict[str, str]) -> Description:
         (self.directory / "files" / "app").mkdir(parents=True, exist_ok=True)
-        return Description(**dict(description), containers=choose_provider(environment))
+        return Description(**dict(found), containers=choose_provider(environment))
 
     def _others(self, port: dict[str, int], environment: dict[str, str]) -> list[Callable[[], Program]]:
         aws = partial(
