@@ -18,14 +18,14 @@ from rescind import Tool
 from rescind.cli import (
     Again,
     ExitCode,
-    Order,
     Server,
+    StartOptions,
     Stopped,
     agent_command,
     checked,
     connect,
-    operators,
-    place,
+    create_operator_app,
+    format_server_address,
     plan_command,
     profile,
     read_input,
@@ -36,7 +36,7 @@ from rescind.cli import (
     table_row,
     tools_command,
 )
-from rescind.plans import certified
+from rescind.plans import load_grade_lookup
 
 
 class Provider(StrEnum):
@@ -47,16 +47,16 @@ class Provider(StrEnum):
 
 
 COMMAND = "python starter.py"
-DIRECTORY = Path(os.environ.get("RESCIND_DIRECTORY", ".rescind"))
-GATED = "chat.notify"
-CERTIFICATES = Path(__file__).parent / "reports" / "conformance"
+DATA_DIRECTORY = Path(os.environ.get("RESCIND_DIRECTORY", ".rescind"))
+IRREVERSIBLE_TOOL = "chat.notify"
+CONFORMANCE_REPORTS = Path(__file__).parent / "reports" / "conformance"
 _EXAMPLES_PANEL = "Run example workflows"
 _EXIT_CODES_HELP = (
     "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "
     "unreachable; 70 internal error; 130 interrupted (the saga keeps running)."
 )
-_START = (
-    f"No local services are running in {DIRECTORY}, and no servers are configured. Nothing was started. Run "
+_NO_SERVERS_MESSAGE = (
+    f"No local services are running in {DATA_DIRECTORY}, and no servers are configured. Nothing was started. Run "
     "`make up`, or set TEMPORAL_ADDRESS and RESCIND_LEDGER_DSN."
 )
 
@@ -70,36 +70,38 @@ WorkflowIdOption = Annotated[
 
 
 @cache
-def stand_ins() -> Description | None:
+def find_local_services() -> Description | None:
     """Return the running local services and use only them, unless a Temporal server is configured."""
-    return use_running(DIRECTORY, named=profile().address)
+    return use_running(DATA_DIRECTORY, named=profile().address)
 
 
-async def server() -> Server:
+async def connect_to_server() -> Server:
     """Connect to the configured server, or else the local services, or else localhost:7233."""
-    services = stand_ins()
+    services = find_local_services()
     try:
         client = await connect()
     except Stopped as stopped:
-        raise stopped if profile().address else Stopped(_START, stopped.code) from None
-    address = place(profile()) + (f", local services in {services.directory}" if services else "")
+        raise stopped if profile().address else Stopped(_NO_SERVERS_MESSAGE, stopped.code) from None
+    address = format_server_address(profile()) + (
+        f", local services in {services.directory}" if services else ""
+    )
     typer.echo(f"Temporal: {address}", err=True)
     return Server(
         client, address, services.web_ui if services else None, os.environ.get("RESCIND_LEDGER_DSN")
     )
 
 
-def ledger() -> str | None:
+def get_ledger_dsn() -> str | None:
     """Return the ledger DSN, or raise `Stopped` if there is none."""
-    stand_ins()
+    find_local_services()
     if dsn := os.environ.get("RESCIND_LEDGER_DSN"):
         return dsn
-    raise Stopped(_START, ExitCode.UNREACHABLE)
+    raise Stopped(_NO_SERVERS_MESSAGE, ExitCode.UNREACHABLE)
 
 
-app = operators(
-    server,
-    ledger=ledger,
+app = create_operator_app(
+    connect_to_server,
+    ledger=get_ledger_dsn,
     command=COMMAND,
     help="Run the example workflows, plans and agents, and manage their sagas.",
 )
@@ -125,7 +127,8 @@ def provision(
     webhook: Annotated[str, typer.Option(help="Chat webhook, as configured on the worker.")] = "ops",
     text: Annotated[str | None, typer.Option(help="Chat message to send.")] = None,
     pre_approve: Annotated[
-        list[str] | None, typer.Option(help=f"Irreversible tool that may run without approval: {GATED}.")
+        list[str] | None,
+        typer.Option(help=f"Irreversible tool that may run without approval: {IRREVERSIBLE_TOOL}."),
     ] = None,
     workflow_id: WorkflowIdOption = None,
     task_queue: TaskQueueOption = "rescind",
@@ -150,18 +153,20 @@ def provision(
         fields: dict[str, JsonValue] = {
             "branch": {"remote": remote, "branch": branch or f"env/{name}", "from_ref": from_ref},
             "bucket": {"bucket": bucket or f"env-{name.lower()}"},
-            "migrate": _migration(name, database, up, down),
+            "migrate": _build_migration(name, database, up, down),
             "notification": {"webhook": webhook, "text": text or f"The environment {name} is ready."},
             "pre_approved": list[JsonValue](pre_approve or ()),
         }
         environment = checked(
-            fields | _deployment(on, name, image, network, cluster), Environment, source="The command line"
+            fields | _build_deployment(on, name, image, network, cluster),
+            Environment,
+            source="The command line",
         )
     else:
         raise typer.BadParameter("pass --name or --file")
     suffix = name or (short_name(file) if file else "")
     summary = f"Provision {environment.branch.branch}: branch, bucket, schema, deployment and notification"
-    _begin(
+    _run_saga_and_exit(
         ProvisionEnvironment.run,
         environment,
         summary,
@@ -202,10 +207,12 @@ def fulfil_order(
             "amount": amount,
             "currency": currency,
         }
-        data = _given(options) | {"description": description}
+        data = _drop_unset(options) | {"description": description}
         params = checked(data, CustomerOrder, source="The command line")
     summary = f"Fulfil {params.order}: CRM status, invoice and email"
-    _begin(FulfilOrder.run, params, summary, workflow_id or f"order-{params.order}", task_queue, again=again)
+    _run_saga_and_exit(
+        FulfilOrder.run, params, summary, workflow_id or f"order-{params.order}", task_queue, again=again
+    )
 
 
 @app.command("trip", rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)
@@ -232,24 +239,26 @@ def book_trip(
 
     if file:
         refuse_beside_file(context, "workflow_id", "task_queue")
-    stay = _given({"guest": traveller, "arrival": day, "nights": nights})
+    stay = _drop_unset({"guest": traveller, "arrival": day, "nights": nights})
     data: dict[str, JsonValue] = {
-        **_given({"trip": trip, "email": email}),
-        "flight": _given({"flight": flight, "day": day, "passenger": traveller}),
+        **_drop_unset({"trip": trip, "email": email}),
+        "flight": _drop_unset({"flight": flight, "day": day, "passenger": traveller}),
         "hotels": [stay | {"hotel": name} for name in hotel or ()],
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
     }
     params = read_input(file, Trip) if file else checked(data, Trip, source="The command line")
     summary = f"Book {params.trip}: flight, hotels and email"
-    _begin(BookTrip.run, params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again)
+    _run_saga_and_exit(
+        BookTrip.run, params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again
+    )
 
 
-def _given(options: Mapping[str, JsonValue]) -> dict[str, JsonValue]:
+def _drop_unset(options: Mapping[str, JsonValue]) -> dict[str, JsonValue]:
     """Drop unset options, so that validation reports them as missing."""
     return {name: value for name, value in options.items() if value is not None}
 
 
-def _migration(name: str, database: str, up: str | None, down: str | None) -> JsonValue:
+def _build_migration(name: str, database: str, up: str | None, down: str | None) -> JsonValue:
     """Build the migration request. By default it creates a settings table."""
     table = f'"{name}_settings"'
     return {
@@ -261,55 +270,66 @@ def _migration(name: str, database: str, up: str | None, down: str | None) -> Js
     }
 
 
-def _deployment(
+def _build_deployment(
     on: Provider | None, name: str, image: str, network: str, cluster: str
 ) -> dict[str, JsonValue]:
     """Build the deployment request for `on`, or else for the local services' platform, or else for ECS."""
-    services = stand_ins()
+    services = find_local_services()
     provider = on or (Provider(services.containers.name) if services else Provider.ECS)
     if provider is Provider.DOCKER:
         return {"container": {"service": name.lower(), "image": image, "network": network}}
     return {"service": {"service": name, "image": image, "cluster": cluster}}
 
 
-def _begin(
+def _run_saga_and_exit(
     workflow: Any, params: BaseModel, summary: str, workflow_id: str, task_queue: str, /, *, again: bool
 ) -> NoReturn:
     """Start a saga, follow it and exit with its exit code."""
-    options = Order(
-        workflow, params, workflow_id, task_queue, summary=summary, details=_as_markdown(params), again=again
+    options = StartOptions(
+        workflow,
+        params,
+        workflow_id,
+        task_queue,
+        summary=summary,
+        details=_format_input_markdown(params),
+        again=again,
     )
 
     async def follow() -> ExitCode:
-        return await start(await server(), options, Console(), command=COMMAND)
+        return await start(await connect_to_server(), options, Console(), command=COMMAND)
 
     raise typer.Exit(asyncio.run(follow()))
 
 
-def _as_markdown(params: BaseModel) -> str:
+def _format_input_markdown(params: BaseModel) -> str:
     """Format the workflow input as a Markdown table for the Web UI."""
     steps = params.model_dump(mode="json", exclude_none=True, exclude={"pre_approved"})
     rows = [
-        table_row((str(number), name, _short(step))) for number, (name, step) in enumerate(steps.items(), 1)
+        table_row((str(number), name, _format_input_value(step)))
+        for number, (name, step) in enumerate(steps.items(), 1)
     ]
     return "\n".join(["Workflow input:", "", "| | field | value |", "|---|---|---|", *rows])
 
 
-def _short(value: JsonValue) -> str:
+def _format_input_value(value: JsonValue) -> str:
     if isinstance(value, dict):
         value = ", ".join(f"{field}={item}" for field, item in value.items())
     return str(value)
 
 
-def _tools() -> Iterable[Tool[Any, Any]]:
+def _load_tools() -> Iterable[Tool[Any, Any]]:
     from activities.catalogue import CATALOGUE  # noqa: PLC0415  (slow import)
 
     return CATALOGUE
 
 
-tools_command(app, _tools, grade_of=certified(CERTIFICATES))
-plan_command(app, server, _tools, command=COMMAND, grade_of=certified(CERTIFICATES))
-agent_command(app, server, _tools, command=COMMAND, grade_of=certified(CERTIFICATES))
+tools_command(app, _load_tools, grade_of=load_grade_lookup(CONFORMANCE_REPORTS))
+plan_command(
+    app, connect_to_server, _load_tools, command=COMMAND, grade_of=load_grade_lookup(CONFORMANCE_REPORTS)
+)
+agent_command(
+    app, connect_to_server, _load_tools, command=COMMAND, grade_of=load_grade_lookup(CONFORMANCE_REPORTS)
+)
 
 if __name__ == "__main__":
     run(app)

@@ -17,7 +17,7 @@ from embedded import AlreadyRunningError, Description, Stack, StandInError, runn
 from embedded.found import use, use_running
 from rescind import RescindPlugin
 from rescind.agents import RunAgent
-from rescind.cli import ExitCode, Server, Stopped, connect, place, profile, run, serve
+from rescind.cli import ExitCode, Server, Stopped, connect, format_server_address, profile, run, serve
 from rescind.ledger import install
 from rescind.plans import ExecutePlan
 from rescind.recovery import Sweeping
@@ -31,7 +31,7 @@ app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
 
 @app.command()
-def work(
+def run_worker(
     *,
     embedded: Annotated[
         bool, typer.Option("--embedded", help="Start local servers and fake services, and use only those.")
@@ -61,20 +61,24 @@ def work(
     console = Console()
     with ExitStack() as stack:
         try:
-            services = _bring_up(stack, directory, ui_port) if embedded else _find(directory)
+            services = (
+                _start_local_services(stack, directory, ui_port)
+                if embedded
+                else _find_local_services(directory)
+            )
         except StandInError as error:
             raise Stopped(str(error), ExitCode.UNREACHABLE) from None
         for note in services.notes if services else ():
             console.print(Text(note), soft_wrap=True)
-        code = asyncio.run(_work(console, task_queue, services, quick_steps=quick_steps))
+        code = asyncio.run(_connect_and_serve(console, task_queue, services, quick_steps=quick_steps))
     raise typer.Exit(code)
 
 
-def _find(directory: Path) -> Description | None:
+def _find_local_services(directory: Path) -> Description | None:
     return use_running(directory, named=profile().address)
 
 
-def _bring_up(stack: ExitStack, directory: Path, ui_port: int | None) -> Description:
+def _start_local_services(stack: ExitStack, directory: Path, ui_port: int | None) -> Description:
     """Start the local services for the lifetime of this process, or reuse running ones."""
     try:
         services = stack.enter_context(Stack(directory, ui_port=ui_port)).description
@@ -88,7 +92,7 @@ def _bring_up(stack: ExitStack, directory: Path, ui_port: int | None) -> Descrip
     return services
 
 
-def _sweeping() -> Sweeping | None:
+def _read_sweep_config() -> Sweeping | None:
     """Read the sweep interval from RESCIND_SWEEP_EVERY (default 60 seconds). 0 leaves sweeping to other workers."""
     seconds = os.environ.get("RESCIND_SWEEP_EVERY") or "60"
     try:
@@ -101,7 +105,7 @@ def _sweeping() -> Sweeping | None:
         ) from None
 
 
-async def _work(
+async def _connect_and_serve(
     console: Console, task_queue: str, services: Description | None, *, quick_steps: bool
 ) -> ExitCode:
     dsn = os.environ.get("RESCIND_LEDGER_DSN")
@@ -112,10 +116,12 @@ async def _work(
             ExitCode.UNREACHABLE,
         )
     plugin = RescindPlugin(
-        CATALOGUE, ledger=dsn, sweeping=_sweeping(), alerts=alerts(), quick_steps=quick_steps
+        CATALOGUE, ledger=dsn, sweeping=_read_sweep_config(), alerts=alerts(), quick_steps=quick_steps
     )
     client = await connect(plugins=[plugin])
-    address = place(profile()) + (f", local services in {services.directory}" if services else "")
+    address = format_server_address(profile()) + (
+        f", local services in {services.directory}" if services else ""
+    )
 
     def ready() -> None:
         console.print(Text(f"Temporal: {address}"), soft_wrap=True)

@@ -9,30 +9,30 @@ from urllib.parse import quote
 import httpx
 from pydantic import BaseModel, ConfigDict, Field, JsonValue, ValidationError
 
-from activities._http import ask, read_fresh
-from activities.money import in_words
+from activities._http import get_uncached, send_request
+from activities.money import format_amount
 from activities.settings import settings
 from rescind import Request, Restoration, WhenNew
 from rescind.evidence import REFUSED, Conflict, Evidence
 from rescind.evidence.http import proves
 
-_CONFLICT, _GONE = 409, 410
+_HTTP_CONFLICT, _HTTP_GONE = 409, 410
 
 
-def _in_the_calendar(day: str) -> None:
+def _validate_date(day: str) -> None:
     try:
         date.fromisoformat(day)
     except ValueError:
         raise ValueError(f"{day} is not a valid date. Use YYYY-MM-DD, such as 2026-11-30") from None
 
 
-Day: TypeAlias = Annotated[
-    str, Field(pattern=r"^\d{4}-\d{2}-\d{2}$", examples=["2026-11-30"]), WhenNew(_in_the_calendar)
+IsoDate: TypeAlias = Annotated[
+    str, Field(pattern=r"^\d{4}-\d{2}-\d{2}$", examples=["2026-11-30"]), WhenNew(_validate_date)
 ]
 """A date in YYYY-MM-DD format."""
 
 
-class Booked(BaseModel):
+class BookingResponse(BaseModel):
     """A booking as returned by the provider. The price is in the currency's smallest unit."""
 
     model_config = ConfigDict(extra="allow")
@@ -43,7 +43,7 @@ class Booked(BaseModel):
     currency: str
 
 
-class _Cancelled(BaseModel):
+class _CancellationResponse(BaseModel):
     """A cancellation result. Status `never` means that the key made no booking and can no longer make one."""
 
     model_config = ConfigDict(extra="ignore")
@@ -53,7 +53,7 @@ class _Cancelled(BaseModel):
     currency: str = ""
 
 
-class _Problem(BaseModel):
+class _ErrorResponse(BaseModel):
     """An error response body."""
 
     class Detail(BaseModel):
@@ -64,7 +64,7 @@ class _Problem(BaseModel):
     detail: Detail
 
 
-def proves_booking(error: BaseException) -> Evidence | None:
+def classify_booking_error(error: BaseException) -> Evidence | None:
     """Classify a provider error. `sold_out` is a rejection; any other 409 leaves the outcome unknown.
 
     The fake providers return `sold_out` only if nothing was booked, and never for a key that has a booking.
@@ -75,15 +75,15 @@ def proves_booking(error: BaseException) -> Evidence | None:
 
 
 def _is_sold_out(response: httpx.Response) -> bool:
-    if response.status_code != _CONFLICT:
+    if response.status_code != _HTTP_CONFLICT:
         return False
     try:
-        return _Problem.model_validate_json(response.content).detail.code == "sold_out"
+        return _ErrorResponse.model_validate_json(response.content).detail.code == "sold_out"
     except ValidationError:
         return False
 
 
-class BookingSystem:
+class BookingClient:
     """HTTP client for one booking provider.
 
     Args:
@@ -97,18 +97,22 @@ class BookingSystem:
     ) -> None:
         self._name, self._setting, self._path = name, setting, path
 
-    async def book(self, request: Request, key: str | None) -> Booked:
+    async def book(self, request: Request, key: str | None) -> BookingResponse:
         """Create a booking, or return the existing one if the key was used before."""
         headers = {} if key is None else {"Idempotency-Key": key}
-        response = await ask(self._name, "POST", self._url(), json=_plain(request), headers=headers)
-        return response.read(Booked)
+        response = await send_request(
+            self._name, "POST", self._build_url(), json=_dump_request(request), headers=headers
+        )
+        return response.parse_as(BookingResponse)
 
-    async def of_key(self, key: str) -> Booked | None:
+    async def find_by_key(self, key: str) -> BookingResponse | None:
         """Return the booking made with this key, or None if it is missing or cancelled."""
-        response = await read_fresh(self._name, self._url("by-key", key), expected=(200, 404, _GONE))
-        return response.read(Booked) if response.status == 200 else None
+        response = await get_uncached(
+            self._name, self._build_url("by-key", key), expected=(200, 404, _HTTP_GONE)
+        )
+        return response.parse_as(BookingResponse) if response.status == 200 else None
 
-    async def cancel_key(self, request: Request, key: str, undo_key: str) -> Restoration:
+    async def cancel_by_key(self, request: Request, key: str, undo_key: str) -> Restoration:
         """Cancel the key's booking and block further bookings with the key.
 
         The cancellation is sent even if no booking is found, because the read may be stale.
@@ -116,34 +120,36 @@ class BookingSystem:
         Raises:
             Conflict: The booking was modified. Nothing was cancelled.
         """
-        booking = await self.of_key(key)
+        booking = await self.find_by_key(key)
         if booking is not None:
-            self._require_own(booking, request)
-        return await self._cancel(self._url("by-key", key), {"Idempotency-Key": undo_key})
+            self._require_unchanged(booking, request)
+        return await self._cancel(self._build_url("by-key", key), {"Idempotency-Key": undo_key})
 
-    async def cancel_reference(self, reference: str) -> Restoration:
+    async def cancel_by_reference(self, reference: str) -> Restoration:
         """Cancel a booking without checking for changes, for providers that have no lookup."""
-        return await self._cancel(self._url(reference), {})
+        return await self._cancel(self._build_url(reference), {})
 
     async def _cancel(self, url: str, headers: dict[str, str]) -> Restoration:
-        response = await ask(self._name, "DELETE", url, expected=(200, 404, _GONE), headers=headers)
+        response = await send_request(
+            self._name, "DELETE", url, expected=(200, 404, _HTTP_GONE), headers=headers
+        )
         if response.status == 404:
             return Restoration.nothing(f"{self._name} no longer has the booking")
-        cancelled = response.read(_Cancelled)
+        cancelled = response.parse_as(_CancellationResponse)
         if cancelled.status == "never":
             return Restoration.nothing(f"{self._name} made no booking")
         if cancelled.fee:
-            cost = in_words(cancelled.fee, cancelled.currency)
+            cost = format_amount(cancelled.fee, cancelled.currency)
             return Restoration.residue(f"{self._name} charged a cancellation fee of {cost}")
         return Restoration.equivalent(
             f"{self._name} cancelled the booking free of charge and keeps a record of it"
         )
 
-    def _require_own(self, booking: Booked, request: Request) -> None:
+    def _require_unchanged(self, booking: BookingResponse, request: Request) -> None:
         actual = booking.model_dump(mode="json")
         differences = [
             f"{name} is {actual.get(name)!r} instead of {value!r}"
-            for name, value in _plain(request).items()
+            for name, value in _dump_request(request).items()
             if actual.get(name) != value
         ]
         if differences:
@@ -152,11 +158,11 @@ class BookingSystem:
                 f"{'; '.join(differences)}. Nothing was cancelled. Keep it or cancel it manually"
             )
 
-    def _url(self, *parts: str) -> str:
+    def _build_url(self, *parts: str) -> str:
         base = settings().required(self._setting).rstrip("/")
         return "/".join((base, self._path, *(quote(part, safe="") for part in parts)))
 
 
-def _plain(request: Request) -> dict[str, JsonValue]:
+def _dump_request(request: Request) -> dict[str, JsonValue]:
     fields: dict[str, JsonValue] = request.model_dump(mode="json")
     return fields

@@ -5,10 +5,10 @@ from datetime import datetime
 
 from pydantic import BaseModel, ConfigDict
 
-from rescind.evidence import NothingHappened, Proves, Refused, weigh
+from rescind.evidence import NothingHappened, Proves, Refused, classify_error
 
 
-class Before(BaseModel):
+class DeploymentBeforeImage(BaseModel):
     """The state of a service before a deployment.
 
     Attributes:
@@ -30,7 +30,7 @@ class Unfinished(Exception):
     """The deployment stopped partway. The lookup finds and rolls back the partial changes."""
 
 
-def failed(
+def roll_back_failed_deployment(
     message: str, error: Exception, proves: Proves, roll_back: Callable[[], object], *, restored_message: str
 ) -> Exception:
     """Roll back a failed deployment unless a request may still be in flight, and return the error to raise.
@@ -45,7 +45,7 @@ def failed(
     Returns:
         `NothingHappened` or `Refused` after a complete rollback, otherwise `Unfinished`.
     """
-    evidence = weigh(error, proves)
+    evidence = classify_error(error, proves)
     message = f"{message} failed: {error}"
     if not (isinstance(error, Unhealthy) or evidence.nothing_happened):
         return Unfinished(f"{message}. A lookup will determine which changes were applied")

@@ -18,13 +18,13 @@ from pydantic_core import from_json
 from activities.settings import settings
 from rescind import time_left
 
-M = TypeVar("M", bound=BaseModel)
+ModelT = TypeVar("ModelT", bound=BaseModel)
 
-_CONNECT_SECONDS = 2.0
-_LARGEST = 8 << 20
+_CONNECT_TIMEOUT_SECONDS = 2.0
+_MAX_RESPONSE_BYTES = 8 << 20
 """Far above the usual few hundred bytes, because a large response still reports the outcome."""
 
-_AS_SENT = {"content-encoding", "content-length", "transfer-encoding"}
+_WIRE_ENCODING_HEADERS = {"content-encoding", "content-length", "transfer-encoding"}
 
 
 class Unreadable(Exception):
@@ -32,15 +32,15 @@ class Unreadable(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ProviderResponse:
     """A response with an expected status."""
 
     status: int
     headers: httpx.Headers
     content: bytes
-    said_by: str
+    provider: str
 
-    def read(self, model: type[M]) -> M:
+    def parse_as(self, model: type[ModelT]) -> ModelT:
         """Parse the body as `model`. Raise `Unreadable` if validation fails."""
         try:
             return model.model_validate_json(self.content)
@@ -48,12 +48,12 @@ class Answer:
             problem = error.errors()[0]
             location = ".".join(map(str, problem["loc"])) or "body"
             raise Unreadable(
-                f"{self.said_by} returned {self.status} with a body that is not a valid {model.__name__} ({location}: "
-                f"{problem['msg']}): {shortened(self.content)}"
+                f"{self.provider} returned {self.status} with a body that is not a valid {model.__name__} ({location}: "
+                f"{problem['msg']}): {truncate_body(self.content)}"
             ) from None
 
 
-async def ask(
+async def send_request(
     provider: str,
     method: str,
     url: str,
@@ -62,7 +62,7 @@ async def ask(
     json: Mapping[str, JsonValue] | None = None,
     headers: Mapping[str, str] | None = None,
     params: Mapping[str, str] | None = None,
-) -> Answer:
+) -> ProviderResponse:
     """Send one request on a new connection, without retries or redirects.
 
     Connections are not reused, because a stale connection is indistinguishable from a lost response.
@@ -74,36 +74,38 @@ async def ask(
         TimeoutError: The request exceeded the configured timeout.
     """
     seconds = min(settings().http_seconds, time_left())
-    connect = min(seconds, _CONNECT_SECONDS)
+    connect = min(seconds, _CONNECT_TIMEOUT_SECONDS)
     limits = httpx.Timeout(seconds, connect=connect)
     try:
         async with (
-            asyncio.timeout(seconds + _CONNECT_SECONDS),
+            asyncio.timeout(seconds + _CONNECT_TIMEOUT_SECONDS),
             httpx.AsyncClient(
-                timeout=limits, verify=certificates(url), trust_env=not is_loopback(url)
+                timeout=limits, verify=get_tls_verification(url), trust_env=not is_loopback(url)
             ) as client,
             client.stream(method, url, json=json, headers=headers, params=params) as response,
         ):
-            content = await _content(response, provider)
+            content = await _read_limited_body(response, provider)
     except (httpx.TimeoutException, TimeoutError) as error:  # neither has a message
         waited = connect if isinstance(error, httpx.ConnectTimeout) else seconds
         raise type(error)(f"{provider} did not respond within {waited:g} seconds") from None
     if response.status_code in expected:
-        return Answer(response.status_code, response.headers, content, provider)
-    message = f"{provider} returned {response.status_code}: {words_in(content)}"
-    raise httpx.HTTPStatusError(message, request=response.request, response=_whole(response, content))
+        return ProviderResponse(response.status_code, response.headers, content, provider)
+    message = f"{provider} returned {response.status_code}: {extract_error_message(content)}"
+    raise httpx.HTTPStatusError(
+        message, request=response.request, response=_rebuild_response(response, content)
+    )
 
 
-async def read_fresh(
+async def get_uncached(
     provider: str, url: str, *, expected: Sequence[int] = (200,), params: Mapping[str, str] | None = None
-) -> Answer:
+) -> ProviderResponse:
     """Send a GET that bypasses caches (RFC 9111, 5.2.1.4).
 
     Raises:
         Unreadable: The Age header shows that a cache responded anyway. See `send_request` for other errors.
     """
     headers = {"Cache-Control": "no-cache"}
-    response = await ask(provider, "GET", url, expected=expected, headers=headers, params=params)
+    response = await send_request(provider, "GET", url, expected=expected, headers=headers, params=params)
     if response.headers.get("age", "0").strip() not in ("", "0"):
         raise Unreadable(f"{provider} returned a cached response that is {response.headers['age']} s old")
     return response
@@ -118,46 +120,47 @@ def is_loopback(url: str) -> bool:
         return host == "localhost"
 
 
-def certificates(url: str) -> ssl.SSLContext | bool:
+def get_tls_verification(url: str) -> ssl.SSLContext | bool:
     """Return httpx's `verify` argument. The context is cached because loading it takes longer than a request."""
-    return _tls() if url.startswith("https:") else False
+    return _get_ssl_context() if url.startswith("https:") else False
 
 
-def words_in(content: bytes) -> str:
+def extract_error_message(content: bytes) -> str:
     """Return the `error`, `detail` or `message` field of an error body, or else the body itself, truncated."""
     try:
         body = from_json(content)
     except ValueError:
-        return shortened(content)
+        return truncate_body(content)
     message: object = body
     for name in ("error", "detail", "message"):
         if isinstance(message, dict) and name in message:
             message = cast("dict[str, object]", message)[name]
-    return shortened(message.encode() if isinstance(message, str) else content)
+    return truncate_body(message.encode() if isinstance(message, str) else content)
 
 
-def shortened(content: bytes) -> str:
+def truncate_body(content: bytes) -> str:
     """Return the first 200 characters on one line."""
     return " ".join(content[:800].decode(errors="replace").split())[:200] or "(empty body)"
 
 
-def _whole(response: httpx.Response, content: bytes) -> httpx.Response:
+def _rebuild_response(response: httpx.Response, content: bytes) -> httpx.Response:
     """Return a copy of a streamed response with its decoded body."""
-    headers = [header for header in response.headers.multi_items() if header[0] not in _AS_SENT]
+    headers = [header for header in response.headers.multi_items() if header[0] not in _WIRE_ENCODING_HEADERS]
     return httpx.Response(response.status_code, headers=headers, content=content, request=response.request)
 
 
-async def _content(response: httpx.Response, provider: str) -> bytes:
+async def _read_limited_body(response: httpx.Response, provider: str) -> bytes:
     content = b""
     async for chunk in response.aiter_bytes(65_536):
         content += chunk
-        if len(content) > _LARGEST:
+        if len(content) > _MAX_RESPONSE_BYTES:
             raise Unreadable(
-                f"{provider} returned {response.status_code} with more than {_LARGEST} bytes; the rest was not read"
+                f"{provider} returned {response.status_code} with more than {_MAX_RESPONSE_BYTES} bytes; the rest was "
+                "not read"
             )
     return content
 
 
 @cache
-def _tls() -> ssl.SSLContext:
+def _get_ssl_context() -> ssl.SSLContext:
     return httpx.create_ssl_context()

@@ -13,17 +13,17 @@ from typing import Annotated, TypeAlias
 import aiosmtplib
 from pydantic import Field
 
-from activities.mailbox import on_the_wire
+from activities.mailbox import encode_address
 from activities.settings import Settings, settings
 from rescind import WhenNew, time_left
 from rescind.evidence import NothingHappened, Refused
 from rescind.evidence.smtp import proves, proves_unsent
 
-_GO_AHEAD, _TAKEN = 354, 250
-_BEGINS_WITH_DOT = re.compile(rb"(?m)^\.")
+_SMTP_START_INPUT, _SMTP_OK = 354, 250
+_LEADING_DOT_PATTERN = re.compile(rb"(?m)^\.")
 
 
-def _in_one_line(subject: str) -> None:
+def _validate_subject(subject: str) -> None:
     """Raise ValueError if the subject contains a Unicode line break or a control character."""
     if len(subject.splitlines()) != 1 or any(char < " " and char != "\t" for char in subject):
         raise ValueError("the subject must be one line without control characters")
@@ -32,17 +32,19 @@ def _in_one_line(subject: str) -> None:
 Subject: TypeAlias = Annotated[
     str,
     Field(pattern=r"^[^\r\n]+$", max_length=200, examples=["Your order is confirmed"]),
-    WhenNew(_in_one_line),
+    WhenNew(_validate_subject),
 ]
 """A single-line email subject."""
 
 
-def message_id(key: str) -> str:
+def build_message_id(key: str) -> str:
     """Return a Message-ID derived from the key, so that it is stable across attempts (RFC 5322, 3.6.4)."""
     return f"<{key}@{settings().mail_sender.rpartition('@')[2]}>"
 
 
-def written(key: str, to: str, subject: str, text: str, *, answers: str | None = None) -> EmailMessage:
+def build_email(
+    key: str, to: str, subject: str, text: str, *, in_reply_to: str | None = None
+) -> EmailMessage:
     """Build an email from the configured sender, optionally in reply to the Message-ID of an earlier one.
 
     The body is 7-bit, which every server accepts (RFC 6152, 3). Addresses may require SMTPUTF8 (RFC 6531).
@@ -52,16 +54,16 @@ def written(key: str, to: str, subject: str, text: str, *, answers: str | None =
     """
     sender = settings().mail_sender
     try:
-        _in_one_line(subject)
-        addresses = [on_the_wire(address) for address in (sender, to)]
+        _validate_subject(subject)
+        addresses = [encode_address(address) for address in (sender, to)]
         mail = EmailMessage(policy=WIRE.clone(cte_type="7bit", utf8=not "".join(addresses).isascii()))
-        mail["Message-ID"] = message_id(key)
+        mail["Message-ID"] = build_message_id(key)
         mail["Date"] = format_datetime(localtime())
         mail["From"], mail["To"] = (Header("", *address.rsplit("@", 1)) for address in addresses)
         mail["Subject"] = subject
         mail["Auto-Submitted"] = "auto-generated"  # suppresses automatic replies (RFC 3834)
-        if answers:
-            mail["In-Reply-To"] = mail["References"] = answers
+        if in_reply_to:
+            mail["In-Reply-To"] = mail["References"] = in_reply_to
         mail.set_content(text)
     except ValueError as error:
         raise Refused(
@@ -70,7 +72,7 @@ def written(key: str, to: str, subject: str, text: str, *, answers: str | None =
     return mail
 
 
-async def send(mail: EmailMessage) -> None:
+async def send_via_smtp(mail: EmailMessage) -> None:
     """Send the email and return once the server has accepted it.
 
     The server has `mail_seconds` to reply to the final dot. It may already hold the message while it scans for viruses,
@@ -83,17 +85,17 @@ async def send(mail: EmailMessage) -> None:
     """
     config = settings()
     server = config.required("smtp")
-    client = _client(config, server)
+    client = _create_smtp_client(config, server)
     try:
-        await _up_to_the_message(client, mail, server)
-        await _the_message(client, mail, server, min(config.mail_seconds, time_left()))
+        await _send_envelope(client, mail, server)
+        await _send_body(client, mail, server, min(config.mail_seconds, time_left()))
         with suppress(aiosmtplib.SMTPException):  # the server has already accepted the email
             await client.quit()
     finally:
         client.close()
 
 
-async def _up_to_the_message(client: aiosmtplib.SMTP, mail: EmailMessage, server: str) -> None:
+async def _send_envelope(client: aiosmtplib.SMTP, mail: EmailMessage, server: str) -> None:
     """Connect and send MAIL, RCPT and DATA. None of these can deliver a message."""
     sender, to = (mail[name].addresses[0].addr_spec for name in ("From", "To"))
     non_ascii = next((address for address in (sender, to) if not address.isascii()), None)
@@ -103,7 +105,7 @@ async def _up_to_the_message(client: aiosmtplib.SMTP, mail: EmailMessage, server
             if client.is_ehlo_or_helo_needed:
                 await client.ehlo()
             if not client.supports_extension("smtputf8"):
-                raise _unsent(
+                raise _build_unsent_error(
                     f"the mail server {server} does not support non-ASCII addresses such as {non_ascii} (SMTPUTF8)",
                     try_again=False,
                 )
@@ -112,39 +114,41 @@ async def _up_to_the_message(client: aiosmtplib.SMTP, mail: EmailMessage, server
         )
         await client.rcpt(to, encoding="utf-8")
         reply = await client.execute_command(b"DATA")
-        if reply.code != _GO_AHEAD:
+        if reply.code != _SMTP_START_INPUT:
             raise aiosmtplib.SMTPDataError(reply.code, reply.message)
     except aiosmtplib.SMTPException as error:
         retryable = proves_unsent(error).try_again
-        raise _unsent(
-            f"the session with the mail server {server} failed: {_said(error)}", try_again=retryable
+        raise _build_unsent_error(
+            f"the session with the mail server {server} failed: {_format_smtp_error(error)}",
+            try_again=retryable,
         ) from error
 
 
-async def _the_message(client: aiosmtplib.SMTP, mail: EmailMessage, server: str, seconds: float) -> None:
+async def _send_body(client: aiosmtplib.SMTP, mail: EmailMessage, server: str, seconds: float) -> None:
     """Send the body and wait for the reply. `SMTP.data` is avoided because it applies the same timeout to DATA."""
     protocol = client.protocol
     if protocol is None or not client.is_connected:
-        raise _unsent(f"the mail server {server} closed the connection", try_again=True)
-    protocol.write(_BEGINS_WITH_DOT.sub(b"..", mail.as_bytes()) + b".\r\n")
+        raise _build_unsent_error(f"the mail server {server} closed the connection", try_again=True)
+    protocol.write(_LEADING_DOT_PATTERN.sub(b"..", mail.as_bytes()) + b".\r\n")
     reply = await protocol.read_response(timeout=seconds)
-    if reply.code == _TAKEN:
+    if reply.code == _SMTP_OK:
         return
     error = aiosmtplib.SMTPDataError(reply.code, reply.message)
     evidence = proves(error)
     if evidence is None:
         raise error
-    raise _unsent(
-        f"the mail server {server} rejected the email: {_said(error)}", try_again=evidence.try_again
+    raise _build_unsent_error(
+        f"the mail server {server} rejected the email: {_format_smtp_error(error)}",
+        try_again=evidence.try_again,
     )
 
 
-def _unsent(reason: str, *, try_again: bool) -> Refused | NothingHappened:
+def _build_unsent_error(reason: str, *, try_again: bool) -> Refused | NothingHappened:
     message = f"{reason}. Nothing was sent"
     return NothingHappened(message) if try_again else Refused(message)
 
 
-def _client(config: Settings, server: str) -> aiosmtplib.SMTP:
+def _create_smtp_client(config: Settings, server: str) -> aiosmtplib.SMTP:
     host, _, port = server.rpartition(":")
     password = config.smtp_password
     return aiosmtplib.SMTP(
@@ -158,7 +162,7 @@ def _client(config: Settings, server: str) -> aiosmtplib.SMTP:
     )
 
 
-def _said(error: aiosmtplib.SMTPException) -> str:
+def _format_smtp_error(error: aiosmtplib.SMTPException) -> str:
     if isinstance(error, aiosmtplib.SMTPResponseException):
         return f"{error.code} {error.message}"
     return str(error) or type(error).__name__

@@ -16,25 +16,25 @@ from activities._http import is_loopback
 from activities.settings import settings
 from rescind import time_left
 
-M = TypeVar("M")
+ResultT = TypeVar("ResultT")
 
-KEY = "rescind_key"
+KEY_METADATA_FIELD = "rescind_key"
 """Metadata field that stores the key of the call that created an object."""
 
-_LIVE = "https://api.stripe.com"
-_CONNECT_SECONDS = 2.0
-_SERVER_ERROR = 500
+_DEFAULT_API_BASE = "https://api.stripe.com"
+_CONNECT_TIMEOUT_SECONDS = 2.0
+_HTTP_SERVER_ERROR = 500
 
 
 @asynccontextmanager
 async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
     """Yield a client for the configured account, with its own connection pool."""
     config = settings()
-    base = (config.stripe_api_base or _LIVE).rstrip("/")
+    base = (config.stripe_api_base or _DEFAULT_API_BASE).rstrip("/")
     seconds = min(config.http_seconds, time_left())
     async with httpx.AsyncClient(
-        timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_SECONDS)),
-        verify=_certificates() if base.startswith("https:") else False,
+        timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_TIMEOUT_SECONDS)),
+        verify=_get_ssl_context() if base.startswith("https:") else False,
         trust_env=not is_loopback(base),
         follow_redirects=False,
     ) as http_client:
@@ -42,13 +42,13 @@ async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
             config.required("stripe_api_key"),
             base_addresses={"api": base},
             max_network_retries=0,
-            http_client=_Transport(http_client),
+            http_client=_HttpxTransport(http_client),
         )
 
 
-async def with_key(
-    send: Callable[[str], Awaitable[M]], key: str, lookup: Callable[[], Awaitable[M | None]]
-) -> M:
+async def send_idempotently(
+    send: Callable[[str], Awaitable[ResultT]], key: str, lookup: Callable[[], Awaitable[ResultT | None]]
+) -> ResultT:
     """Send a request with an idempotency key, moving to a derived key if Stripe replays a server error.
 
     API v1 replays a key's first response, even a 500, until the key expires after a day (docs.stripe.com, "Idempotent
@@ -63,32 +63,32 @@ async def with_key(
         try:
             return await send(key if number == 1 else f"{key}-{number}")
         except stripe.StripeError as error:
-            if (error.http_status or 0) < _SERVER_ERROR or not _is_old(error.headers):
+            if (error.http_status or 0) < _HTTP_SERVER_ERROR or not _has_replayed_header(error.headers):
                 raise
         if (existing := await lookup()) is not None:
             return existing
     raise AssertionError("unreachable")
 
 
-def is_old(response: stripe.StripeObject) -> bool:
+def is_replayed_response(response: stripe.StripeObject) -> bool:
     """Return True if Stripe replayed an earlier response, in which case the object may be stale."""
-    return _is_old(response.last_response.headers if response.last_response else None)
+    return _has_replayed_header(response.last_response.headers if response.last_response else None)
 
 
-def _is_old(headers: Mapping[str, str] | None) -> bool:
+def _has_replayed_header(headers: Mapping[str, str] | None) -> bool:
     return {name.lower(): value for name, value in (headers or {}).items()}.get(
         "idempotent-replayed"
     ) == "true"
 
 
-class _Transport(stripe.HTTPClient):
+class _HttpxTransport(stripe.HTTPClient):
     """Sends Stripe requests through httpx. Stripe's own transport reloads its CA bundle for every client."""
 
     name = "httpx"
 
     def __init__(self, http_client: httpx.AsyncClient) -> None:
         super().__init__()
-        self._connections = http_client
+        self._http_client = http_client
 
     async def request_async(
         self, method: str, url: str, headers: Mapping[str, str], post_data: Any = None
@@ -99,7 +99,7 @@ class _Transport(stripe.HTTPClient):
             stripe.APIConnectionError: No response was received. The cause shows whether the request was sent.
         """
         try:
-            response = await self._connections.request(
+            response = await self._http_client.request(
                 method, url, headers=headers, content=post_data or None
             )
         except httpx.HTTPError as error:
@@ -109,5 +109,5 @@ class _Transport(stripe.HTTPClient):
 
 
 @functools.cache
-def _certificates() -> ssl.SSLContext:
+def _get_ssl_context() -> ssl.SSLContext:
     return ssl.create_default_context(cafile=stripe.ca_bundle_path)

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 import httpx
 from pydantic import JsonValue
 
-from activities._http import certificates, is_loopback
+from activities._http import get_tls_verification, is_loopback
 from rescind import time_left
 from rescind.evidence import Evidence, NothingHappened, Refused, Unproven
 from rescind.evidence.http import proves, proves_status
 
-_ANSWER_LIMIT = 4096
+_MAX_RESPONSE_BYTES = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +28,9 @@ class Webhook:
     """
 
     url: str
-    named: str
+    display_name: str
     setting: str
-    look: str
+    recovery_hint: str
 
     async def post(
         self,
@@ -49,36 +49,38 @@ class Webhook:
             status, response_headers, text = await self._send(body, headers)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             # Suppress the cause, which may contain the URL.
-            raise self._failure(proves(error), f"{self.named}: {self._said(error)}") from None
+            raise self._build_error(
+                proves(error), f"{self.display_name}: {self._format_redacted_error(error)}"
+            ) from None
         if is_success(status, text):
             return status
         evidence = None if status < 300 else proves_status(status, response_headers)
-        raise self._failure(evidence, f"{self.named} returned {status}: {text[:200]!r}")
+        raise self._build_error(evidence, f"{self.display_name} returned {status}: {text[:200]!r}")
 
     async def _send(
         self, body: Mapping[str, JsonValue], headers: Mapping[str, str]
     ) -> tuple[int, httpx.Headers, str]:
         """Return the status, the headers and the start of the response body."""
-        proxied, verify = not is_loopback(self.url), certificates(self.url)
+        proxied, verify = not is_loopback(self.url), get_tls_verification(self.url)
         async with (
             httpx.AsyncClient(timeout=time_left(), verify=verify, trust_env=proxied) as client,
             client.stream("POST", self.url, json=body, headers=headers) as response,
         ):
             content = b""
-            async for chunk in response.aiter_raw(_ANSWER_LIMIT):
+            async for chunk in response.aiter_raw(_MAX_RESPONSE_BYTES):
                 content += chunk
-                if len(content) >= _ANSWER_LIMIT:
+                if len(content) >= _MAX_RESPONSE_BYTES:
                     break
             return response.status_code, response.headers, content.decode(errors="replace").strip()
 
-    def _said(self, error: Exception) -> str:
+    def _format_redacted_error(self, error: Exception) -> str:
         if isinstance(error, httpx.InvalidURL | httpx.UnsupportedProtocol):
             return f"the URL is invalid; fix it in {self.setting} and restart the worker"
         return f"{type(error).__name__}: {error}"
 
-    def _failure(self, evidence: Evidence | None, message: str) -> Exception:
+    def _build_error(self, evidence: Evidence | None, message: str) -> Exception:
         if evidence is None or not evidence.nothing_happened:
-            return Unproven(f"{message}. The message may have been posted: {self.look}")
+            return Unproven(f"{message}. The message may have been posted: {self.recovery_hint}")
         if evidence.try_again:
             return NothingHappened(f"{message}. Nothing was posted", retry_after=evidence.retry_after)
         return Refused(f"{message}. Nothing was posted")

@@ -9,13 +9,13 @@ from temporalio import activity
 
 from activities._webhooks import Webhook
 from activities.settings import settings
-from rescind import Call, Repeat, Request, Result, Risk, Tool, visible
+from rescind import Call, Repeat, Request, Result, Risk, Tool, escape_control_characters
 from rescind.evidence.http import proves
 
 LONGEST = 40_000
 """Maximum message length in characters. Slack truncates longer ones (docs.slack.dev, "Truncating content")."""
 
-_CUT_ENTITY = re.compile(r"&[a-z]{0,3}$")
+_TRUNCATED_ENTITY_PATTERN = re.compile(r"&[a-z]{0,3}$")
 
 
 class Notify(Request):
@@ -34,29 +34,29 @@ class Notification(Result):
 @activity.defn
 async def notify(call: Call[Notify]) -> Notification:
     """Post the message once, without escaping markup."""
-    await _post(call.request.webhook, {"text": call.request.text})
+    await _post_to_chat(call.request.webhook, {"text": call.request.text})
     return Notification(webhook=call.request.webhook)
 
 
-async def post_as_it_is(webhook: str, text: str) -> None:
+async def post_plain_text(webhook: str, text: str) -> None:
     """Post text with markup, links and mentions disabled, truncating it if necessary.
 
     Slack treats `<!channel>` as a mention in any message unless `&`, `<` and `>` are escaped (docs.slack.dev,
     "Formatting message text").
     """
-    escaped = visible(text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    escaped = escape_control_characters(text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     if len(escaped) > LONGEST:
-        escaped = _CUT_ENTITY.sub("", escaped[:LONGEST])
-    await _post(webhook, {"text": escaped, "mrkdwn": False})
+        escaped = _TRUNCATED_ENTITY_PATTERN.sub("", escaped[:LONGEST])
+    await _post_to_chat(webhook, {"text": escaped, "mrkdwn": False})
 
 
-async def _post(webhook: str, body: Mapping[str, JsonValue]) -> None:
+async def _post_to_chat(webhook: str, body: Mapping[str, JsonValue]) -> None:
     """Post once, without following redirects. Only status 200 with the body "ok" counts as success."""
     hook = Webhook(
         url=settings().chat_webhook(webhook),
-        named=f"the chat webhook {webhook!r}",
+        display_name=f"the chat webhook {webhook!r}",
         setting="RESCIND_CHAT_WEBHOOKS",
-        look="check the chat before resending it",
+        recovery_hint="check the chat before resending it",
     )
     await hook.post(body, {}, lambda status, response: (status, response) == (200, "ok"))
 
@@ -70,3 +70,7 @@ NOTIFY: Tool[Notify, Notification] = Tool(
     timeout=timedelta(seconds=8),
     proves=proves,
 )
+
+
+# Names of earlier releases.
+post_as_it_is = post_plain_text

@@ -10,7 +10,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._safe_file import Place, Seen, opened
+from activities._safe_file import FileLocation, FileSnapshot, open_file_location
 from rescind import (
     Absent,
     Applied,
@@ -28,11 +28,11 @@ from rescind import (
 )
 from rescind.evidence import Conflict, NothingHappened
 
-_SHORTEST = 1.0
+_MIN_WRITE_SECONDS = 1.0
 """A write starts only if the attempt has this much time left."""
 
 
-def _stays_below(path: str) -> str:
+def _validate_relative_path(path: str) -> str:
     parts = path.split("/")
     if "\0" in path or any(part in ("", ".", "..") or len(part.encode()) > 200 for part in parts):
         raise ValueError(
@@ -51,7 +51,7 @@ class WriteFile(Request):
     """
 
     folder: str
-    path: Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_stays_below)]
+    path: Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_validate_relative_path)]
     text: Annotated[str, Field(max_length=200_000)]
 
 
@@ -68,7 +68,7 @@ class FileBefore(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    file: Seen | None
+    file: FileSnapshot | None
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -79,19 +79,19 @@ def write_file(call: Call[WriteFile]) -> WrittenFile:
         Refused: The path crosses a symlink, or the target is not a regular file owned by the worker's user.
     """
     request, content = call.request, call.request.text.encode()
-    with opened(request.folder, request.path) as location:
-        current = location.look()
+    with open_file_location(request.folder, request.path) as location:
+        current = location.read_snapshot()
         is_applied = current is not None and current.key == call.key
-        if current is not None and current.digest == _digest(request) and not is_applied:
-            return _written(request, changed=False)
+        if current is not None and current.digest == _hash_text(request) and not is_applied:
+            return _build_result(request, changed=False)
         before = remember_blocking(FileBefore(file=current)).file
         if not is_applied:
-            if time_left() < _SHORTEST:
+            if time_left() < _MIN_WRITE_SECONDS:
                 raise NothingHappened(
                     "too little of the attempt's time remained after reading the file. Nothing was written"
                 )
-            location.put(content, before, call.key, call.key)
-    return _written(request)
+            location.write_atomically(content, before, call.key, call.key)
+    return _build_result(request)
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -105,14 +105,18 @@ def put_file_back(receipt: Receipt[WriteFile, WrittenFile]) -> Restoration:
     """
     call, request = receipt.call, receipt.call.request
     before = receipt.before_as(FileBefore)
-    with opened(request.folder, request.path) as location:
-        location.tidy(call.key)
-        current = location.look()
-        if before is not None and _is_as_before(current, before):
-            return Restoration.nothing(f"{location.shown} is already in its previous state")
-        if before is None or current is None or (current.key, current.digest) != (call.key, _digest(request)):
-            raise Conflict(_differs(location, current))
-        _restore(location, before.file, call.undo_key)
+    with open_file_location(request.folder, request.path) as location:
+        location.remove_temp_files(call.key)
+        current = location.read_snapshot()
+        if before is not None and _matches_before_image(current, before):
+            return Restoration.nothing(f"{location.display_name} is already in its previous state")
+        if (
+            before is None
+            or current is None
+            or (current.key, current.digest) != (call.key, _hash_text(request))
+        ):
+            raise Conflict(_format_file_conflict(location, current))
+        _restore_snapshot(location, before.file, call.undo_key)
     return Restoration.exact()
 
 
@@ -122,15 +126,15 @@ def find_file(call: Call[WriteFile]) -> Applied[WrittenFile] | Absent | Unknown:
     request, before = call.request, remembered(FileBefore)
     if before is None:
         return Absent()  # the before-image is recorded before any write
-    with opened(request.folder, request.path) as location:
-        location.tidy(call.key)
-        current = location.look()
+    with open_file_location(request.folder, request.path) as location:
+        location.remove_temp_files(call.key)
+        current = location.read_snapshot()
         if current is not None and current.key == call.key:
-            return Applied(result=_written(request))
-        if _is_as_before(current, before):
+            return Applied(result=_build_result(request))
+        if _matches_before_image(current, before):
             return Absent()
         return Unknown(
-            why=f"{_differs(location, current)}. It is unknown whether this step wrote the file first"
+            why=f"{_format_file_conflict(location, current)}. It is unknown whether this step wrote the file first"
         )
 
 
@@ -149,30 +153,30 @@ WRITE_FILE = Tool(
 )
 
 
-def _restore(location: Place, before: Seen | None, undo_key: str) -> None:
+def _restore_snapshot(location: FileLocation, before: FileSnapshot | None, undo_key: str) -> None:
     if before is None:
         location.remove()
         return
     content = base64.b64decode(before.content)
-    location.put(content, before, before.key, undo_key, before.changed_at)
+    location.write_atomically(content, before, before.key, undo_key, before.changed_at)
 
 
-def _is_as_before(current: Seen | None, before: FileBefore) -> bool:
+def _matches_before_image(current: FileSnapshot | None, before: FileBefore) -> bool:
     return before.file is None if current is None else current.is_as(before.file)
 
 
-def _differs(location: Place, current: Seen | None) -> str:
+def _format_file_conflict(location: FileLocation, current: FileSnapshot | None) -> str:
     state = (
         "has been deleted"
         if current is None
         else f"has been modified (SHA-256 {current.digest[:12]}, call key {current.key})"
     )
-    return f"{location.shown} {state}. Nothing was changed. Decide manually which version to keep"
+    return f"{location.display_name} {state}. Nothing was changed. Decide manually which version to keep"
 
 
-def _digest(request: WriteFile) -> str:
+def _hash_text(request: WriteFile) -> str:
     return hashlib.sha256(request.text.encode()).hexdigest()
 
 
-def _written(request: WriteFile, *, changed: bool = True) -> WrittenFile:
-    return WrittenFile(changed=changed, folder=request.folder, path=request.path, sha256=_digest(request))
+def _build_result(request: WriteFile, *, changed: bool = True) -> WrittenFile:
+    return WrittenFile(changed=changed, folder=request.folder, path=request.path, sha256=_hash_text(request))

@@ -6,17 +6,17 @@ from typing import Annotated, Literal
 from pydantic import Field
 from temporalio import activity
 
-from activities._bookings import Booked, BookingSystem, Day, proves_booking
+from activities._bookings import BookingClient, BookingResponse, IsoDate, classify_booking_error
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Tool, Unknown
 
-_AIRLINE = BookingSystem("the airline", "flights_url")
+_AIRLINE_CLIENT = BookingClient("the airline", "flights_url")
 
 
 class BookFlight(Request):
     """Book seats on a flight. `day` is a date such as 2026-11-30. The flexible rate has no cancellation fee."""
 
     flight: Annotated[str, Field(pattern=r"^[A-Z0-9]{2}[0-9]{1,4}$", examples=["LH123"])]
-    day: Day
+    day: IsoDate
     passenger: Annotated[str, Field(min_length=1, max_length=200)]
     seats: Annotated[int, Field(ge=1, le=9)] = 1
     rate: Literal["standard", "flexible"] = "standard"
@@ -34,7 +34,7 @@ class FlightBooking(Result):
 @activity.defn
 async def book_flight(call: Call[BookFlight]) -> FlightBooking:
     """Book the seats. The airline deduplicates requests by idempotency key."""
-    return _booking(call, await _AIRLINE.book(call.request, call.key))
+    return _build_result(call, await _AIRLINE_CLIENT.book(call.request, call.key))
 
 
 @activity.defn
@@ -45,14 +45,14 @@ async def cancel_flight(receipt: Receipt[BookFlight, FlightBooking]) -> Restorat
         Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
-    return await _AIRLINE.cancel_key(call.request, call.key, call.undo_key)
+    return await _AIRLINE_CLIENT.cancel_by_key(call.request, call.key, call.undo_key)
 
 
 @activity.defn
 async def find_flight(call: Call[BookFlight]) -> Applied[FlightBooking] | Absent | Unknown:
     """Look up the booking by the call's idempotency key."""
-    booking = await _AIRLINE.of_key(call.key)
-    return Applied(result=_booking(call, booking)) if booking else Absent()
+    booking = await _AIRLINE_CLIENT.find_by_key(call.key)
+    return Applied(result=_build_result(call, booking)) if booking else Absent()
 
 
 BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
@@ -66,11 +66,11 @@ BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
     late_for=timedelta(seconds=3),
-    proves=proves_booking,
+    proves=classify_booking_error,
 )
 
 
-def _booking(call: Call[BookFlight], booking: Booked) -> FlightBooking:
+def _build_result(call: Call[BookFlight], booking: BookingResponse) -> FlightBooking:
     return FlightBooking(
         booking=booking.reference, flight=call.request.flight, price=booking.price, currency=booking.currency
     )

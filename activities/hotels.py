@@ -6,11 +6,13 @@ from typing import Annotated, Literal
 from pydantic import Field
 from temporalio import activity
 
-from activities._bookings import Booked, BookingSystem, Day, proves_booking
+from activities._bookings import BookingClient, BookingResponse, IsoDate, classify_booking_error
 from rescind import Absent, Applied, Call, Receipt, Repeat, Request, Restoration, Result, Tool, Unknown
 
-_SUPPLIER = BookingSystem("the hotel supplier", "hotels_url")
-_BLIND_SUPPLIER = BookingSystem("the hotel supplier without idempotency keys", "hotels_url", "blind/bookings")
+_SUPPLIER_CLIENT = BookingClient("the hotel supplier", "hotels_url")
+_NON_IDEMPOTENT_SUPPLIER_CLIENT = BookingClient(
+    "the hotel supplier without idempotency keys", "hotels_url", "blind/bookings"
+)
 
 
 class BookRoom(Request):
@@ -18,7 +20,7 @@ class BookRoom(Request):
 
     hotel: Annotated[str, Field(min_length=1, max_length=200)]
     guest: Annotated[str, Field(min_length=1, max_length=200)]
-    arrival: Day
+    arrival: IsoDate
     nights: Annotated[int, Field(ge=1, le=30)]
     rooms: Annotated[int, Field(ge=1, le=9)] = 1
     rate: Literal["standard", "flexible"] = "standard"
@@ -36,7 +38,7 @@ class RoomBooking(Result):
 @activity.defn
 async def book_room(call: Call[BookRoom]) -> RoomBooking:
     """Book the rooms. The supplier deduplicates requests by idempotency key."""
-    return _booking(call, await _SUPPLIER.book(call.request, call.key))
+    return _build_result(call, await _SUPPLIER_CLIENT.book(call.request, call.key))
 
 
 @activity.defn
@@ -47,14 +49,14 @@ async def cancel_room(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
         Conflict: The booking was modified after the step. Nothing was cancelled.
     """
     call = receipt.call
-    return await _SUPPLIER.cancel_key(call.request, call.key, call.undo_key)
+    return await _SUPPLIER_CLIENT.cancel_by_key(call.request, call.key, call.undo_key)
 
 
 @activity.defn
 async def find_room(call: Call[BookRoom]) -> Applied[RoomBooking] | Absent | Unknown:
     """Look up the booking by the call's idempotency key."""
-    booking = await _SUPPLIER.of_key(call.key)
-    return Applied(result=_booking(call, booking)) if booking else Absent()
+    booking = await _SUPPLIER_CLIENT.find_by_key(call.key)
+    return Applied(result=_build_result(call, booking)) if booking else Absent()
 
 
 BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
@@ -68,20 +70,20 @@ BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
     late_for=timedelta(seconds=3),
-    proves=proves_booking,
+    proves=classify_booking_error,
 )
 
 
 @activity.defn
 async def book_room_blind(call: Call[BookRoom]) -> RoomBooking:
     """Book the rooms with a supplier that does not deduplicate, so the request is sent only once."""
-    return _booking(call, await _BLIND_SUPPLIER.book(call.request, None))
+    return _build_result(call, await _NON_IDEMPOTENT_SUPPLIER_CLIENT.book(call.request, None))
 
 
 @activity.defn
 async def cancel_room_blind(receipt: Receipt[BookRoom, RoomBooking]) -> Restoration:
     """Cancel the booking by its reference. This supplier has no lookup, so later changes go undetected."""
-    return await _BLIND_SUPPLIER.cancel_reference(receipt.result.booking)
+    return await _NON_IDEMPOTENT_SUPPLIER_CLIENT.cancel_by_reference(receipt.result.booking)
 
 
 BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
@@ -97,11 +99,11 @@ BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
     repeat=Repeat.NEVER,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
-    proves=proves_booking,
+    proves=classify_booking_error,
 )
 
 
-def _booking(call: Call[BookRoom], booking: Booked) -> RoomBooking:
+def _build_result(call: Call[BookRoom], booking: BookingResponse) -> RoomBooking:
     return RoomBooking(
         booking=booking.reference, hotel=call.request.hotel, price=booking.price, currency=booking.currency
     )

@@ -9,13 +9,13 @@ import aiosmtplib
 from pydantic import Field
 from temporalio import activity
 
-from activities._smtp import Subject, message_id, send, written
+from activities._smtp import Subject, build_email, build_message_id, send_via_smtp
 from activities.mailbox import Address
 from rescind import Call, Receipt, Repeat, Request, Restoration, Result, Risk, Tool
 from rescind.evidence import NothingHappened, Refused, Unproven
 from rescind.evidence.smtp import proves
 
-_TIME = timedelta(minutes=11)
+_SEND_TIMEOUT = timedelta(minutes=11)
 """Ten minutes for the reply to the final dot, plus one for the rest of the SMTP session."""
 
 
@@ -48,9 +48,9 @@ class Email(Result):
 @activity.defn
 async def send_email(call: Call[SendEmail]) -> Email:
     """Send the email once. If the server does not reply to the final dot, the outcome is unknown."""
-    request, email_id = call.request, message_id(call.key)
+    request, email_id = call.request, build_message_id(call.key)
     try:
-        await send(written(call.key, request.to, request.subject, request.text))
+        await send_via_smtp(build_email(call.key, request.to, request.subject, request.text))
     except aiosmtplib.SMTPException as error:
         raise SentUnproven(
             f"the email to {request.to} was transmitted, but the mail server did not confirm it: {error}. It may still "
@@ -71,9 +71,11 @@ async def correct_email(receipt: Receipt[SendEmail, Email]) -> Restoration:
         f"Our email with the subject “{request.subject}” no longer applies. We apologize for the inconvenience."
     )
     subject = f"Correction: {request.subject}"[:200]
-    email_id = message_id(receipt.call.undo_key)
+    email_id = build_message_id(receipt.call.undo_key)
     try:
-        await send(written(receipt.call.undo_key, sent.to, subject, text, answers=sent.message_id))
+        await send_via_smtp(
+            build_email(receipt.call.undo_key, sent.to, subject, text, in_reply_to=sent.message_id)
+        )
     except (Refused, NothingHappened) as error:
         raise type(error)(
             f"the email {sent.message_id} to {sent.to} was sent, but its correction was not: {error}"
@@ -102,7 +104,7 @@ SEND_EMAIL: Tool[SendEmail, Email] = Tool(
     risk=Risk.MEDIUM,
     stands_if=("on_undo", "leave"),
     repeat=Repeat.NEVER,  # SMTP has no lookup
-    timeout=_TIME,
-    undo_timeout=_TIME,
+    timeout=_SEND_TIMEOUT,
+    undo_timeout=_SEND_TIMEOUT,
     proves=proves,
 )

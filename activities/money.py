@@ -9,24 +9,24 @@ from pydantic import Field
 from rescind import WhenNew
 from rescind.parsing import nearest
 
-_DECIMALS = {
+_DECIMAL_PLACES = {
     currency.code.lower(): currency.exponent
     for currency in iso4217.Currency
     if currency.exponent is not None  # precious metals, for example, have no minor unit
 }
 """Decimal places by lowercase ISO 4217 code."""
 
-_AT_STRIPE = {"isk": 2, "mga": 0, "ugx": 2}
+_STRIPE_DECIMAL_PLACES = {"isk": 2, "mga": 0, "ugx": 2}
 """Stripe's deviations from ISO 4217 ("Supported currencies"). For example, 5 ISK is sent as 500."""
 
 
 def decimals(currency: str, *, at_stripe: bool = False) -> int:
     """Return the currency's number of decimal places, or 2 for an unknown currency."""
-    places = _DECIMALS.get(currency.lower(), 2)
-    return _AT_STRIPE.get(currency.lower(), places) if at_stripe else places
+    places = _DECIMAL_PLACES.get(currency.lower(), 2)
+    return _STRIPE_DECIMAL_PLACES.get(currency.lower(), places) if at_stripe else places
 
 
-def in_words(amount: int, currency: str, *, at_stripe: bool = False) -> str:
+def format_amount(amount: int, currency: str, *, at_stripe: bool = False) -> str:
     """Format an amount for display, such as 42.00 EUR, 4200 JPY or 4.200 KWD.
 
     Args:
@@ -41,7 +41,7 @@ def in_words(amount: int, currency: str, *, at_stripe: bool = False) -> str:
     return f"{sign}{whole}{suffix} {currency.upper()}"
 
 
-_WITH_CURRENCY = re.compile(r"([0-9]+)(?:\.([0-9]+))? ?([A-Za-z]{3})")
+_AMOUNT_WITH_CURRENCY_PATTERN = re.compile(r"([0-9]+)(?:\.([0-9]+))? ?([A-Za-z]{3})")
 
 
 def with_currency(given: Any) -> Any:
@@ -58,7 +58,7 @@ def with_currency(given: Any) -> Any:
         return fields
     if re.fullmatch(r"[1-9][0-9]*", text):
         return {**fields, "amount": int(text)}
-    if not (match := _WITH_CURRENCY.fullmatch(text)):
+    if not (match := _AMOUNT_WITH_CURRENCY_PATTERN.fullmatch(text)):
         return fields
     whole, fraction, currency = match[1], match[2] or "", match[3].lower()
     digits = decimals(currency, at_stripe=True)
@@ -73,16 +73,18 @@ def with_currency(given: Any) -> Any:
     return {**fields, "amount": int(whole + fraction.ljust(digits, "0")), "currency": currency}
 
 
-def _is_one(currency: str) -> None:
-    if currency not in _DECIMALS:
-        raise ValueError(f"{currency} is not an ISO 4217 currency code.{nearest(currency, _DECIMALS)}")
+def _validate_currency(currency: str) -> None:
+    if currency not in _DECIMAL_PLACES:
+        raise ValueError(f"{currency} is not an ISO 4217 currency code.{nearest(currency, _DECIMAL_PLACES)}")
 
 
-Currency: TypeAlias = Annotated[str, Field(pattern=r"^[a-z]{3}$", examples=["eur"]), WhenNew(_is_one)]
+Currency: TypeAlias = Annotated[
+    str, Field(pattern=r"^[a-z]{3}$", examples=["eur"]), WhenNew(_validate_currency)
+]
 """A lowercase ISO 4217 currency code, as used by Stripe."""
 
 
-def _whole(value: Any) -> None:
+def _validate_integer_amount(value: Any) -> None:
     """Reject non-integers, because 42.00 would be coerced to 42, which means 0.42 EUR."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise ValueError(
@@ -90,8 +92,12 @@ def _whole(value: Any) -> None:
         )
 
 
-WHOLE = WhenNew(_whole, first=True)
+WHOLE = WhenNew(_validate_integer_amount, first=True)
 """Validator for a field that holds an amount in the currency's smallest unit."""
 
 Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), WHOLE]
 """An amount within Stripe's limits, in the currency's smallest unit."""
+
+
+# Names of earlier releases.
+in_words = format_amount

@@ -8,17 +8,17 @@ from aiosmtplib import SMTPException
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from activities._smtp import send, written
-from activities.chat import post_as_it_is
+from activities._smtp import build_email, send_via_smtp
+from activities.chat import post_plain_text
 from activities.settings import settings
-from rescind import FailureNotice, Outcome, StepReport, visible
+from rescind import FailureNotice, Outcome, StepReport, escape_control_characters
 from rescind.evidence import NothingHappened, Refused, Unproven
 from rescind.reconciliation import Alert, AlertChannel
 
-_POSTING = "posting"  # stored in heartbeat details
-_STEPS = 50
+_POSTING_HEARTBEAT = "posting"  # stored in heartbeat details
+_MAX_LISTED_STEPS = 50
 
-_HEADLINES = {
+_OUTCOME_HEADLINES = {
     Outcome.UNDONE: "failed; every step that had taken effect was undone",
     Outcome.INCOMPLETE: "failed and was NOT fully undone: operator action required",
 }
@@ -33,16 +33,18 @@ async def tell_operations_by_chat(notice: FailureNotice) -> None:
     webhook = settings().operations_webhook
     if webhook is None:
         return
-    if _POSTING in activity.info().heartbeat_details:
-        raise _final("an earlier attempt may have posted the notice, so it was not posted again")
-    activity.heartbeat(_POSTING)
+    if _POSTING_HEARTBEAT in activity.info().heartbeat_details:
+        raise _build_non_retryable_error(
+            "an earlier attempt may have posted the notice, so it was not posted again"
+        )
+    activity.heartbeat(_POSTING_HEARTBEAT)
     try:
-        await post_as_it_is(webhook, notice_in_words(notice))
+        await post_plain_text(webhook, format_notice(notice))
     except NothingHappened:
         activity.heartbeat()
         raise
     except (Refused, Unproven) as error:
-        raise _final(str(error)) from error
+        raise _build_non_retryable_error(str(error)) from error
 
 
 @activity.defn
@@ -51,11 +53,11 @@ async def tell_operations_by_mail(notice: FailureNotice) -> None:
     address = settings().operations_address
     if address is None:
         return
-    headline = f"{notice.reference}: {_HEADLINES.get(notice.report.outcome, 'failed')}"
+    headline = f"{notice.reference}: {_OUTCOME_HEADLINES.get(notice.report.outcome, 'failed')}"
     try:
-        await send(_mail(notice.key, address, headline, notice_in_words(notice)))
+        await send_via_smtp(_build_operations_email(notice.key, address, headline, format_notice(notice)))
     except (Refused, SMTPException) as error:  # after an SMTPException the email may have been sent
-        raise _final(str(error)) from error
+        raise _build_non_retryable_error(str(error)) from error
 
 
 NOTICES = (tell_operations_by_chat, tell_operations_by_mail)
@@ -71,7 +73,7 @@ class OperationsChat:
         """Post the alert if an operations webhook is configured."""
         webhook = settings().operations_webhook
         if webhook is not None:
-            await post_as_it_is(webhook, alert.text)
+            await post_plain_text(webhook, alert.text)
 
 
 class OperationsMail:
@@ -85,7 +87,7 @@ class OperationsMail:
         if address is None:
             return
         try:
-            await send(_mail(alert.key, address, alert.headline, alert.text))
+            await send_via_smtp(_build_operations_email(alert.key, address, alert.headline, alert.text))
         except SMTPException as error:
             activity.logger.warning("the mail server did not confirm the alert %s: %s", alert.key, error)
 
@@ -101,15 +103,15 @@ def alerts() -> list[AlertChannel]:
     return [*([chat] if config.operations_webhook else []), *([mail] if config.operations_address else [])]
 
 
-def notice_in_words(notice: FailureNotice) -> str:
+def format_notice(notice: FailureNotice) -> str:
     """Format a notice: its reference, the original error, each step's outcome and the unresolved steps."""
     report = notice.report
     failure = f"{report.failed_at} failed" if report.failed_at else "The saga failed"
     lines = [
-        f"{notice.reference} {_HEADLINES.get(report.outcome, 'failed')}.",
+        f"{notice.reference} {_OUTCOME_HEADLINES.get(report.outcome, 'failed')}.",
         f"{failure}: {report.error}",
         "",
-        *(_step(step) for step in report.steps[-_STEPS:]),
+        *(_format_step_line(step) for step in report.steps[-_MAX_LISTED_STEPS:]),
     ]
     if report.left:
         lines += ["", "Still applied, or outcome unknown:"]
@@ -117,7 +119,7 @@ def notice_in_words(notice: FailureNotice) -> str:
     return "\n".join([*lines, "", f"Saga {report.saga}, notice {notice.key}"])
 
 
-def _step(step: StepReport) -> str:
+def _format_step_line(step: StepReport) -> str:
     message = f"- {step.step} ({step.summary}): {step.state.value.replace('_', ' ')}"
     if step.restoration is None:
         return message
@@ -126,10 +128,19 @@ def _step(step: StepReport) -> str:
     )
 
 
-def _mail(key: str, address: str, headline: str, text: str) -> EmailMessage:
+def _build_operations_email(key: str, address: str, headline: str, text: str) -> EmailMessage:
     """Build an email from untrusted text, with a single-line subject and invisible characters escaped."""
-    return written(key, address, visible(" ".join(headline.split()))[:200], visible(text))
+    return build_email(
+        key,
+        address,
+        escape_control_characters(" ".join(headline.split()))[:200],
+        escape_control_characters(text),
+    )
 
 
-def _final(message: str) -> ApplicationError:
+def _build_non_retryable_error(message: str) -> ApplicationError:
     return ApplicationError(message, type="NotTold", non_retryable=True)
+
+
+# Names of earlier releases.
+notice_in_words = format_notice

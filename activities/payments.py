@@ -7,17 +7,17 @@ from urllib.parse import quote
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._http import ask, read_fresh
-from activities.money import WHOLE, Currency, in_words
+from activities._http import get_uncached, send_request
+from activities.money import WHOLE, Currency, format_amount
 from activities.settings import settings
 from rescind import Absent, Applied, Call, Request, Result, Risk, Tool, Unknown, WhenNew
 from rescind.evidence import Refused
 from rescind.evidence.http import proves
 
-_BANK = "the bank"
+_PROVIDER_NAME = "the bank"
 
 
-def _adds_up(account: str) -> None:
+def _validate_iban_checksum(account: str) -> None:
     """Reject a mistyped IBAN by its check digits (ISO 7064, MOD 97-10)."""
     if int("".join(str(int(char, 36)) for char in account[4:] + account[:4])) % 97 != 1:
         raise ValueError(
@@ -25,18 +25,18 @@ def _adds_up(account: str) -> None:
         )
 
 
-_Account = Annotated[
+_Iban = Annotated[
     str,
     Field(pattern=r"^[A-Z]{2}[0-9]{2}[A-Z0-9]{4,30}$", examples=["DE89370400440532013000"]),
-    WhenNew(_adds_up),
+    WhenNew(_validate_iban_checksum),
 ]
 
 
 class TransferMoney(Request):
     """Transfer money between two IBANs. The amount is in the currency's smallest unit."""
 
-    source: _Account
-    target: _Account
+    source: _Iban
+    target: _Iban
     amount: Annotated[int, Field(ge=1, le=100_000_000), WHOLE]
     currency: Currency = "eur"
     purpose: Annotated[str, Field(min_length=1, max_length=140)]
@@ -50,7 +50,7 @@ class Transfer(Result):
     currency: str
 
 
-class _Made(BaseModel):
+class _TransferResponse(BaseModel):
     model_config = ConfigDict(extra="ignore")
 
     id: str
@@ -58,7 +58,7 @@ class _Made(BaseModel):
     currency: str
 
 
-class _Funds(BaseModel):
+class _FundsResponse(BaseModel):
     model_config = ConfigDict(extra="ignore")
 
     available: bool
@@ -68,25 +68,35 @@ class _Funds(BaseModel):
 async def transfer_money(call: Call[TransferMoney]) -> Transfer:
     """Transfer the money. The bank deduplicates requests by idempotency key."""
     headers = {"Idempotency-Key": call.key}
-    response = await ask(_BANK, "POST", _url(), json=call.request.model_dump(), headers=headers)
-    return _transfer(response.read(_Made))
+    response = await send_request(
+        _PROVIDER_NAME, "POST", _build_transfers_url(), json=call.request.model_dump(), headers=headers
+    )
+    return _build_result(response.parse_as(_TransferResponse))
 
 
 @activity.defn
 async def find_transfer(call: Call[TransferMoney]) -> Applied[Transfer] | Absent | Unknown:
     """Look up the transfer by the call's idempotency key."""
-    response = await read_fresh(_BANK, _url("by-key", call.key), expected=(200, 404))
-    return Applied(result=_transfer(response.read(_Made))) if response.status == 200 else Absent()
+    response = await get_uncached(
+        _PROVIDER_NAME, _build_transfers_url("by-key", call.key), expected=(200, 404)
+    )
+    return (
+        Applied(result=_build_result(response.parse_as(_TransferResponse)))
+        if response.status == 200
+        else Absent()
+    )
 
 
 @activity.defn
 async def funds_are_there(call: Call[TransferMoney]) -> None:
     """Check that the source account still has the funds, because approval can take a long time."""
     request = call.request
-    response = await read_fresh(_BANK, _funds_url(request.source), params={"amount": str(request.amount)})
-    if not response.read(_Funds).available:
+    response = await get_uncached(
+        _PROVIDER_NAME, _build_funds_url(request.source), params={"amount": str(request.amount)}
+    )
+    if not response.parse_as(_FundsResponse).available:
         raise Refused(
-            f"insufficient funds: {request.source} now has less than {in_words(request.amount, request.currency)}"
+            f"insufficient funds: {request.source} now has less than {format_amount(request.amount, request.currency)}"
         )
 
 
@@ -104,17 +114,17 @@ TRANSFER_MONEY: Tool[TransferMoney, Transfer] = Tool(
 )
 
 
-def _url(*parts: str) -> str:
-    return "/".join((_base(), "transfers", *(quote(part, safe="") for part in parts)))
+def _build_transfers_url(*parts: str) -> str:
+    return "/".join((_get_base_url(), "transfers", *(quote(part, safe="") for part in parts)))
 
 
-def _funds_url(account: str) -> str:
-    return f"{_base()}/accounts/{quote(account, safe='')}/funds"
+def _build_funds_url(account: str) -> str:
+    return f"{_get_base_url()}/accounts/{quote(account, safe='')}/funds"
 
 
-def _base() -> str:
+def _get_base_url() -> str:
     return settings().required("payments_url").rstrip("/")
 
 
-def _transfer(response: _Made) -> Transfer:
+def _build_result(response: _TransferResponse) -> Transfer:
     return Transfer(transfer=response.id, amount=response.amount, currency=response.currency)

@@ -17,25 +17,25 @@ from pydantic_settings import (
     SettingsError,
 )
 
-from activities.mailbox import on_the_wire
+from activities.mailbox import encode_address
 from rescind.evidence import Refused
-from rescind.parsing import Unreadable, document, said_of
+from rescind.parsing import Unreadable, explain_validation_error, parse_document
 
 T = TypeVar("T")
 
-_Mailbox: TypeAlias = Annotated[str, AfterValidator(on_the_wire)]
+_EmailAddress: TypeAlias = Annotated[str, AfterValidator(encode_address)]
 
 
-class _Environment(EnvSettingsSource):
+class _StrictEnvSource(EnvSettingsSource):
     """Environment source that rejects duplicate aliases in JSON objects."""
 
     def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
         """Parse a JSON variable, keeping its possibly secret value out of error messages."""
         json.loads(value)
         try:
-            return document(value, is_json=True).plain
+            return parse_document(value, is_json=True).plain
         except Unreadable as error:
-            raise _unusable(f"{_variable(field_name)}: {error}") from None
+            raise _build_settings_error(f"{_to_env_variable(field_name)}: {error}") from None
 
 
 class Settings(BaseSettings):
@@ -102,9 +102,9 @@ class Settings(BaseSettings):
     smtp_tls: bool = False
     smtp_username: str | None = None
     smtp_password: SecretStr | None = None
-    mail_sender: _Mailbox = "rescind@localhost"
+    mail_sender: _EmailAddress = "rescind@localhost"
     operations_webhook: str | None = None
-    operations_address: _Mailbox | None = None
+    operations_address: _EmailAddress | None = None
 
     @classmethod
     def settings_customise_sources(
@@ -116,27 +116,29 @@ class Settings(BaseSettings):
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Use constructor arguments first, then the environment."""
-        return init_settings, _Environment(settings_cls)
+        return init_settings, _StrictEnvSource(settings_cls)
 
     def database(self, alias: str) -> str:
         """Return the database's connection string. Raise `Refused` if the alias is unknown."""
-        return _named("database", "RESCIND_DATABASES", self.databases, alias).get_secret_value()
+        return _resolve_alias("database", "RESCIND_DATABASES", self.databases, alias).get_secret_value()
 
     def git_remote(self, alias: str) -> str:
         """Return the git remote's URL or path. Raise `Refused` if the alias is unknown."""
-        return _named("git remote", "RESCIND_GIT_REMOTES", self.git_remotes, alias)
+        return _resolve_alias("git remote", "RESCIND_GIT_REMOTES", self.git_remotes, alias)
 
     def chat_webhook(self, alias: str) -> str:
         """Return the chat webhook's URL. Raise `Refused` if the alias is unknown."""
-        return _named("chat webhook", "RESCIND_CHAT_WEBHOOKS", self.chat_webhooks, alias).get_secret_value()
+        return _resolve_alias(
+            "chat webhook", "RESCIND_CHAT_WEBHOOKS", self.chat_webhooks, alias
+        ).get_secret_value()
 
     def webhook(self, alias: str) -> str:
         """Return the event webhook's URL. Raise `Refused` if the alias is unknown."""
-        return _named("webhook", "RESCIND_WEBHOOKS", self.webhooks, alias).get_secret_value()
+        return _resolve_alias("webhook", "RESCIND_WEBHOOKS", self.webhooks, alias).get_secret_value()
 
     def file_root(self, alias: str) -> str:
         """Return the folder's absolute path. Raise `Refused` if the alias is unknown."""
-        return _named("folder", "RESCIND_FILE_ROOTS", self.file_roots, alias)
+        return _resolve_alias("folder", "RESCIND_FILE_ROOTS", self.file_roots, alias)
 
     def required(self, field: str) -> str:
         """Return an optional setting as a string. Raise `Refused` if it is not set."""
@@ -154,59 +156,59 @@ def settings() -> Settings:
     Raises:
         Refused: A variable is invalid. The message omits its value.
     """
-    return _read(frozenset(os.environ.items()))
+    return _load_cached_settings(frozenset(os.environ.items()))
 
 
 @functools.lru_cache(maxsize=16)
-def _read(_: frozenset[tuple[str, str]]) -> Settings:
+def _load_cached_settings(_: frozenset[tuple[str, str]]) -> Settings:
     """Cache per environment, because every request needs the settings and parsing blocks for milliseconds."""
     try:
         return Settings()
     except ValidationError as error:
-        problem = "; ".join(sorted({_told(detail) for detail in error.errors()}))
+        problem = "; ".join(sorted({_format_setting_error(detail) for detail in error.errors()}))
     except SettingsError:
-        maps = [_variable(name) for name in Settings.model_fields if _is_map(name)]
-        broken = [name for name in maps if not _is_json(os.environ.get(name))]
-        problem = f"{', '.join(broken) or 'a mapping variable'} is not valid JSON. {_MAP}"
-    raise _unusable(problem)
+        maps = [_to_env_variable(name) for name in Settings.model_fields if _is_mapping_field(name)]
+        broken = [name for name in maps if not _is_unset_or_json(os.environ.get(name))]
+        problem = f"{', '.join(broken) or 'a mapping variable'} is not valid JSON. {_JSON_OBJECT_HINT}"
+    raise _build_settings_error(problem)
 
 
-_MAP = 'Use a JSON object with string values, such as {"app": "git@example.com:app.git"}'
+_JSON_OBJECT_HINT = 'Use a JSON object with string values, such as {"app": "git@example.com:app.git"}'
 
 
-def _unusable(problem: str) -> Refused:
+def _build_settings_error(problem: str) -> Refused:
     return Refused(
         f"invalid worker environment: {problem}. Nothing was sent. Fix the variable and restart the worker"
     )
 
 
-def _told(error: ErrorDetails) -> str:
+def _format_setting_error(error: ErrorDetails) -> str:
     """Describe a validation error without revealing the variable's value."""
     name = str(error["loc"][0])
-    if _is_map(name):
-        return f"{_variable(name)} is invalid. {_MAP}"
+    if _is_mapping_field(name):
+        return f"{_to_env_variable(name)} is invalid. {_JSON_OBJECT_HINT}"
     limits = (
         error["msg"] if error["type"] in ("greater_than", "less_than_equal", "greater_than_equal") else ""
     )
-    return f"{_variable(name)} is invalid. {said_of(Settings, error).remedy} {limits}".rstrip()
+    return f"{_to_env_variable(name)} is invalid. {explain_validation_error(Settings, error).remedy} {limits}".rstrip()
 
 
-def _variable(field: str) -> str:
+def _to_env_variable(field: str) -> str:
     return f"RESCIND_{field.upper()}"
 
 
-def _is_map(field: str) -> bool:
+def _is_mapping_field(field: str) -> bool:
     return Settings.model_fields[field].default_factory is dict
 
 
-def _is_json(value: str | None) -> bool:
+def _is_unset_or_json(value: str | None) -> bool:
     try:
         return value is None or json.loads(value) is not None
     except ValueError:
         return value == ""
 
 
-def _named(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
+def _resolve_alias(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
     if alias in configured:
         return configured[alias]
     aliases = ", ".join(sorted(configured)) or "none"

@@ -6,7 +6,7 @@ from typing import Annotated
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._http import ask
+from activities._http import send_request
 from activities.settings import settings
 from rescind import Call, Repeat, Request, Result, Risk, Tool
 from rescind.evidence.http import proves
@@ -26,7 +26,7 @@ class Sms(Result):
     to: str
 
 
-class _Taken(BaseModel):
+class _SmsResponse(BaseModel):
     model_config = ConfigDict(extra="ignore")
 
     id: str
@@ -37,8 +37,10 @@ async def send_sms(call: Call[SendSms]) -> Sms:
     """Send the message. The provider deduplicates requests by idempotency key."""
     url = f"{settings().required('sms_url').rstrip('/')}/messages"
     headers = {"Idempotency-Key": call.key}
-    response = await ask("the SMS provider", "POST", url, json=call.request.model_dump(), headers=headers)
-    return Sms(message=response.read(_Taken).id, to=call.request.to)
+    response = await send_request(
+        "the SMS provider", "POST", url, json=call.request.model_dump(), headers=headers
+    )
+    return Sms(message=response.parse_as(_SmsResponse).id, to=call.request.to)
 
 
 SEND_SMS: Tool[SendSms, Sms] = Tool(

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from pydantic import Field
 from temporalio import activity
 
-from activities._aws import REQUEST_SECONDS, code_of, ec2_client, enough_time
+from activities._aws import MAX_REQUEST_SECONDS, ec2_client, get_error_code, require_time_for_request
 from rescind import (
     Absent,
     Applied,
@@ -44,8 +44,8 @@ recommends backing off for up to five minutes. To use another value, register
 `LAUNCH_INSTANCE.model_copy(update={"late_for": ...})` in the catalogue.
 """
 
-_GONE = ("shutting-down", "terminated")
-_ENDED = ("IncorrectInstanceState", "IncorrectState", "InvalidInstanceID.NotFound")
+_TERMINATED_STATES = ("shutting-down", "terminated")
+_STALE_INSTANCE_CODES = ("IncorrectInstanceState", "IncorrectState", "InvalidInstanceID.NotFound")
 """Returned when modifying an instance that is terminated or not yet visible."""
 
 _POLL_SECONDS = 0.5
@@ -100,14 +100,17 @@ def launch_instance(call: Call[LaunchInstance]) -> Instance:
         StillStarting: The instance is still pending. Retryable.
     """
     ec2 = ec2_client()
-    enough_time()
+    require_time_for_request()
     try:
-        launched = _launch(ec2, call)
+        launched = _send_run_instances(ec2, call)
     except ClientError as error:
-        if code_of(error) != "IdempotentInstanceTerminated" or (terminated := _of_call(ec2, call)) is None:
+        if (
+            get_error_code(error) != "IdempotentInstanceTerminated"
+            or (terminated := _find_instance_by_key(ec2, call)) is None
+        ):
             raise
         launched = terminated
-    return _running(ec2, launched)
+    return _wait_until_running(ec2, launched)
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -121,24 +124,26 @@ def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoratio
     ec2, instance_id = ec2_client(), receipt.result.instance
     queried_at = datetime.now(UTC)
     with before_writing(proves):
-        instance = _of_id(ec2, instance_id)
+        instance = _describe_instance(ec2, instance_id)
         if instance is None:
-            _require_shown(receipt.result, queried_at)
-        if instance is None or _state(instance) in _GONE:
+            _require_consistency_delay_passed(receipt.result, queried_at)
+        if instance is None or _get_instance_state(instance) in _TERMINATED_STATES:
             return Restoration.nothing(f"the instance {instance_id} was already terminated")
-        _require_as_launched(instance, receipt.call)
-    launch_disks, retained = receipt.result.disks, _disks(instance, outliving=True)
+        _require_instance_unchanged(instance, receipt.call)
+    launch_disks, retained = receipt.result.disks, _get_attached_volumes(instance, only_retained=True)
     own_disks = {device: disk for device, disk in retained.items() if disk in (launch_disks or ())}
     # Older results do not list the step's volumes.
     leftovers = sorted(retained.values()) if launch_disks is None else []
-    leftovers += [disk for device, disk in own_disks.items() if not _delete_with_it(ec2, instance_id, device)]
-    enough_time()
+    leftovers += [
+        disk for device, disk in own_disks.items() if not _set_delete_on_termination(ec2, instance_id, device)
+    ]
+    require_time_for_request()
     try:
         ec2.terminate_instances(InstanceIds=[instance_id])
     except ClientError as error:
-        if code_of(error) == "OperationNotPermitted":
+        if get_error_code(error) == "OperationNotPermitted":
             for device in own_disks:
-                _delete_with_it(ec2, instance_id, device, deleted=False)
+                _set_delete_on_termination(ec2, instance_id, device, deleted=False)
             raise Conflict(
                 f"the instance {instance_id} now has termination protection. Nothing was terminated. Disable the "
                 "protection, or keep the instance"
@@ -160,10 +165,10 @@ def find_instance(call: Call[LaunchInstance]) -> Applied[Instance] | Absent | Un
         StillStarting: The instance is still pending. Retryable.
     """
     ec2 = ec2_client()
-    instance = _of_call(ec2, call)
-    if instance is None or _state(instance) in _GONE:
+    instance = _find_instance_by_key(ec2, call)
+    if instance is None or _get_instance_state(instance) in _TERMINATED_STATES:
         return Absent()
-    return Applied(result=_running(ec2, instance))
+    return Applied(result=_wait_until_running(ec2, instance))
 
 
 LAUNCH_INSTANCE = Tool(
@@ -188,7 +193,7 @@ LAUNCH_INSTANCE = Tool(
 )
 
 
-def _launch(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef:
+def _send_run_instances(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef:
     request = call.request
     optional = {
         "SubnetId": request.subnet,
@@ -213,15 +218,15 @@ def _launch(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef:
     return response["Instances"][0]
 
 
-def _running(ec2: EC2Client, instance: InstanceTypeDef) -> Instance:
+def _wait_until_running(ec2: EC2Client, instance: InstanceTypeDef) -> Instance:
     """Poll until the instance is running, while the attempt has time for another request."""
     instance_id = instance.get("InstanceId", "")
-    while _state(instance) == "pending" and time_left() > REQUEST_SECONDS + _POLL_SECONDS:
+    while _get_instance_state(instance) == "pending" and time_left() > MAX_REQUEST_SECONDS + _POLL_SECONDS:
         time.sleep(_POLL_SECONDS)
-        instance = _of_id(ec2, instance_id) or instance
-    if _state(instance) == "pending":
+        instance = _describe_instance(ec2, instance_id) or instance
+    if _get_instance_state(instance) == "pending":
         raise StillStarting(f"the instance {instance_id} was launched but is not running yet")
-    if _state(instance) in _GONE:
+    if _get_instance_state(instance) in _TERMINATED_STATES:
         reason = instance.get("StateReason", {}).get("Message") or "EC2 gave no reason"
         raise Refused(
             f"the instance {instance_id} was launched but has terminated: {reason}. Nothing is running, and EC2 will "
@@ -231,11 +236,11 @@ def _running(ec2: EC2Client, instance: InstanceTypeDef) -> Instance:
         instance=instance_id,
         address=instance.get("PrivateIpAddress"),
         launched_at=instance.get("LaunchTime"),
-        disks=sorted(_disks(instance).values()),
+        disks=sorted(_get_attached_volumes(instance).values()),
     )
 
 
-def _of_call(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef | None:
+def _find_instance_by_key(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef | None:
     """Return the call's instance by client token or tag, preferring one that is not terminated."""
     listing = ec2.get_paginator("describe_instances")
     instances = [
@@ -247,14 +252,14 @@ def _of_call(ec2: EC2Client, call: Call[LaunchInstance]) -> InstanceTypeDef | No
         for entry in page["Reservations"]
         for instance in entry.get("Instances", [])
     ]
-    return min(instances, key=lambda entry: _state(entry) in _GONE, default=None)
+    return min(instances, key=lambda entry: _get_instance_state(entry) in _TERMINATED_STATES, default=None)
 
 
-def _of_id(ec2: EC2Client, instance_id: str) -> InstanceTypeDef | None:
+def _describe_instance(ec2: EC2Client, instance_id: str) -> InstanceTypeDef | None:
     try:
         reservations = ec2.describe_instances(InstanceIds=[instance_id])["Reservations"]
     except ClientError as error:
-        if code_of(error) == "InvalidInstanceID.NotFound":
+        if get_error_code(error) == "InvalidInstanceID.NotFound":
             return None
         raise
     return next(
@@ -262,7 +267,7 @@ def _of_id(ec2: EC2Client, instance_id: str) -> InstanceTypeDef | None:
     )
 
 
-def _disks(instance: InstanceTypeDef, *, outliving: bool = False) -> dict[str, str]:
+def _get_attached_volumes(instance: InstanceTypeDef, *, only_retained: bool = False) -> dict[str, str]:
     """Return volume IDs by device name, optionally only for volumes that survive termination."""
     attached = {
         entry.get("DeviceName", ""): entry.get("Ebs", {}) for entry in instance.get("BlockDeviceMappings", [])
@@ -270,11 +275,13 @@ def _disks(instance: InstanceTypeDef, *, outliving: bool = False) -> dict[str, s
     return {
         device: disk.get("VolumeId", "")
         for device, disk in attached.items()
-        if not (outliving and disk.get("DeleteOnTermination"))
+        if not (only_retained and disk.get("DeleteOnTermination"))
     }
 
 
-def _delete_with_it(ec2: EC2Client, instance_id: str, device: str, *, deleted: bool = True) -> bool:
+def _set_delete_on_termination(
+    ec2: EC2Client, instance_id: str, device: str, *, deleted: bool = True
+) -> bool:
     """Set a volume's DeleteOnTermination flag. Return False if the credentials lack permission.
 
     Raises:
@@ -286,19 +293,19 @@ def _delete_with_it(ec2: EC2Client, instance_id: str, device: str, *, deleted: b
             BlockDeviceMappings=[{"DeviceName": device, "Ebs": {"DeleteOnTermination": deleted}}],
         )
     except ClientError as error:
-        if code_of(error) in _ENDED:
+        if get_error_code(error) in _STALE_INSTANCE_CODES:
             raise NothingHappened(
                 f"EC2 returned a stale state for the instance {instance_id}. Nothing was changed; the next attempt "
                 "checks again",
                 retry_after=1,
             ) from error
-        if code_of(error) not in ("UnauthorizedOperation", "AccessDenied"):
+        if get_error_code(error) not in ("UnauthorizedOperation", "AccessDenied"):
             raise
         return False
     return True
 
 
-def _require_shown(result: Instance, queried_at: datetime) -> None:
+def _require_consistency_delay_passed(result: Instance, queried_at: datetime) -> None:
     age = queried_at - result.launched_at if result.launched_at else SHOWN_WITHIN
     if age < SHOWN_WITHIN:
         raise NothingHappened(
@@ -307,7 +314,7 @@ def _require_shown(result: Instance, queried_at: datetime) -> None:
         )
 
 
-def _require_as_launched(instance: InstanceTypeDef, call: Call[LaunchInstance]) -> None:
+def _require_instance_unchanged(instance: InstanceTypeDef, call: Call[LaunchInstance]) -> None:
     request = call.request
     tags = {tag.get("Key", ""): tag.get("Value", "") for tag in instance.get("Tags", [])}
     expected_tags = {"Name": request.name, KEY_TAG: call.key}  # additional tags do not count as a change
@@ -315,7 +322,10 @@ def _require_as_launched(instance: InstanceTypeDef, call: Call[LaunchInstance]) 
         "its tags": ({name: tags.get(name) for name in expected_tags}, expected_tags),
         "its type": (str(instance.get("InstanceType")), request.instance_type),
         "its image": (instance.get("ImageId"), request.image),
-        "its state": (_state(instance) if _state(instance) != "pending" else "running", "running"),
+        "its state": (
+            _get_instance_state(instance) if _get_instance_state(instance) != "pending" else "running",
+            "running",
+        ),
     }
     differences = [
         f"{name} {'are' if name.endswith('s') else 'is'} {actual}"
@@ -329,5 +339,5 @@ def _require_as_launched(instance: InstanceTypeDef, call: Call[LaunchInstance]) 
         )
 
 
-def _state(instance: InstanceTypeDef) -> str:
+def _get_instance_state(instance: InstanceTypeDef) -> str:
     return str(instance.get("State", {}).get("Name", "pending"))

@@ -41,9 +41,9 @@ async def post_event(call: Call[PostEvent]) -> PostedEvent:
     request = call.request
     hook = Webhook(
         url=settings().webhook(request.webhook),
-        named=f"the webhook {request.webhook!r}",
+        display_name=f"the webhook {request.webhook!r}",
         setting="RESCIND_WEBHOOKS",
-        look="check whether the receiver has this event ID before resending it",
+        recovery_hint="check whether the receiver has this event ID before resending it",
     )
     body: dict[str, JsonValue] = {"id": call.key, "event": request.event, "data": request.data}
     status = await hook.post(body, {"Idempotency-Key": call.key}, lambda status, _: 200 <= status < 300)

@@ -18,11 +18,11 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, install
 from rescind.testing import own_database
 
-_TIMES = 5
+_SAMPLES_PER_QUERY = 5
 
 _TABLES = ("saga", "effect", "journal")
 
-_FILL = (
+_INSERT_SAGAS_SQL = (
     """insert into rescind.saga (id, state, started, n)
        select 'ns/order-' || g || '/' || md5(g::text), 'committed', now() - make_interval(secs => g), 12
        from generate_series(1, %(sagas)s) as g""",
@@ -38,27 +38,27 @@ _FILL = (
 )
 
 
-_RUN = (
+_ADD_OPEN_AND_OLD_SAGAS_SQL = (
     "update rescind.saga set state = 'open', owner = 'run' where started > now() - make_interval(secs => %(running)s)",
     """insert into rescind.saga (id, state, started, n)
        values ('another/order-1/run', 'committed', now() - interval '10 years', 1)""",
 )
 
 
-def fill(dsn: str, sagas: int, running: int) -> None:
+def populate_ledger(dsn: str, sagas: int, running: int) -> None:
     """Insert committed and running sagas with the row triggers disabled."""
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute("set synchronous_commit = off")
         for table in _TABLES:
             connection.execute(f"alter table rescind.{table} disable trigger all".encode())
-        for statement in (*_FILL, *_RUN):
+        for statement in (*_INSERT_SAGAS_SQL, *_ADD_OPEN_AND_OLD_SAGAS_SQL):
             connection.execute(statement.encode(), {"sagas": sagas + running, "running": running})
         for table in _TABLES:
             connection.execute(f"alter table rescind.{table} enable trigger all".encode())
         connection.execute("vacuum analyze")
 
 
-async def one_saga(ledger: Ledger, number: int) -> None:
+async def record_step(ledger: Ledger, number: int) -> None:
     """Begin and finish one step of a new saga."""
     saga = f"ns/new-{number}-{time.monotonic_ns()}/run"
     address = EffectAddress(saga, 0, f"{saga}/a#1", (1,))
@@ -76,12 +76,12 @@ async def one_saga(ledger: Ledger, number: int) -> None:
     await ledger.finish(address, permit.attempt, AttemptOutcome.APPLIED, result={"changed": True})
 
 
-async def measure(dsn: str, sagas: int) -> dict[str, float]:
+async def measure_queries(dsn: str, sagas: int) -> dict[str, float]:
     """Return each query's median latency in milliseconds."""
     middle = f"order-{sagas // 2}"
     async with Ledger(dsn, connections=1) as ledger:
         queries: dict[str, Callable[[], Awaitable[object]]] = {
-            "a step: begin and finish": lambda: one_saga(ledger, sagas),
+            "a step: begin and finish": lambda: record_step(ledger, sagas),
             "the sweeper's page of 500 sagas": lambda: ledger.sweep("ns", 500),
             "namespaces without a sweeper": lambda: ledger.unattended("ns", timedelta(hours=1)),
             "tools still in use (worker startup)": lambda: ledger.open_tools("ns"),
@@ -92,12 +92,12 @@ async def measure(dsn: str, sagas: int) -> dict[str, float]:
             "unresolved steps": lambda: ledger.desk("ns/", 50),
             "approvals": lambda: ledger.gates("ns/", 50),
         }
-        return {name: await _median(query) for name, query in queries.items()}
+        return {name: await _measure_median_ms(query) for name, query in queries.items()}
 
 
-async def _median(query: Callable[[], Awaitable[object]]) -> float:
+async def _measure_median_ms(query: Callable[[], Awaitable[object]]) -> float:
     elapsed_ms: list[float] = []
-    for _ in range(_TIMES):
+    for _ in range(_SAMPLES_PER_QUERY):
         started = time.perf_counter()
         await query()
         elapsed_ms.append(1000 * (time.perf_counter() - started))
@@ -114,12 +114,12 @@ def main() -> None:
     with own_database() as dsn:
         install(dsn)
         started = time.perf_counter()
-        fill(dsn, sagas, options.running)
+        populate_ledger(dsn, sagas, options.running)
         print(
             f"{sagas:,} sagas + {options.running:,} running, filled in {time.perf_counter() - started:.0f} s\n"
         )
         print("| query | ms |\n|---|---:|")
-        for name, elapsed_ms in asyncio.run(measure(dsn, sagas)).items():
+        for name, elapsed_ms in asyncio.run(measure_queries(dsn, sagas)).items():
             print(f"| {name} | {elapsed_ms:.1f} |")
 
 

@@ -25,17 +25,17 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.worker import Worker
 
-from benchmarks.with_dbos import WithDbos
-from benchmarks.workloads import WORK, ByHand, Order, WithSaga, bare_unwork, bare_work
+from benchmarks.with_dbos import DbosVariant
+from benchmarks.workloads import WORK_TOOL, ByHand, WithSaga, WorkloadInput, bare_unwork, bare_work
 from rescind import RescindPlugin
 from rescind.ledger import install
 from rescind_dev import DevServers, settings
 
-LENGTHS = (10, 1_000, 10_000)
-AT_ONCE = 16
+SAGA_LENGTHS = (10, 1_000, 10_000)
+CONCURRENCY = 16
 
 
-class Side(Protocol):
+class Variant(Protocol):
     """An implementation of the workload."""
 
     @property
@@ -43,17 +43,17 @@ class Side(Protocol):
         """The row label."""
         ...
 
-    def working(self) -> AbstractAsyncContextManager[object]:
+    def run_workers(self) -> AbstractAsyncContextManager[object]:
         """Run the variant's workers inside the block."""
         ...
 
-    async def once(self, params: Order) -> float:
+    async def time_run(self, params: WorkloadInput) -> float:
         """Run the workload once and return the elapsed seconds."""
         ...
 
 
 @dataclass(frozen=True)
-class OnTemporal:
+class TemporalVariant:
     """A workflow with a dedicated worker. Variants with local activities use eager workflow start."""
 
     title: str
@@ -61,12 +61,12 @@ class OnTemporal:
     workflow: type[ByHand | WithSaga]
     is_local: bool = False
 
-    def working(self) -> Worker:
+    def run_workers(self) -> Worker:
         """Return a worker for this workflow only."""
         by_hand = [bare_work, bare_unwork] if self.workflow is ByHand else []
         return Worker(self.client, task_queue=self.title, workflows=[self.workflow], activities=by_hand)
 
-    async def once(self, params: Order) -> float:
+    async def time_run(self, params: WorkloadInput) -> float:
         """Execute the workflow and return the elapsed seconds."""
         started = time.perf_counter()
         try:
@@ -84,24 +84,24 @@ class OnTemporal:
 
 
 @dataclass(frozen=True)
-class Load:
+class LoadProfile:
     """The size and concurrency of a round, and whether its runs fail and are undone."""
 
     fails: bool
-    at_a_time: int
+    concurrency: int
     runs: int
 
     def __str__(self) -> str:
         """Return the column label."""
-        return f"{'undone' if self.fails else 'done'}, {self.at_a_time} at a time"
+        return f"{'undone' if self.fails else 'done'}, {self.concurrency} at a time"
 
-    async def measure(self, variant: Side) -> tuple[float, float]:
+    async def measure_round(self, variant: Variant) -> tuple[float, float]:
         """Run a round and return the runs per second and the median latency in seconds."""
-        slots = asyncio.Semaphore(self.at_a_time)
+        slots = asyncio.Semaphore(self.concurrency)
 
         async def run_limited() -> float:
             async with slots:
-                return await variant.once(Order(seconds=0, fails=self.fails))
+                return await variant.time_run(WorkloadInput(seconds=0, fails=self.fails))
 
         started = time.perf_counter()
         times = await asyncio.gather(*(run_limited() for _ in range(self.runs)))
@@ -109,20 +109,20 @@ class Load:
 
 
 @asynccontextmanager
-async def all_at_work(variants: Sequence[Side]) -> AsyncGenerator[None]:
+async def run_all_workers(variants: Sequence[Variant]) -> AsyncGenerator[None]:
     """Run the workers of all variants inside the block."""
     async with AsyncExitStack() as stack:
         for variant in variants:
-            await stack.enter_async_context(variant.working())
+            await stack.enter_async_context(variant.run_workers())
         yield
 
 
-async def compare(variants: Sequence[Side], loads: Sequence[Load], rounds: int) -> None:
+async def print_comparison(variants: Sequence[Variant], loads: Sequence[LoadProfile], rounds: int) -> None:
     """Print each variant's throughput and median latency relative to the first."""
     cells: dict[str, list[str]] = {variant.title: [] for variant in variants}
     for load in loads:
         # The first round is a warm-up.
-        samples = [[await load.measure(variant) for variant in variants] for _ in range(rounds + 1)][1:]
+        samples = [[await load.measure_round(variant) for variant in variants] for _ in range(rounds + 1)][1:]
         for index, variant in enumerate(variants):
             rate = statistics.median(sample[index][0] / sample[0][0] for sample in samples)
             latency = statistics.median(sample[index][1] / sample[0][1] for sample in samples)
@@ -133,19 +133,19 @@ async def compare(variants: Sequence[Side], loads: Sequence[Load], rounds: int) 
         print(f"| {title} | {' | '.join(row)} |")
 
 
-async def computing(variants: Sequence[Side], servers: Mapping[str, int], load: Load) -> None:
+async def print_cpu_times(variants: Sequence[Variant], servers: Mapping[str, int], load: LoadProfile) -> None:
     """Print the CPU milliseconds per saga for each process."""
     print(f"\n| CPU ms, {load} | workers and client | {' | '.join(servers)} |")
     print(f"|---|---|{'---|' * len(servers)}")
     for variant in variants:
-        before = [_computed(value) for value in (os.getpid(), *servers.values())]
-        await load.measure(variant)
-        after = [_computed(value) for value in (os.getpid(), *servers.values())]
+        before = [_get_cpu_seconds(value) for value in (os.getpid(), *servers.values())]
+        await load.measure_round(variant)
+        after = [_get_cpu_seconds(value) for value in (os.getpid(), *servers.values())]
         elapsed = ((end - start) * 1000 / load.runs for start, end in zip(before, after, strict=True))
         print(f"| {variant.title} | {' | '.join(f'{value:.0f}' for value in elapsed)} |", flush=True)
 
 
-def _computed(pid: int) -> float:
+def _get_cpu_seconds(pid: int) -> float:
     """Return a process's CPU seconds, including running and exited children (PostgreSQL's backends)."""
     process = psutil.Process(pid)
     cpu = process.cpu_times()
@@ -159,16 +159,16 @@ def _computed(pid: int) -> float:
     )
 
 
-async def lengths(variant: Side) -> None:
+async def print_length_scaling(variant: Variant) -> None:
     """Print time per step and memory by saga length, after subtracting the time of a two-step saga."""
     print("\n| steps | ms per step (relative to the shortest) | worker's memory, MB |\n|---|---|---|")
-    async with variant.working():
-        overhead = min([await variant.once(Order(seconds=0, steps=2)) for _ in range(20)])
+    async with variant.run_workers():
+        overhead = min([await variant.time_run(WorkloadInput(seconds=0, steps=2)) for _ in range(20)])
         first = 0.0
-        for steps in LENGTHS:
+        for steps in SAGA_LENGTHS:
             repeats = max(1, 200 // steps)
             elapsed = statistics.median(
-                [await variant.once(Order(seconds=0, steps=steps)) for _ in range(repeats)]
+                [await variant.time_run(WorkloadInput(seconds=0, steps=steps)) for _ in range(repeats)]
             )
             per_step = (elapsed - overhead) / (steps - 2)
             first = first or per_step
@@ -179,13 +179,13 @@ async def lengths(variant: Side) -> None:
 
 
 @dataclass(frozen=True)
-class InProcesses(OnTemporal):
+class MultiprocessVariant(TemporalVariant):
     """A variant whose workers run in separate processes."""
 
     workers: int = 1
 
     @asynccontextmanager
-    async def working(self) -> AsyncGenerator[None]:  # type: ignore[override]
+    async def run_workers(self) -> AsyncGenerator[None]:  # type: ignore[override]
         """Run the worker processes inside the block."""
         command = (sys.executable, "-m", "benchmarks.saga_cost", "--work", self.title)
         running = [
@@ -201,47 +201,52 @@ class InProcesses(OnTemporal):
             await process.wait()
 
 
-async def connected(*, quick: bool) -> Client:
+async def connect_client(*, quick: bool) -> Client:
     """Connect a client with the Rescind plugin."""
-    plugin = RescindPlugin([WORK], sweeping=None, operations=False, quick_steps=quick)
+    plugin = RescindPlugin([WORK_TOOL], sweeping=None, operations=False, quick_steps=quick)
     return await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
 
 
-async def work(queue: str) -> None:
+async def run_worker(queue: str) -> None:
     """Run a worker with quick steps until the process is terminated."""
-    async with Worker(await connected(quick=True), task_queue=queue, workflows=[WithSaga]):
+    async with Worker(await connect_client(quick=True), task_queue=queue, workflows=[WithSaga]):
         print("ready", flush=True)
         await asyncio.Event().wait()
 
 
-async def measure(servers: Mapping[str, int], runs: int, rounds: int) -> None:
+async def run_benchmarks(servers: Mapping[str, int], runs: int, rounds: int) -> None:
     """Print all tables."""
     plain = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter)
-    standard, quick = await connected(quick=False), await connected(quick=True)
+    standard, quick = await connect_client(quick=False), await connect_client(quick=True)
     variants = (
-        OnTemporal("by hand", plain, ByHand),
-        OnTemporal("by hand, local activities", plain, ByHand, is_local=True),
-        OnTemporal("the same on a worker with Rescind's plugin", quick, ByHand, is_local=True),
-        OnTemporal("Rescind", standard, WithSaga),
-        OnTemporal("Rescind, quick steps", quick, WithSaga, is_local=True),
-        WithDbos(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
+        TemporalVariant("by hand", plain, ByHand),
+        TemporalVariant("by hand, local activities", plain, ByHand, is_local=True),
+        TemporalVariant("the same on a worker with Rescind's plugin", quick, ByHand, is_local=True),
+        TemporalVariant("Rescind", standard, WithSaga),
+        TemporalVariant("Rescind, quick steps", quick, WithSaga, is_local=True),
+        DbosVariant(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
     )
     loads = [
-        Load(fails, count, runs * (3 if count > 1 else 1))
+        LoadProfile(fails, count, runs * (3 if count > 1 else 1))
         for fails in (False, True)
-        for count in (1, AT_ONCE)
+        for count in (1, CONCURRENCY)
     ]
-    async with all_at_work(variants):
-        await compare(variants, loads, rounds)
-        await computing(variants, servers, Load(fails=False, at_a_time=AT_ONCE, runs=runs * 5))
-    await lengths(OnTemporal("long sagas", quick, WithSaga, is_local=True))
+    async with run_all_workers(variants):
+        await print_comparison(variants, loads, rounds)
+        await print_cpu_times(
+            variants, servers, LoadProfile(fails=False, concurrency=CONCURRENCY, runs=runs * 5)
+        )
+    await print_length_scaling(TemporalVariant("long sagas", quick, WithSaga, is_local=True))
     print()
     one_worker, two_workers = (
-        InProcesses(f"{count} worker{'s' * (count > 1)}", quick, WithSaga, workers=count) for count in (1, 2)
+        MultiprocessVariant(f"{count} worker{'s' * (count > 1)}", quick, WithSaga, workers=count)
+        for count in (1, 2)
     )
-    async with all_at_work((one_worker, two_workers)):
-        await compare(
-            (one_worker, two_workers), [Load(fails=False, at_a_time=2 * AT_ONCE, runs=runs * 8)], rounds
+    async with run_all_workers((one_worker, two_workers)):
+        await print_comparison(
+            (one_worker, two_workers),
+            [LoadProfile(fails=False, concurrency=2 * CONCURRENCY, runs=runs * 8)],
+            rounds,
         )
 
 
@@ -254,13 +259,13 @@ def main() -> None:
     args = parser.parse_args()
     logging.disable(logging.ERROR)  # each failure is logged with its traceback
     if args.work:
-        asyncio.run(work(args.work))
+        asyncio.run(run_worker(args.work))
         return
     with tempfile.TemporaryDirectory(prefix="cost-") as folder, DevServers(folder, ui_port=0) as stack:
         os.environ.update(settings(stack.description))
         install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
         servers = {name: service.process.pid for name, service in stack.description.services.items()}
-        asyncio.run(measure(servers, args.runs, args.rounds))
+        asyncio.run(run_benchmarks(servers, args.runs, args.rounds))
 
 
 if __name__ == "__main__":

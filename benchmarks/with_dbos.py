@@ -10,7 +10,7 @@ from typing import Any
 
 from dbos import DBOS, run_dbos_database_migrations
 
-from benchmarks.workloads import Order, provider
+from benchmarks.workloads import WorkloadInput, simulate_latency
 
 
 class Refused(Exception):
@@ -18,36 +18,36 @@ class Refused(Exception):
 
 
 @DBOS.step()
-async def do(seconds: float, *, fails: bool) -> float:
+async def apply_step(seconds: float, *, fails: bool) -> float:
     """Apply one step."""
-    await provider(seconds)
+    await simulate_latency(seconds)
     if fails:
         raise Refused
     return seconds
 
 
 @DBOS.step()
-async def undo(seconds: float) -> None:
+async def undo_step(seconds: float) -> None:
     """Undo one step."""
-    await provider(seconds)
+    await simulate_latency(seconds)
 
 
 @DBOS.workflow()
-async def steps(seconds: float, count: int, *, fails: bool) -> float:
+async def run_steps(seconds: float, count: int, *, fails: bool) -> float:
     """Run all steps, and undo them if the last is rejected."""
     done = 0
     try:
         for index in range(1, count + 1):
-            await do(seconds, fails=fails and index == count)
+            await apply_step(seconds, fails=fails and index == count)
             done += 1
     except Refused:
         for _ in range(done):
-            await undo(seconds)
+            await undo_step(seconds)
         raise
     return seconds * done
 
 
-class WithDbos:
+class DbosVariant:
     """DBOS in this process, on the ledger's PostgreSQL."""
 
     title = "DBOS"
@@ -56,7 +56,7 @@ class WithDbos:
         self._postgres = postgres.replace("postgresql://", "postgresql+psycopg://")
 
     @asynccontextmanager
-    async def working(self) -> AsyncGenerator[None]:
+    async def run_workers(self) -> AsyncGenerator[None]:
         """Create the DBOS tables and run DBOS inside the block."""
         await asyncio.to_thread(run_dbos_database_migrations, self._postgres)
         config: Any = {"name": "cost", "system_database_url": self._postgres, "run_admin_server": False}
@@ -67,10 +67,10 @@ class WithDbos:
         finally:
             await asyncio.to_thread(DBOS.destroy)
 
-    async def once(self, params: Order) -> float:
+    async def time_run(self, params: WorkloadInput) -> float:
         """Run the workflow once and return the elapsed seconds."""
         started = time.perf_counter()
-        handle = await DBOS.start_workflow_async(steps, params.seconds, params.steps, fails=params.fails)
+        handle = await DBOS.start_workflow_async(run_steps, params.seconds, params.steps, fails=params.fails)
         try:
             await handle.get_result()
         except Refused:

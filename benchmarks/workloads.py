@@ -12,10 +12,10 @@ with workflow.unsafe.imports_passed_through():
     from rescind import Call, Receipt, Repeat, Request, Restoration, Result, Saga, Tool
     from rescind.evidence import Refused
 
-STEPS = 5
+DEFAULT_STEP_COUNT = 5
 
 
-class Work(Request):
+class WorkRequest(Request):
     """A simulated provider call.
 
     Attributes:
@@ -27,13 +27,13 @@ class Work(Request):
     fails: bool = False
 
 
-class Done(Result):
+class WorkResult(Result):
     """The result of a simulated call."""
 
     seconds: float
 
 
-class Order(Work):
+class WorkloadInput(WorkRequest):
     """The workflow input.
 
     Attributes:
@@ -42,52 +42,52 @@ class Order(Work):
         local: Whether the hand-written workflow uses local activities.
     """
 
-    steps: int = STEPS
+    steps: int = DEFAULT_STEP_COUNT
     local: bool = False
 
-    def work(self, number: int) -> Work:
+    def build_request(self, number: int) -> WorkRequest:
         """Return the request for a step, counting from 1."""
-        return Work(seconds=self.seconds, fails=self.fails and number == self.steps)
+        return WorkRequest(seconds=self.seconds, fails=self.fails and number == self.steps)
 
 
-async def provider(seconds: float) -> None:
+async def simulate_latency(seconds: float) -> None:
     """Simulate the latency of an external service."""
     if seconds:
         await asyncio.sleep(seconds)
 
 
 @activity.defn
-async def work(call: Call[Work]) -> Done:
+async def work(call: Call[WorkRequest]) -> WorkResult:
     """The tool's forward activity."""
-    await provider(call.request.seconds)
+    await simulate_latency(call.request.seconds)
     if call.request.fails:
         raise Refused("refused")
-    return Done(seconds=call.request.seconds)
+    return WorkResult(seconds=call.request.seconds)
 
 
 @activity.defn
-async def unwork(receipt: Receipt[Work, Done]) -> Restoration:
+async def unwork(receipt: Receipt[WorkRequest, WorkResult]) -> Restoration:
     """The tool's compensation."""
-    await provider(receipt.call.request.seconds)
+    await simulate_latency(receipt.call.request.seconds)
     return Restoration.exact()
 
 
 @activity.defn
-async def bare_work(work: Work) -> Done:
+async def bare_work(work: WorkRequest) -> WorkResult:
     """The hand-written forward activity."""
-    await provider(work.seconds)
+    await simulate_latency(work.seconds)
     if work.fails:
         raise ApplicationError("refused", type="Refused", non_retryable=True)
-    return Done(seconds=work.seconds)
+    return WorkResult(seconds=work.seconds)
 
 
 @activity.defn
-async def bare_unwork(work: Work) -> None:
+async def bare_unwork(work: WorkRequest) -> None:
     """The hand-written compensation."""
-    await provider(work.seconds)
+    await simulate_latency(work.seconds)
 
 
-WORK = Tool(
+WORK_TOOL = Tool(
     name="benchmark.work",
     description="Take some time.",
     forward=work,
@@ -105,12 +105,12 @@ class WithSaga:
     """The workload as a saga."""
 
     @workflow.run
-    async def run(self, params: Order) -> float:
+    async def run(self, params: WorkloadInput) -> float:
         """Run the steps."""
         total = 0.0
         async with Saga() as saga:
             for number in range(1, params.steps + 1):
-                total += (await saga.step(WORK, params.work(number))).seconds
+                total += (await saga.step(WORK_TOOL, params.build_request(number))).seconds
             await saga.commit()
         return total
 
@@ -120,16 +120,16 @@ class ByHand:
     """The baseline: plain activities with saga-like summaries and a list of compensations."""
 
     @workflow.run
-    async def run(self, params: Order) -> float:
+    async def run(self, params: WorkloadInput) -> float:
         """Run the steps."""
         run: Callable[..., Awaitable[Any]]
         run = workflow.execute_local_activity if params.local else workflow.execute_activity
         options: dict[str, Any] = {"start_to_close_timeout": timedelta(seconds=8)}
-        done: list[Work] = []
+        done: list[WorkRequest] = []
         total = 0.0
         try:
             for number in range(1, params.steps + 1):
-                request = params.work(number)
+                request = params.build_request(number)
                 summary = f"benchmark.work seconds={params.seconds}"
                 total += (await run(bare_work, request, summary=summary, **options)).seconds
                 done.append(request)

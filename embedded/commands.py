@@ -96,13 +96,13 @@ def world(directory: Folder = DIRECTORY) -> None:
     """Print the branches, buckets, tables, containers and messages in the fake services."""
     from embedded.world import listing, snapshot  # noqa: PLC0415 - the providers' clients take a second to import
 
-    Console().print(listing(snapshot(environment(_running(directory)))))
+    Console().print(listing(snapshot(environment(_require_running_stack(directory)))))
 
 
 @app.command("put")
 def put_file(bucket: str, file: Path, directory: Folder = DIRECTORY) -> None:
     """Upload a file to a bucket, to simulate a change made outside any saga."""
-    with _as_somebody_else(directory) as s3:
+    with _open_external_s3_client(directory) as s3:
         s3.put_object(Bucket=bucket, Key=file.name, Body=file.read_bytes())
     typer.echo(f"Uploaded {file.name} to {bucket}.")
 
@@ -110,18 +110,18 @@ def put_file(bucket: str, file: Path, directory: Folder = DIRECTORY) -> None:
 @app.command("take")
 def take_file(bucket: str, name: str, directory: Folder = DIRECTORY) -> None:
     """Delete a file from a bucket."""
-    with _as_somebody_else(directory) as s3:
+    with _open_external_s3_client(directory) as s3:
         s3.delete_object(Bucket=bucket, Key=name)
     typer.echo(f"Deleted {name} from {bucket}.")
 
 
 @contextmanager
-def _as_somebody_else(directory: Path) -> Generator["S3Client"]:
+def _open_external_s3_client(directory: Path) -> Generator["S3Client"]:
     """Yield an S3 client independent of the tools. Exit with 1 on an S3 or file error."""
     import boto3  # noqa: PLC0415 - no other command needs it
     from botocore.exceptions import ClientError  # noqa: PLC0415
 
-    settings = environment(_running(directory))
+    settings = environment(_require_running_stack(directory))
     try:
         yield boto3.client(
             "s3",
@@ -135,7 +135,7 @@ def _as_somebody_else(directory: Path) -> Generator["S3Client"]:
         raise typer.Exit(1) from None
 
 
-def _running(directory: Path) -> Description:
+def _require_running_stack(directory: Path) -> Description:
     description = running(directory)
     if description is None:
         typer.echo("No fake services are running. Start them with `make up`.", err=True)
@@ -146,7 +146,7 @@ def _running(directory: Path) -> Description:
 @app.command()
 def address(directory: Folder = DIRECTORY) -> None:
     """Print the addresses of the running fake services as shell `export` lines."""
-    for name, value in addresses(_running(directory)).items():
+    for name, value in addresses(_require_running_stack(directory)).items():
         typer.echo(f"export {name}='{value}'")
 
 
@@ -159,22 +159,22 @@ def sandbox(
     stripe_port: Annotated[int | None, typer.Option(help="Serve `stripe` too.")] = None,
 ) -> None:
     """Serve the fake providers (CRM, flights, hotels, chat and others) and the fault injection API."""
-    _serve(database, host, sandbox=port, mail=mail_port, stripe=stripe_port)
+    _serve_providers(database, host, sandbox=port, mail=mail_port, stripe=stripe_port)
 
 
 @app.command()
 def mail(database: Database, host: str = LOOPBACK, port: int = 8025) -> None:
     """Serve a fake SMTP server that stores the email it receives."""
-    _serve(database, host, mail=port)
+    _serve_providers(database, host, mail=port)
 
 
 @app.command()
 def stripe(database: Database, host: str = LOOPBACK, port: int = 8420) -> None:
     """Serve a fake Stripe API in test mode."""
-    _serve(database, host, stripe=port)
+    _serve_providers(database, host, stripe=port)
 
 
-def _serve(database: str, host: str, **ports: int | None) -> None:
+def _serve_providers(database: str, host: str, **ports: int | None) -> None:
     import asyncio  # noqa: PLC0415 - the other commands need neither
 
     from embedded.providers import serve  # noqa: PLC0415 - FastAPI takes a second to import

@@ -87,12 +87,12 @@ class Mailbox:
 
     async def meet(self, server: "Connection", command: "Command") -> str:
         """Run a command with its fault, shielded from the cancellation that a client disconnect causes."""
-        task = asyncio.create_task(self._meet(server, command))
+        task = asyncio.create_task(self._run_command(server, command))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return await asyncio.shield(task)
 
-    async def _meet(self, server: "Connection", command: "Command") -> str:
+    async def _run_command(self, server: "Connection", command: "Command") -> str:
         body = command.body or command.line.encode()
         number, injected = await self._plans.arrive(
             command.operation, command.key, command.line, body, command.told

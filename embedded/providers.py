@@ -24,13 +24,13 @@ async def serve(dsn: str, host: str, ports: Mapping[str, int]) -> None:
             from embedded.mail import receiving  # noqa: PLC0415 - what is not served is not imported
 
             await stack.enter_async_context(receiving(dsn, host, ports["mail"]))
-        if applications := _applications(dsn, ports):
+        if applications := _build_http_apps(dsn, ports):
             await wire.serve(applications, host, stopped)
         else:
             await stopped.wait()
 
 
-def _applications(dsn: str, ports: Mapping[str, int]) -> dict[int, ASGIApp]:
+def _build_http_apps(dsn: str, ports: Mapping[str, int]) -> dict[int, ASGIApp]:
     applications: dict[int, ASGIApp] = {}
     if "sandbox" in ports:
         from embedded.sandbox.application import application  # noqa: PLC0415

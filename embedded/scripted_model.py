@@ -104,20 +104,22 @@ class Scripted:
             body["input"] if isinstance(body["input"], list) else [{"role": "user", "content": body["input"]}]
         )
         tools = [{"type": "function", "function": tool} for tool in body.get("tools", ())]
-        response = await self._answer(request, body | {"messages": [*map(_message, items)], "tools": tools})
+        response = await self._next_response(
+            request, body | {"messages": [*map(_to_chat_message, items)], "tools": tools}
+        )
         if response.status_code != 200:
             return response
         message = json.loads(bytes(response.body))["choices"][0]["message"]
-        return JSONResponse(_RESPONSE | {"output": _output(message)})
+        return JSONResponse(_RESPONSE_TEMPLATE | {"output": _to_response_items(message)})
 
     async def complete(self, request: Request) -> Response:
         """Handle `POST /chat/completions`."""
-        return await self._answer(request, await request.json())
+        return await self._next_response(request, await request.json())
 
-    async def _answer(self, request: Request, body: dict[str, Any]) -> Response:
+    async def _next_response(self, request: Request, body: dict[str, Any]) -> Response:
         self.asked.append(body)
         self.keys.append(request.headers.get("authorization", ""))
-        if orphans := _unasked(body["messages"]):
+        if orphans := _find_orphan_results(body["messages"]):
             return JSONResponse({"error": {"message": f"Tool results {orphans} match no tool call"}}, 400)
         response = self.answers.pop(0) if self.answers else Http(500)
         if response == HANG:
@@ -132,16 +134,17 @@ class Scripted:
             headers = {"retry-after": response.wait} if response.wait else None
             return Response(response.body, response.status, headers, "application/json")
         if isinstance(response, Words):
-            return _completion({"content": response.text}, "stop")
+            return _build_completion({"content": response.text}, "stop")
         calls = (
             response.calls
             if isinstance(response, Calls)
             else ((body["tools"][0]["function"]["name"], response),)
         )
         tool_calls = [
-            _call(f"call-{len(self.asked)}-{number}", *call) for number, call in enumerate(calls, 1)
+            _build_tool_call(f"call-{len(self.asked)}-{number}", *call)
+            for number, call in enumerate(calls, 1)
         ]
-        return _completion({"content": None, "tool_calls": tool_calls}, "tool_calls")
+        return _build_completion({"content": None, "tool_calls": tool_calls}, "tool_calls")
 
 
 KEY = "sk-not-to-be-told-to-anybody"
@@ -152,12 +155,12 @@ def calls(*each: tuple[str, Any]) -> Calls:
     return Calls(each)
 
 
-def _call(call_id: str, function: str, arguments: Any) -> dict[str, Any]:
+def _build_tool_call(call_id: str, function: str, arguments: Any) -> dict[str, Any]:
     text = arguments.arguments if isinstance(arguments, Raw) else json.dumps(arguments)
     return {"id": call_id, "type": "function", "function": {"name": function, "arguments": text}}
 
 
-def _unasked(messages: list[dict[str, Any]]) -> list[str]:
+def _find_orphan_results(messages: list[dict[str, Any]]) -> list[str]:
     """Return the IDs of tool results that match no call. OpenAI rejects these."""
     calls = {call["id"] for message in messages for call in message.get("tool_calls") or ()}
     return [
@@ -167,7 +170,7 @@ def _unasked(messages: list[dict[str, Any]]) -> list[str]:
     ]
 
 
-def _message(item: dict[str, Any]) -> dict[str, Any]:
+def _to_chat_message(item: dict[str, Any]) -> dict[str, Any]:
     """Convert a Responses API item to a Chat Completions message."""
     if item.get("type") == "function_call":
         return {"role": "assistant", "tool_calls": [{"id": item["call_id"]}]}
@@ -176,7 +179,7 @@ def _message(item: dict[str, Any]) -> dict[str, Any]:
     return {"role": item.get("role", "assistant"), "content": item.get("content")}
 
 
-_RESPONSE: dict[str, Any] = {
+_RESPONSE_TEMPLATE: dict[str, Any] = {
     "id": "response-1",
     "object": "response",
     "created_at": 1,
@@ -195,7 +198,7 @@ _RESPONSE: dict[str, Any] = {
 }
 
 
-def _output(message: dict[str, Any]) -> list[dict[str, Any]]:
+def _to_response_items(message: dict[str, Any]) -> list[dict[str, Any]]:
     status = {"status": "completed"}
     if content := message["content"]:
         text: dict[str, Any] = {"type": "output_text", "text": content, "annotations": []}
@@ -212,7 +215,7 @@ def _output(message: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def _completion(message: dict[str, Any], reason: str) -> Response:
+def _build_completion(message: dict[str, Any], reason: str) -> Response:
     choice = {"index": 0, "finish_reason": reason, "message": {"role": "assistant", **message}}
     usage = {"prompt_tokens": 10, "completion_tokens": 10, "total_tokens": 20}
     envelope = {"id": "chat-1", "object": "chat.completion", "created": 1, "model": "scripted"}

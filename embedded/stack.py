@@ -27,22 +27,24 @@ class Stack(stack.Servers[Description]):
     ports = (*stack.PORTS, "aws", "sandbox", "mail", "stripe")
     databases: Mapping[str, str] = {"app": "app", "sandbox": SANDBOX_LOGIN}
 
-    def _describe(self, found: state.Description, environment: dict[str, str]) -> Description:
+    def _build_description(self, found: state.Description, environment: dict[str, str]) -> Description:
         (self.directory / "files" / "app").mkdir(parents=True, exist_ok=True)
         return Description(**dict(found), containers=choose_provider(environment))
 
-    def _others(self, port: dict[str, int], environment: dict[str, str]) -> list[Callable[[], Program]]:
+    def _list_extra_programs(
+        self, port: dict[str, int], environment: dict[str, str]
+    ) -> list[Callable[[], Program]]:
         aws = partial(
             own_program,
             *("aws", port["aws"], http_probe("/moto-api/config"), environment),
             *("--data", str(self.directory / "aws.jsonl")),
         )
-        return [aws, lambda: self._providers(port, environment)]
+        return [aws, lambda: self._build_providers_program(port, environment)]
 
-    def _beside(self, environment: dict[str, str]) -> list[Callable[[], object]]:
+    def _list_setup_tasks(self, environment: dict[str, str]) -> list[Callable[[], object]]:
         return [lambda: git.create(self.directory, environment)]
 
-    def _providers(self, port: dict[str, int], environment: dict[str, str]) -> Program:
+    def _build_providers_program(self, port: dict[str, int], environment: dict[str, str]) -> Program:
         """Combine the fake providers, SMTP and Stripe in one process, since they share most imports."""
         extra_ports = {name: port[name] for name in ("mail", "stripe")}
 

@@ -36,8 +36,8 @@ from rescind.contract._models import (
 )
 from rescind.contract._set_fields import SetFields
 from rescind.contract._tool import Retries, Risk, Tool
-from rescind.plugin._plugin import CannotCompose, RescindPlugin
-from rescind.protocol._formatting import visible
+from rescind.plugin._plugin import PluginConfigurationError, RescindPlugin
+from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
 from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._step_record import Record
@@ -45,6 +45,10 @@ from rescind.saga._exit import FailureNotice
 from rescind.saga._saga import Saga
 from rescind.saga._savepoint import Savepoint
 from rescind.worker._attempt import remember, remember_blocking, remembered, time_left
+
+# Names of earlier releases.
+CannotCompose = PluginConfigurationError
+visible = escape_control_characters
 
 __all__ = [
     "NEW",
@@ -57,6 +61,7 @@ __all__ = [
     "FailureNotice",
     "Grade",
     "Outcome",
+    "PluginConfigurationError",
     "Receipt",
     "Record",
     "RecordState",
@@ -84,6 +89,7 @@ __all__ = [
     "UndoIncomplete",
     "Unknown",
     "WhenNew",
+    "escape_control_characters",
     "idempotency_key",
     "remember",
     "remember_blocking",

@@ -14,21 +14,21 @@ import subprocess
 import sys
 from types import FrameType
 
-PATIENCE = 10.0  # between the stop signal and SIGKILL
+KILL_AFTER_SECONDS = 10.0  # between the stop signal and SIGKILL
 SET_PARENT_DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG in <linux/prctl.h>
 KEEP_CAPABILITIES = 8  # PR_SET_KEEPCAPS
-SECURE_BITS, NO_FIX_UP = 28, 4  # PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP
-AMBIENT_CAPABILITY, RAISE = 47, 2  # PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE
-MAY_READ_ANYWHERE = (2, 1)  # CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE; the weaker first
+SECURE_BITS, NO_SETUID_FIXUP = 28, 4  # PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP
+AMBIENT_CAPABILITY, RAISE_AMBIENT = 47, 2  # PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE
+FILE_ACCESS_CAPABILITIES = (2, 1)  # CAP_DAC_READ_SEARCH, CAP_DAC_OVERRIDE; the weaker first
 CAPABILITY_VERSION = 0x20080522
 
 
-def on_linux() -> bool:
+def is_linux() -> bool:
     """Return True on Linux. This is a function so that type checkers check both branches of its callers."""
     return sys.platform.startswith("linux")
 
 
-def become(account: str) -> None:
+def switch_account(account: str) -> None:
     """Switch from root to `account`, keeping on Linux one capability that gives access to root's directories.
 
     PostgreSQL does not run as root, but its files may be under a private directory such as /root. It calls
@@ -37,36 +37,36 @@ def become(account: str) -> None:
     """
     entry = pwd.getpwnam(account)
     libc = ctypes.CDLL(None, use_errno=True)
-    if on_linux():
+    if is_linux():
         libc.prctl(KEEP_CAPABILITIES, 1, 0, 0, 0)
-        libc.prctl(SECURE_BITS, NO_FIX_UP, 0, 0, 0)
+        libc.prctl(SECURE_BITS, NO_SETUID_FIXUP, 0, 0, 0)
     os.setgroups([])
     os.setgid(entry.pw_gid)
     os.setuid(entry.pw_uid)
-    if on_linux():
+    if is_linux():
         keep_capabilities(libc)
 
 
 def keep_capabilities(libc: ctypes.CDLL) -> None:
     """Drop all capabilities except the first available one of FILE_ACCESS_CAPABILITIES, which survives exec."""
-    for capability in (*MAY_READ_ANYWHERE, None):
+    for capability in (*FILE_ACCESS_CAPABILITIES, None):
         bit = 0 if capability is None else 1 << capability
         header = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0)
         sets = (ctypes.c_uint32 * 6)(bit, bit, bit, 0, 0, 0)
         if libc.capset(header, sets) == 0:
             if capability is not None:
-                libc.prctl(AMBIENT_CAPABILITY, RAISE, capability, 0, 0)
+                libc.prctl(AMBIENT_CAPABILITY, RAISE_AMBIENT, capability, 0, 0)
             return
 
 
-def start(program: list[str], stop_signal: signal.Signals, account: str) -> subprocess.Popen[bytes]:
+def start_program(program: list[str], stop_signal: signal.Signals, account: str) -> subprocess.Popen[bytes]:
     """Start the program. On Linux the kernel stops it if the watchdog is killed."""
     watchdog_pid = os.getpid()
 
     def prepare() -> None:
         if account:
-            become(account)
-        if on_linux():
+            switch_account(account)
+        if is_linux():
             # setuid() clears this setting, so it comes second.
             ctypes.CDLL(None).prctl(SET_PARENT_DEATH_SIGNAL, int(stop_signal), 0, 0, 0)
             if os.getppid() != watchdog_pid:
@@ -93,7 +93,7 @@ def main() -> int:
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, record_signal)
     stop_signal = signal.Signals[sys.argv[1]]
-    child = start(sys.argv[3:], stop_signal, sys.argv[2])
+    child = start_program(sys.argv[3:], stop_signal, sys.argv[2])
     os.write(1, f"{child.pid}\n".encode())
     os.close(1)
     while child.poll() is None:
@@ -103,7 +103,7 @@ def main() -> int:
         if 0 in readable or set(received) - {signal.SIGCHLD}:
             child.send_signal(stop_signal)
             try:
-                child.wait(PATIENCE)
+                child.wait(KILL_AFTER_SECONDS)
             except subprocess.TimeoutExpired:
                 child.kill()
     code = child.wait()

@@ -29,14 +29,14 @@ class StandInFailedError(StandInError):
         self.log = log
         self.ended = ended
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-        excerpt = "".join(f"\n    {line}" for line in _telling(lines))
+        excerpt = "".join(f"\n    {line}" for line in _select_log_excerpt(lines))
         super().__init__(
             f"The server {name!r} did not start: {why}. All servers are stopped. "
             f"Last lines of {log}:{excerpt or ' (empty)'}"
         )
 
 
-def _telling(lines: list[str]) -> list[str]:
+def _select_log_excerpt(lines: list[str]) -> list[str]:
     """Return the last twelve lines, or the first twelve of a Go panic, which ends in a long stack trace."""
     panics = [index for index, line in enumerate(lines) if line.startswith(("panic:", "fatal error:"))]
     return lines[panics[-1] :][:12] if panics else lines[-12:]

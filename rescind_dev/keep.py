@@ -27,12 +27,12 @@ def keep_until_stopped(servers: Servers[Found], started: Callable[[Found], None]
     try:
         with servers:
             started(servers.description)
-            _watch(servers)
+            _monitor_servers(servers)
     except KeyboardInterrupt:
         return
 
 
-def _watch(servers: Servers[Found]) -> None:
+def _monitor_servers(servers: Servers[Found]) -> None:
     while True:
         time.sleep(1)
         description = servers.description

@@ -38,18 +38,18 @@ class Servers(Generic[Found]):
     def __init__(self, directory: Path | str = ".rescind", *, ui_port: int | None = None) -> None:
         self.directory = Path(os.path.realpath(directory))
         self.ui_port = ui_port
-        self._found: Found | None = None
-        self._leashed: list[Leashed] = []
+        self._description: Found | None = None
+        self._processes: list[Leashed] = []
         self._lock: IO[str] | None = None
-        self._writing = threading.Lock()
-        self._given_up = threading.Event()
+        self._state_lock = threading.Lock()
+        self._start_aborted = threading.Event()
 
     @property
     def description(self) -> Found:
         """The servers' addresses and processes. Raises `StandInError` unless they are running."""
-        if self._found is None:
+        if self._description is None:
             raise StandInError("The servers are not started. Call start() or use the `with` statement.")
-        return self._found
+        return self._description
 
     def __enter__(self) -> Self:
         self.start()
@@ -62,7 +62,7 @@ class Servers(Generic[Found]):
 
     def start(self) -> Found:
         """Start the servers and wait until all are ready. On failure, stop them and keep the data."""
-        self._given_up.clear()
+        self._start_aborted.clear()
         try:
             self.directory.mkdir(parents=True, exist_ok=True)
             self._take_lock()
@@ -82,12 +82,12 @@ class Servers(Generic[Found]):
 
     def stop(self) -> None:
         """Stop the servers that this instance started and wait for them to exit. The data is kept."""
-        for process in self._leashed:
+        for process in self._processes:
             process.let_go()
-        for process in self._leashed:
+        for process in self._processes:
             process.wait_until_gone()
-        self._leashed = []
-        self._found = None
+        self._processes = []
+        self._description = None
         if self._lock is not None:
             (self.directory / FILE).unlink(missing_ok=True)
             self._lock.close()
@@ -121,7 +121,7 @@ class Servers(Generic[Found]):
         chosen = self._choose_ports(notes)
         if server.note:
             notes.append(server.note)
-        self._found = self._describe(
+        self._description = self._build_description(
             Description(
                 directory=self.directory,
                 owner=Identity.of(os.getpid()),
@@ -135,35 +135,37 @@ class Servers(Generic[Found]):
             environment,
         )
         starts: list[Callable[[], object]] = [
-            partial(self._bring_up, build)
+            partial(self._start_or_abort, build)
             for build in (
-                lambda: self._postgres(chosen["postgres"], environment),
+                lambda: self._prepare_postgres(chosen["postgres"], environment),
                 lambda: temporal.program(self.directory, server, chosen, environment),
-                *self._others(chosen, environment),
+                *self._list_extra_programs(chosen, environment),
             )
         ]
-        starts += self._beside(environment)
+        starts += self._list_setup_tasks(environment)
         with ThreadPoolExecutor(len(starts)) as pool:
             futures = [pool.submit(start) for start in starts]
             try:
                 for future in futures:
                     future.result()
             except BaseException:
-                self._given_up.set()
+                self._start_aborted.set()
                 raise
-        self._found = self.description.model_copy(update={"ready": True})
-        self._found.write()
+        self._description = self.description.model_copy(update={"ready": True})
+        self._description.write()
 
-    def _describe(self, found: Description, environment: dict[str, str]) -> Found:
+    def _build_description(self, found: Description, environment: dict[str, str]) -> Found:
         """Return the description to publish for other processes."""
         raise NotImplementedError
 
-    def _others(self, port: dict[str, int], environment: dict[str, str]) -> list[Callable[[], Program]]:
+    def _list_extra_programs(
+        self, port: dict[str, int], environment: dict[str, str]
+    ) -> list[Callable[[], Program]]:
         """Return factories for the servers to run in addition to Temporal and PostgreSQL."""
         del port, environment
         return []
 
-    def _beside(self, environment: dict[str, str]) -> list[Callable[[], object]]:
+    def _list_setup_tasks(self, environment: dict[str, str]) -> list[Callable[[], object]]:
         """Return setup tasks to run while the servers start."""
         del environment
         return []
@@ -183,36 +185,36 @@ class Servers(Generic[Found]):
         ]
         return chosen
 
-    def _postgres(self, port: int, environment: dict[str, str]) -> Program:
+    def _prepare_postgres(self, port: int, environment: dict[str, str]) -> Program:
         secret = self.description.password
         postgres.create(self.directory, secret, environment)
         return postgres.program(self.directory, port, secret, environment, self.databases)
 
-    def _bring_up(self, build: Callable[[], Program]) -> None:
+    def _start_or_abort(self, build: Callable[[], Program]) -> None:
         try:
-            self._launch_and_wait(build())
+            self._launch_with_retries(build())
         except BaseException:
-            self._given_up.set()
+            self._start_aborted.set()
             raise
 
-    def _launch_and_wait(self, program: Program) -> None:
+    def _launch_with_retries(self, program: Program) -> None:
         for attempts_left in reversed(range(STARTS)):
             try:
                 self._launch_once(program)
             except StandInFailedError as error:
-                if not (error.ended and attempts_left) or self._given_up.is_set():
+                if not (error.ended and attempts_left) or self._start_aborted.is_set():
                     raise
             else:
                 return
 
     def _launch_once(self, program: Program) -> None:
         process = launch(program, self.directory / "log" / f"{program.name}.log")
-        with self._writing:
-            self._leashed.append(process)
+        with self._state_lock:
+            self._processes.append(process)
             services = {**self.description.services, **process.services()}
-            self._found = self.description.model_copy(update={"services": services})
-            self._found.write()
-        process.wait_until_ready(self._given_up)
+            self._description = self.description.model_copy(update={"services": services})
+            self._description.write()
+        process.wait_until_ready(self._start_aborted)
 
 
 def left_over_note(names: list[str]) -> list[str]:
@@ -235,6 +237,6 @@ class DevServers(Servers[Description]):
 
     wanted = MappingProxyType({"temporal": 7233})  # the default of Temporal clients
 
-    def _describe(self, found: Description, environment: dict[str, str]) -> Description:
+    def _build_description(self, found: Description, environment: dict[str, str]) -> Description:
         del environment
         return found

@@ -15,7 +15,7 @@ from botocore.config import Config
 from embedded import environment, isolated, running
 from embedded.world import snapshot
 from tests.docs.pages import text
-from tests.forked import ROOT, killed_at_the_end, until
+from tests.forked import ROOT, kill_on_exit, read_until
 from tests.support.containers import none_stays
 from tests.support.stack_fixture import fresh_stack
 
@@ -33,7 +33,7 @@ def demo(directory: Path, *args: str) -> Generator[subprocess.Popen[str]]:
         stderr=subprocess.STDOUT,
         text=True,
     )
-    with killed_at_the_end(process):
+    with kill_on_exit(process):
         yield process
 
 
@@ -79,7 +79,7 @@ def test_ends_well(tmp_path: Path) -> None:
 def test_one_leftover(tmp_path: Path) -> None:
     """A bucket that somebody makes by hand while a run fails is called left behind, and the code is not 0."""
     with fresh_stack(tmp_path) as stack, demo(tmp_path, "--runs", "1") as process:
-        until(process, "provision-demo-")
+        read_until(process, "provision-demo-")
         plant(environment(stack.description))
         output, _ = process.communicate()
         assert process.returncode == 3, output
@@ -103,13 +103,13 @@ def plant(settings: dict[str, str]) -> None:
 def test_up(tmp_path: Path) -> None:
     """`up` prints addresses and pids, replaces a worker that was killed, and stops all on SIGTERM with 0."""
     with demo(tmp_path, "up", "--directory", str(tmp_path), "--ui-port", "0") as process:
-        output = until(process, "Ctrl-C finishes")
+        output = read_until(process, "Ctrl-C finishes")
         found = running(tmp_path)
         assert found is not None
         assert found.web_ui in output
         worker = next(line for line in output.splitlines() if " worker " in line).split("│")[3].strip()
         os.kill(int(worker), 9)
-        assert f"Worker {worker} exited" in until(process, "restarted as")
+        assert f"Worker {worker} exited" in read_until(process, "restarted as")
         process.terminate()
         rest, _ = process.communicate(timeout=90)
         assert process.returncode == 0, rest

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from tests.forked import ROOT, Ran
+from tests.forked import ROOT, CommandResult
 from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
@@ -68,7 +68,7 @@ def tried(application: Application, command: Command) -> str:
         timeout=100,
         check=False,
     )
-    ran = Ran(done.returncode, done.stdout, done.stderr)
+    ran = CommandResult(done.returncode, done.stdout, done.stderr)
     if ran.code != command.code:
         return f"{command.words} ended with {ran.code}, not {command.code}: {ran.err}"
     expected = ran.err.startswith(command.error) if command.error else ran.err == ""

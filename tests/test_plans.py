@@ -18,9 +18,18 @@ from temporalio.exceptions import ApplicationError
 from activities.catalogue import CATALOGUE
 from embedded.world import difference
 from rescind import Outcome, SagaReport
-from rescind.plans import ExecutePlan, Plan, PlanOrder, ProvenGrade, certified, check, entries, preview
-from starter import CERTIFICATES
-from tests.activities.sandbox_world import new_address, sandbox_of
+from rescind.plans import (
+    ExecutePlan,
+    ExecutePlanInput,
+    Plan,
+    ProvenGrade,
+    check,
+    entries,
+    load_grade_lookup,
+    preview,
+)
+from starter import CONFORMANCE_REPORTS
+from tests.activities.fake_providers import connect_fake_providers, new_address
 from tests.forked import ROOT
 from tests.rescind.sagas import until
 from tests.support.application import Application
@@ -58,7 +67,7 @@ def step(plan: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 async def run(client: Client, application: Application, plan: dict[str, Any]) -> Any:
-    order = PlanOrder(plan=Plan.model_validate(plan), pre_approved=["chat.notify"])
+    order = ExecutePlanInput(plan=Plan.model_validate(plan), pre_approved=["chat.notify"])
     return await client.execute_workflow(
         ExecutePlan.run, order, id=f"plan-{uuid.uuid4()}", task_queue=application.task_queue
     )
@@ -75,11 +84,11 @@ def test_every_example_is_a_sound_plan(file: Path) -> None:
 
 def test_every_reversible_tool_has_a_grade() -> None:
     """The catalogue's grades are those of the certificates that are kept beside the docs."""
-    grades = {entry.name: entry.grade for entry in entries(CATALOGUE, certified(CERTIFICATES))}
+    grades = {entry.name: entry.grade for entry in entries(CATALOGUE, load_grade_lookup(CONFORMANCE_REPORTS))}
     assert grades["chat.notify"] is None
     assert grades["git.create_branch"] is ProvenGrade.EXACT
     assert grades["billing.create_invoice"] is ProvenGrade.EQUIVALENT
-    assert certified(ROOT / "nowhere")("git.create_branch") is ProvenGrade.UNVERIFIED
+    assert load_grade_lookup(ROOT / "nowhere")("git.create_branch") is ProvenGrade.UNVERIFIED
 
 
 def test_a_mail_that_is_to_stand() -> None:
@@ -137,15 +146,15 @@ async def test_emptied_while_people_thought(client: Client, application: Applica
     before = application.world()
     running = await client.start_workflow(
         ExecutePlan.run,
-        PlanOrder(plan=Plan.model_validate({"steps": steps})),
+        ExecutePlanInput(plan=Plan.model_validate({"steps": steps})),
         id=f"plan-{name}",
         task_queue=application.task_queue,
     )
     await until(lambda: waits(application, running.id))
     assert application.run("starter.py", "approve", running.id, "--who", "anna").code == 0
-    async with sandbox_of(application.environment) as sandbox:
+    async with connect_fake_providers(application.environment) as sandbox:
         sent = await sandbox.calls("payments.transfer")
-        await sandbox.sold_out("payments", source)
+        await sandbox.mark_sold_out("payments", source)
         assert application.run("starter.py", "approve", running.id, "--who", "ben").code == 0
         with pytest.raises(WorkflowFailureError) as failed:
             await running.result()
@@ -167,7 +176,7 @@ async def test_announced_too_early(client: Client, application: Application) -> 
     before = application.world()
     running = await client.start_workflow(
         ExecutePlan.run,
-        PlanOrder(plan=Plan.model_validate(plan)),
+        ExecutePlanInput(plan=Plan.model_validate(plan)),
         id=f"plan-{name}",
         task_queue=application.task_queue,
     )
@@ -188,7 +197,7 @@ async def test_announced_too_early(client: Client, application: Application) -> 
     alert = f"CRITICAL: The environment {name}"
 
     async def told() -> bool:
-        async with sandbox_of(application.environment) as sandbox:
+        async with connect_fake_providers(application.environment) as sandbox:
             chat = [str(each["body"]["text"]) for each in await sandbox.get("/messages")]
             mails = [str(each) for each in await sandbox.get("/mails")]
         return any(alert in each for each in chat) and any(alert in each for each in mails)
@@ -207,7 +216,7 @@ async def waits(application: Application, workflow_id: str) -> bool:
 async def test_an_order(client: Client, application: Application) -> None:
     """The plan and the workflow leave the same: the order's status, an open invoice, and the mail word for word."""
     address, other = new_address(), new_address()
-    async with sandbox_of(application.environment) as sandbox:
+    async with connect_fake_providers(application.environment) as sandbox:
         order, customer = await sandbox.new_order("pending"), await sandbox.new_customer()
         by_hand, by_hand_customer = await sandbox.new_order("pending"), await sandbox.new_customer()
         names = {"order-1001": order, "cus_1001": customer, "ada@example.com": address}
@@ -237,10 +246,10 @@ async def test_an_order(client: Client, application: Application) -> None:
 async def test_an_order_whose_mail_is_refused(client: Client, application: Application) -> None:
     """Status and invoice are taken back as the workflow does."""
     address = new_address()
-    async with sandbox_of(application.environment) as sandbox:
+    async with connect_fake_providers(application.environment) as sandbox:
         order, customer = await sandbox.new_order("on_hold"), await sandbox.new_customer()
         before = await sandbox.order(order)
-        await sandbox.misbehave("mail.rcpt", "refuse", calls=None, contains=address)
+        await sandbox.inject_fault("mail.rcpt", "refuse", calls=None, contains=address)
         names = {"order-1001": order, "cus_1001": customer, "ada@example.com": address}
         with pytest.raises(WorkflowFailureError):
             await run(client, application, example("order", names))

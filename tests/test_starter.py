@@ -11,7 +11,7 @@ import yaml
 from embedded import Description, isolated
 from embedded.world import difference
 from rescind import SagaReport
-from tests.forked import until
+from tests.forked import read_until
 from tests.support.application import Application
 
 
@@ -156,7 +156,7 @@ def test_interrupted(application: Application, name: str) -> None:
     words = ("--name", name, "--up", up, "--down", f'DROP TABLE "{name}"', "--pre-approve", "chat.notify")
     queue = ("--on", "ecs", "--task-queue", application.task_queue)
     with application.started("starter.py", "provision", *words, *queue) as starter:
-        until(starter, "migrate#1")
+        read_until(starter, "migrate#1")
         starter.send_signal(signal.SIGINT)
         said, _ = starter.communicate(timeout=60)
     assert starter.returncode == 130, said

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from rescind import SagaReport
-from tests.activities.sandbox_world import Sandbox, sandbox_of
-from tests.forked import Ran
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
+from tests.forked import CommandResult
 from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
@@ -20,9 +20,9 @@ DAY = "2027-01-10"
 
 
 @pytest.fixture
-async def sandbox(stack_environment: dict[str, str]) -> AsyncIterator[Sandbox]:
+async def sandbox(stack_environment: dict[str, str]) -> AsyncIterator[FakeProviders]:
     """The providers, which behave before and after."""
-    async with sandbox_of(stack_environment) as made:
+    async with connect_fake_providers(stack_environment) as made:
         yield made
 
 
@@ -32,14 +32,16 @@ def name() -> str:
     return f"trip-{uuid.uuid4().hex[:8]}"
 
 
-async def started(application: Application, *words: str) -> Ran:
+async def started(application: Application, *words: str) -> CommandResult:
     """Run a command on the application's queue."""
     return await asyncio.to_thread(
         application.run, "starter.py", *words, "--task-queue", application.task_queue
     )
 
 
-async def order(application: Application, sandbox: Sandbox, name: str, email: str = "") -> Ran:
+async def order(
+    application: Application, sandbox: FakeProviders, name: str, email: str = ""
+) -> CommandResult:
     """Fulfil an order that is on hold."""
     customer = await sandbox.new_customer()
     await sandbox.enter_order(name, "on_hold")
@@ -47,13 +49,13 @@ async def order(application: Application, sandbox: Sandbox, name: str, email: st
     return await started(application, "order", *words, email or f"{name}@example.com")
 
 
-async def trip(application: Application, name: str, *words: str) -> Ran:
+async def trip(application: Application, name: str, *words: str) -> CommandResult:
     """Book a trip with a flight."""
     flight = ("--flight", "LH123", "--day", DAY, "--traveller", name, "--email", f"{name}@example.com")
     return await started(application, "trip", "--trip", name, *flight, *words)
 
 
-async def test_an_order(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_an_order(application: Application, sandbox: FakeProviders, name: str) -> None:
     """0: it is confirmed, and its customer has one mail."""
     ran = await order(application, sandbox, name)
     assert ran.code == 0, ran
@@ -62,9 +64,11 @@ async def test_an_order(application: Application, sandbox: Sandbox, name: str) -
     assert len(await sandbox.mails(f"{name}@example.com")) == 1
 
 
-async def test_an_order_whose_mail_is_refused(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_an_order_whose_mail_is_refused(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
     """1: all is as before, the mail server's own words are printed, and operations are told."""
-    await sandbox.misbehave("mail.rcpt", "refuse", contains=f"{name}@example.com")
+    await sandbox.inject_fault("mail.rcpt", "refuse", contains=f"{name}@example.com")
     ran = await order(application, sandbox, name)
     assert ran.code == 1, ran
     assert "550" in ran.out
@@ -73,9 +77,11 @@ async def test_an_order_whose_mail_is_refused(application: Application, sandbox:
     assert len([mail for mail in told if name in mail["subject"]]) == 1
 
 
-async def test_an_order_whose_mail_is_in_doubt(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_an_order_whose_mail_is_in_doubt(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
     """3: the message names what to check, by which Message-ID, at which system; the rest is as before."""
-    await sandbox.misbehave("mail.end", "drop_after", contains=f"{name}@example.com")
+    await sandbox.inject_fault("mail.end", "drop_after", contains=f"{name}@example.com")
     ran = await order(application, sandbox, name)
     assert ran.code == 3, ran
     (mail,) = await sandbox.mails(f"{name}@example.com")
@@ -85,16 +91,19 @@ async def test_an_order_whose_mail_is_in_doubt(application: Application, sandbox
     assert (await sandbox.order(name))["status"] == "on_hold"
 
 
-async def test_a_trip(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_a_trip(application: Application, sandbox: FakeProviders, name: str) -> None:
     """0: flight and two rooms are booked."""
     ran = await trip(application, name, "--hotel", "Grand", "--hotel", "Plaza", "--nights", "2")
     assert ran.code == 0, ran
-    assert len(await sandbox.standing("flights", name)) == 1
-    assert {each["hotel"] for each in await sandbox.standing("hotels", name)} == {"Grand", "Plaza"}
+    assert len(await sandbox.list_active_bookings("flights", name)) == 1
+    assert {each["hotel"] for each in await sandbox.list_active_bookings("hotels", name)} == {
+        "Grand",
+        "Plaza",
+    }
 
 
 async def test_a_trip_from_a_file(
-    application: Application, sandbox: Sandbox, name: str, tmp_path: Path
+    application: Application, sandbox: FakeProviders, name: str, tmp_path: Path
 ) -> None:
     """0: the whole input may come from a file."""
     stay = {"guest": name, "arrival": DAY, "nights": 1, "hotel": "Grand"}
@@ -104,27 +113,31 @@ async def test_a_trip_from_a_file(
     file.write_text(yaml.safe_dump(wanted))
     ran = await started(application, "trip", "--file", str(file))
     assert ran.code == 0, ran
-    assert len(await sandbox.standing("hotels", name)) == 1
+    assert len(await sandbox.list_active_bookings("hotels", name)) == 1
 
 
-async def test_a_trip_whose_hotel_refuses(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_a_trip_whose_hotel_refuses(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
     """1: the flight is given back, and the hotel's own words are printed."""
-    await sandbox.misbehave("hotels.book", "refuse", contains=name)
+    await sandbox.inject_fault("hotels.book", "refuse", contains=name)
     ran = await trip(application, name, "--hotel", "Grand")
     assert ran.code == 1, ran
     assert "refuses this call" in " ".join(ran.out.split())
-    assert await sandbox.standing("flights", name) == []
+    assert await sandbox.list_active_bookings("flights", name) == []
 
 
-async def test_a_trip_whose_hotel_is_in_doubt(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_a_trip_whose_hotel_is_in_doubt(
+    application: Application, sandbox: FakeProviders, name: str
+) -> None:
     """3: the message names the hotel, the guest, the key and the system to look in; the flight is given back."""
-    await sandbox.misbehave("blind.book", "drop_after", contains=name)
+    await sandbox.inject_fault("blind.book", "drop_after", contains=name)
     ran = await trip(application, name, "--blind-hotel", "Grand")
     assert ran.code == 3, ran
     said = "".join(ran.out.split())
     for word in ("NOTCLEAN", "lookinhotels", "Grand", name, "rsc-"):
         assert word in said
-    assert await sandbox.standing("flights", name) == []
+    assert await sandbox.list_active_bookings("flights", name) == []
 
 
 @pytest.mark.parametrize(
@@ -149,9 +162,9 @@ def test_bad_input(application: Application, words: tuple[str, ...], said: list[
     assert [word for word in said if word not in ran.err] == []
 
 
-async def test_recovered_by_lookup(application: Application, sandbox: Sandbox, name: str) -> None:
+async def test_recovered_by_lookup(application: Application, sandbox: FakeProviders, name: str) -> None:
     """A room whose booking was never confirmed is found by its key; table, report and journal say that it was."""
-    await sandbox.misbehave("hotels.book", "drop_after", calls=None, contains=name)
+    await sandbox.inject_fault("hotels.book", "drop_after", calls=None, contains=name)
     ran = await trip(application, name, "--hotel", "Grand")
     assert ran.code == 0, ran
     shown = await asyncio.to_thread(application.run, "starter.py", "show", f"trip-{name}", "--json")

@@ -16,7 +16,7 @@ from playwright.sync_api import BrowserContext, FrameLocator, Locator, Page, exp
 
 from embedded import Description
 from rescind_dev.temporal import find_program
-from tests.forked import until
+from tests.forked import read_until
 from tests.support.application import Application
 
 CHROMIUM = shutil.which("chromium")
@@ -99,7 +99,7 @@ def test_approving_by_the_form(application: Application, stack: Description, pag
     name = f"ui-{uuid.uuid4().hex[:8]}"
     words = ("provision", "--name", name, "--on", "ecs", "--task-queue", application.task_queue)
     with application.started("starter.py", *words) as starter:
-        until(starter, "waits for approval until")
+        read_until(starter, "waits for approval until")
         show(page, f"{stack.web_ui}/namespaces/default/workflows/provision-{name}")
         _, _, current = metadata(page)
         expect(row(current, "chat.notify (risk high,")).to_be_attached()
@@ -128,7 +128,7 @@ def test_all_that_is_approved_is_shown(
     file.write_text(json.dumps(plan))
     words = ("plan", str(file), "--workflow-id", workflow_id, "--task-queue", application.task_queue)
     with application.started("starter.py", *words) as starter:
-        until(starter, "waits for approval until")
+        read_until(starter, "waits for approval until")
         show(page, f"{stack.web_ui}/namespaces/default/workflows/{quote(workflow_id, safe='')}")
         _, _, current = metadata(page)
         expect(current.get_by_role("cell", name=text, exact=True)).to_be_attached()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from embedded import Description, isolated, running
-from tests.forked import until
+from tests.forked import read_until
 from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def test_sigterm_finishes_the_step(idle_application: Application) -> None:
         one.task_queue,
     )
     with one.worker() as worker, one.started("starter.py", "provision", *words) as starter:
-        until(starter, "migrate#1")
+        read_until(starter, "migrate#1")
         worker.send_signal(signal.SIGTERM)
         said, _ = worker.communicate(timeout=60)
         assert worker.returncode == 0, said
@@ -62,7 +62,7 @@ def test_second_worker_finds_the_stand_ins(idle_application: Application, stack:
     """
     bare = Application(isolated(idle_application.environment, stack.directory))
     with bare.started("worker.py", "--directory", str(stack.directory)) as worker:
-        said = until(worker, "polls the task queue 'rescind'")
+        said = read_until(worker, "polls the task queue 'rescind'")
     assert (
         f"{stack.services['temporal'].address}, namespace default, local services in {stack.directory}"
         in said
@@ -93,7 +93,7 @@ def test_embedded(idle_application: Application, tmp_path: Path) -> None:
     words = ("--embedded", "--directory", str(tmp_path), "--ui-port", "0")
     elsewhere = {"TEMPORAL_ADDRESS": "temporal.example.com:7233"}
     with idle_application.started("worker.py", *words, **elsewhere) as worker:
-        said = until(worker, "polls the task queue")
+        said = read_until(worker, "polls the task queue")
         assert str(tmp_path.resolve()) in said
         assert running(tmp_path) is not None
         worker.terminate()

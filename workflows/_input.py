@@ -13,10 +13,10 @@ from pydantic import (
 )
 from temporalio import workflow
 
-from rescind.parsing import made_to_start
+from rescind.parsing import validate_new_input
 
 
-class Given(BaseModel):
+class ValidatedInput(BaseModel):
     """Base class for workflow input that is checked against the `WhenNew` validators.
 
     Input in existing histories may violate them, so deserialization only stores the error and `require` raises it.
@@ -24,17 +24,19 @@ class Given(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    _refused: ValidationError | None = PrivateAttr(default=None)
+    _validation_error: ValidationError | None = PrivateAttr(default=None)
 
     @model_validator(mode="wrap")
     @classmethod
-    def _note(cls, data: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo) -> Self:
+    def _capture_validation_error(
+        cls, data: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
+    ) -> Self:
         instance = handler(data)
         if info.mode == "json" and not info.context:
             try:
-                made_to_start(cls, data)
+                validate_new_input(cls, data)
             except ValidationError as error:
-                instance._refused = error  # noqa: SLF001  (same class)
+                instance._validation_error = error  # noqa: SLF001  (same class)
         return instance
 
     def require(self) -> None:
@@ -43,5 +45,5 @@ class Given(BaseModel):
         Raises:
             pydantic.ValidationError: The input is invalid, for example an ambiguous amount.
         """
-        if self._refused and workflow.patched("input-as-on-the-command-line"):  # stored patch ID
-            raise self._refused
+        if self._validation_error and workflow.patched("input-as-on-the-command-line"):  # stored patch ID
+            raise self._validation_error

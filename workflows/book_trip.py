@@ -14,10 +14,10 @@ with workflow.unsafe.imports_passed_through():
     from activities.mail import SEND_EMAIL, SendEmail
     from activities.mailbox import Address
     from activities.operations import NOTICES
-    from workflows._input import Given
+    from workflows._input import ValidatedInput
 
 
-class Trip(Given):
+class Trip(ValidatedInput):
     """The input of `BookTrip`.
 
     Attributes:
@@ -35,7 +35,7 @@ class Trip(Given):
     blind_hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
 
     @model_validator(mode="after")
-    def _somewhere_to_stay(self) -> Self:
+    def _require_room(self) -> Self:
         if not (self.hotels or self.blind_hotels):
             raise ValueError("at least one room is required in hotels or blind_hotels")
         return self
@@ -69,7 +69,9 @@ class BookTrip:
         async with Saga(reference=f"Trip {trip.trip}", tell=NOTICES) as saga:
             flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
             rooms = await _book_rooms(saga, trip)
-            mail = await saga.step(SEND_EMAIL, _confirmation(trip, flight.booking, rooms), name="send_email")
+            mail = await saga.step(
+                SEND_EMAIL, _build_confirmation_email(trip, flight.booking, rooms), name="send_email"
+            )
             await saga.commit()
         return Booked(
             trip=trip.trip,
@@ -86,7 +88,7 @@ async def _book_rooms(saga: Saga, trip: Trip) -> list[RoomBooking]:
     return await asyncio.gather(*with_lookup, *without_lookup)
 
 
-def _confirmation(trip: Trip, flight: str, rooms: list[RoomBooking]) -> SendEmail:
+def _build_confirmation_email(trip: Trip, flight: str, rooms: list[RoomBooking]) -> SendEmail:
     # This text is part of the request digest: changing it would break a reset of an existing run.
     stays = "\n".join(f"- {room.hotel}: {room.booking}" for room in rooms)
     return SendEmail(

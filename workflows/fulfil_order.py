@@ -12,12 +12,12 @@ with workflow.unsafe.imports_passed_through():
     from activities.crm import SET_STATUS, SetStatus
     from activities.mail import SEND_EMAIL, SendEmail
     from activities.mailbox import Address
-    from activities.money import Amount, Currency, in_words, with_currency
+    from activities.money import Amount, Currency, format_amount, with_currency
     from activities.operations import NOTICES
-    from workflows._input import Given
+    from workflows._input import ValidatedInput
 
 
-class CustomerOrder(Given):
+class CustomerOrder(ValidatedInput):
     """The input of `FulfilOrder`.
 
     Attributes:
@@ -38,7 +38,7 @@ class CustomerOrder(Given):
     description: Annotated[str, Field(min_length=1, max_length=500)]
     status: Annotated[str, Field(min_length=1, max_length=64)] = "confirmed"
 
-    _amount_in_words = model_validator(mode="before")(with_currency)
+    _parse_amount_with_currency = model_validator(mode="before")(with_currency)
 
 
 class Fulfilled(BaseModel):
@@ -65,14 +65,14 @@ class FulfilOrder:
         order.require()
         async with Saga(reference=f"Order {order.order}", tell=NOTICES) as saga:
             await saga.step(SET_STATUS, SetStatus(order=order.order, status=order.status))
-            invoice = await saga.step(CREATE_INVOICE, _invoice(order))
-            text = _confirmation(order, invoice.number or invoice.invoice)
+            invoice = await saga.step(CREATE_INVOICE, _build_invoice_request(order))
+            text = _build_confirmation_email(order, invoice.number or invoice.invoice)
             mail = await saga.step(SEND_EMAIL, text, name="send_email")
             await saga.commit()
         return Fulfilled(order=order.order, invoice=invoice.invoice, message_id=mail.message_id)
 
 
-def _invoice(order: CustomerOrder) -> CreateInvoice:
+def _build_invoice_request(order: CustomerOrder) -> CreateInvoice:
     return CreateInvoice(
         customer=order.customer,
         order=order.order,
@@ -82,9 +82,9 @@ def _invoice(order: CustomerOrder) -> CreateInvoice:
     )
 
 
-def _confirmation(order: CustomerOrder, invoice: str) -> SendEmail:
+def _build_confirmation_email(order: CustomerOrder, invoice: str) -> SendEmail:
     # This text is part of the request digest: changing it would break a reset of an existing run.
-    cost = in_words(order.amount, order.currency, at_stripe=True)
+    cost = format_amount(order.amount, order.currency, at_stripe=True)
     return SendEmail(
         to=order.email,
         subject=f"Your order {order.order} is confirmed",

@@ -16,13 +16,13 @@ with workflow.unsafe.imports_passed_through():
     from activities.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
     from activities.postgres.migration import MIGRATE, Migrate
     from activities.s3 import CREATE_BUCKET, CreateBucket
-    from workflows._input import Given
+    from workflows._input import ValidatedInput
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")
 DEPLOYMENTS = ("container", "service")
 
 
-def _is_one_of_ours(tool: str) -> None:
+def _require_workflow_tool(tool: str) -> None:
     tools = (
         CREATE_BRANCH, CREATE_BUCKET, MIGRATE, ADD_COLUMN, RENAME_TABLE, DEPLOY_CONTAINER, DEPLOY_SERVICE, NOTIFY,
     )  # fmt: skip
@@ -31,7 +31,7 @@ def _is_one_of_ours(tool: str) -> None:
         raise ValueError(f"{tool!r} is not a tool of this workflow.{nearest(tool, names)}")
 
 
-class Environment(Given):
+class Environment(ValidatedInput):
     """The input of `ProvisionEnvironment`, with exactly one schema change and one deployment.
 
     Attributes:
@@ -54,10 +54,10 @@ class Environment(Given):
     container: DeployContainer | None = None
     service: DeployService | None = None
     notification: Notify
-    pre_approved: list[Annotated[str, WhenNew(_is_one_of_ours)]] = Field(default_factory=list)
+    pre_approved: list[Annotated[str, WhenNew(_require_workflow_tool)]] = Field(default_factory=list)
 
     @model_validator(mode="after")
-    def _one_of_each(self) -> Self:
+    def _require_one_change_and_deployment(self) -> Self:
         for choices in (SCHEMA_CHANGES, DEPLOYMENTS):
             present = [name for name in choices if getattr(self, name) is not None]
             if len(present) != 1:

@@ -11,21 +11,21 @@ from typing import Literal, cast
 import stripe
 from pydantic import BaseModel, ConfigDict
 
-from activities._stripe import KEY, is_old, with_key
+from activities._stripe import KEY_METADATA_FIELD, is_replayed_response, send_idempotently
 from activities.billing._models import CreateInvoice
 from rescind.evidence import Conflict
 
-Status = Literal["draft", "open", "paid", "uncollectible", "void"]
+InvoiceStatus = Literal["draft", "open", "paid", "uncollectible", "void"]
 
 
-class Found(BaseModel):
+class InvoiceSnapshot(BaseModel):
     """The invoice fields that the tool uses."""
 
     model_config = ConfigDict(frozen=True)
 
     invoice: str
     number: str | None
-    status: Status
+    status: InvoiceStatus
     key: str | None
     total: int
     amount_paid: int
@@ -33,14 +33,14 @@ class Found(BaseModel):
     lines: list[int]
 
 
-async def draft(client: stripe.StripeClient, request: CreateInvoice, key: str) -> Found:
+async def create_draft(client: stripe.StripeClient, request: CreateInvoice, key: str) -> InvoiceSnapshot:
     """Create the call's draft, excluding the customer's pending items, and return its current state.
 
     Raises:
         Conflict: An earlier attempt created the draft, and it has since been deleted.
     """
 
-    async def create(idempotency_key: str) -> Found:
+    async def create(idempotency_key: str) -> InvoiceSnapshot:
         created = await client.v1.invoices.create_async(
             {
                 "customer": request.customer,
@@ -50,27 +50,33 @@ async def draft(client: stripe.StripeClient, request: CreateInvoice, key: str) -
                 "auto_advance": False,
                 "pending_invoice_items_behavior": "exclude",
                 "description": request.description,
-                "metadata": {KEY: key, "order": request.order},
+                "metadata": {KEY_METADATA_FIELD: key, "order": request.order},
             },
             {"idempotency_key": idempotency_key},
         )
-        snapshot = await look(client, created.id) if is_old(created) else seen(created)
+        snapshot = (
+            await fetch_invoice(client, created.id)
+            if is_replayed_response(created)
+            else snapshot_invoice(created)
+        )
         if snapshot is None:
             raise Conflict(
                 f"this step's draft invoice {created.id} has been deleted. No replacement was created"
             )
         return snapshot
 
-    async def find_existing() -> Found | None:
-        return next(iter(await search(client, request.customer, key)), None)
+    async def find_existing() -> InvoiceSnapshot | None:
+        return next(iter(await list_invoices_by_key(client, request.customer, key)), None)
 
-    return await with_key(create, f"{key}-draft", find_existing)
+    return await send_idempotently(create, f"{key}-draft", find_existing)
 
 
-async def complete(client: stripe.StripeClient, snapshot: Found, request: CreateInvoice, key: str) -> Found:
+async def complete_draft(
+    client: stripe.StripeClient, snapshot: InvoiceSnapshot, request: CreateInvoice, key: str
+) -> InvoiceSnapshot:
     """Add the line item and finalize the draft, skipping whatever an earlier attempt completed."""
 
-    async def add_item(idempotency_key: str) -> Found:
+    async def add_item(idempotency_key: str) -> InvoiceSnapshot:
         await client.v1.invoice_items.create_async(
             {
                 "customer": request.customer,
@@ -78,44 +84,46 @@ async def complete(client: stripe.StripeClient, snapshot: Found, request: Create
                 "amount": request.amount,
                 "currency": request.currency,
                 "description": request.description,
-                "metadata": {KEY: key},
+                "metadata": {KEY_METADATA_FIELD: key},
             },
             {"idempotency_key": idempotency_key},
         )
         return snapshot
 
-    async def finalize(idempotency_key: str) -> Found:
+    async def finalize(idempotency_key: str) -> InvoiceSnapshot:
         options: stripe.RequestOptions = {"idempotency_key": idempotency_key}
-        return seen(
+        return snapshot_invoice(
             await client.v1.invoices.finalize_invoice_async(
                 snapshot.invoice, {"auto_advance": False}, options
             )
         )
 
-    async def fetch_if(predicate: Callable[[Found], bool]) -> Found | None:
-        current = await look(client, snapshot.invoice)
+    async def fetch_if(predicate: Callable[[InvoiceSnapshot], bool]) -> InvoiceSnapshot | None:
+        current = await fetch_invoice(client, snapshot.invoice)
         return current if current and predicate(current) else None
 
     if not snapshot.lines:
-        await with_key(add_item, f"{key}-item", lambda: fetch_if(lambda invoice: bool(invoice.lines)))
+        await send_idempotently(
+            add_item, f"{key}-item", lambda: fetch_if(lambda invoice: bool(invoice.lines))
+        )
     if snapshot.status != "draft":
         return snapshot
-    return await with_key(
+    return await send_idempotently(
         finalize, f"{key}-final", lambda: fetch_if(lambda invoice: invoice.status != "draft")
     )
 
 
-async def look(client: stripe.StripeClient, invoice: str) -> Found | None:
+async def fetch_invoice(client: stripe.StripeClient, invoice: str) -> InvoiceSnapshot | None:
     """Return the invoice, or None if it does not exist (for example, a deleted draft)."""
     try:
-        return seen(await client.v1.invoices.retrieve_async(invoice))
+        return snapshot_invoice(await client.v1.invoices.retrieve_async(invoice))
     except stripe.InvalidRequestError as error:
         if error.http_status == 404:
             return None
         raise
 
 
-async def search(client: stripe.StripeClient, customer: str, key: str) -> list[Found]:
+async def list_invoices_by_key(client: stripe.StripeClient, customer: str, key: str) -> list[InvoiceSnapshot]:
     """Return the customer's invoices that have this key in their metadata, newest first and void ones last.
 
     There can be several only if the idempotency key was reused after it expired at Stripe.
@@ -127,22 +135,26 @@ async def search(client: stripe.StripeClient, customer: str, key: str) -> list[F
             return []  # the customer does not exist
         raise
     invoices = [
-        seen(invoice) async for invoice in page.auto_paging_iter() if _key_of(invoice.metadata) == key
+        snapshot_invoice(invoice)
+        async for invoice in page.auto_paging_iter()
+        if _get_call_key(invoice.metadata) == key
     ]
     return sorted(invoices, key=lambda invoice: invoice.status == "void")
 
 
-async def standing(client: stripe.StripeClient, invoices: list[Found], undo_key: str) -> Found | None:
+async def find_applied_invoice(
+    client: stripe.StripeClient, invoices: list[InvoiceSnapshot], undo_key: str
+) -> InvoiceSnapshot | None:
     """Return the newest invoice that is neither void nor refunded under `undo_key`."""
     for invoice in invoices:
         if invoice.status == "void":
             continue
-        if invoice.status != "paid" or undo_key not in await credit_notes(client, invoice.invoice):
+        if invoice.status != "paid" or undo_key not in await list_credit_notes(client, invoice.invoice):
             return invoice
     return None
 
 
-def only_ours(snapshot: Found, request: CreateInvoice, key: str) -> None:
+def require_invoice_unchanged(snapshot: InvoiceSnapshot, request: CreateInvoice, key: str) -> None:
     """Raise `Conflict` if the invoice belongs to another call, has different line items or is partly paid."""
     expected_lines = [[], [request.amount]] if snapshot.status == "draft" else [[request.amount]]
     is_partly_paid = snapshot.status == "open" and snapshot.amount_paid > 0
@@ -154,13 +166,13 @@ def only_ours(snapshot: Found, request: CreateInvoice, key: str) -> None:
         )
 
 
-async def credit_notes(client: stripe.StripeClient, invoice: str) -> dict[str | None, str]:
+async def list_credit_notes(client: stripe.StripeClient, invoice: str) -> dict[str | None, str]:
     """Return the IDs of the invoice's credit notes, keyed by the call key in their metadata."""
     notes = await client.v1.credit_notes.list_async({"invoice": invoice, "limit": 100})
-    return {_key_of(note.metadata): note.id for note in notes.data}
+    return {_get_call_key(note.metadata): note.id for note in notes.data}
 
 
-async def credit(client: stripe.StripeClient, snapshot: Found, undo_key: str) -> str:
+async def refund_invoice(client: stripe.StripeClient, snapshot: InvoiceSnapshot, undo_key: str) -> str:
     """Refund a paid invoice in full with a credit note and return the note's ID.
 
     Raises:
@@ -174,17 +186,17 @@ async def credit(client: stripe.StripeClient, snapshot: Found, undo_key: str) ->
                 "invoice": snapshot.invoice,
                 "amount": snapshot.total,
                 "refund_amount": snapshot.total,
-                "metadata": {KEY: undo_key},
+                "metadata": {KEY_METADATA_FIELD: undo_key},
             },
             {"idempotency_key": idempotency_key},
         )
         return created.id
 
     async def find_note() -> str | None:
-        return (await credit_notes(client, snapshot.invoice)).get(undo_key)
+        return (await list_credit_notes(client, snapshot.invoice)).get(undo_key)
 
     try:
-        notes = await credit_notes(client, snapshot.invoice)
+        notes = await list_credit_notes(client, snapshot.invoice)
         if undo_key in notes:
             return notes[undo_key]
         if notes:
@@ -192,7 +204,7 @@ async def credit(client: stripe.StripeClient, snapshot: Found, undo_key: str) ->
             raise Conflict(
                 f"the invoice {snapshot.invoice} already has the credit note {other}, which this step did not create"
             )
-        return await with_key(create_note, undo_key, find_note)
+        return await send_idempotently(create_note, undo_key, find_note)
     except stripe.InvalidRequestError as error:
         raise Conflict(
             f"the invoice {snapshot.invoice} was paid, and Stripe rejected the credit note: {error.user_message}. "
@@ -200,13 +212,13 @@ async def credit(client: stripe.StripeClient, snapshot: Found, undo_key: str) ->
         ) from error
 
 
-def seen(invoice: stripe.Invoice) -> Found:
+def snapshot_invoice(invoice: stripe.Invoice) -> InvoiceSnapshot:
     """Convert a Stripe invoice to a snapshot."""
-    return Found(
+    return InvoiceSnapshot(
         invoice=str(invoice.id),
         number=getattr(invoice, "number", None),
-        status=cast("Status", invoice.status),
-        key=_key_of(invoice.metadata),
+        status=cast("InvoiceStatus", invoice.status),
+        key=_get_call_key(invoice.metadata),
         total=invoice.total,
         amount_paid=invoice.amount_paid,
         currency=invoice.currency,
@@ -214,6 +226,6 @@ def seen(invoice: stripe.Invoice) -> Found:
     )
 
 
-def _key_of(metadata: object) -> str | None:
+def _get_call_key(metadata: object) -> str | None:
     """Return the call key from Stripe metadata, which the client exposes as dynamic attributes."""
-    return getattr(metadata, KEY, None)
+    return getattr(metadata, KEY_METADATA_FIELD, None)

@@ -10,7 +10,16 @@ from pydantic import BaseModel, ConfigDict
 from temporalio import activity
 
 from activities._stripe import stripe_client
-from activities.billing._invoices import Found, complete, credit, draft, look, only_ours, search, standing
+from activities.billing._invoices import (
+    InvoiceSnapshot,
+    complete_draft,
+    create_draft,
+    fetch_invoice,
+    find_applied_invoice,
+    list_invoices_by_key,
+    refund_invoice,
+    require_invoice_unchanged,
+)
 from activities.billing._models import CreateInvoice
 from rescind import (
     Absent,
@@ -67,14 +76,14 @@ async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
         await remember(Begun(key=call.key))
     async with stripe_client() as client:
         with before_writing(proves):
-            existing = [] if is_first else await search(client, request.customer, call.key)
-        invoice = existing[0] if existing else await _begun(client, call)
+            existing = [] if is_first else await list_invoices_by_key(client, request.customer, call.key)
+        invoice = existing[0] if existing else await _create_draft_or_reject(client, call)
         if invoice.status == "void":
             raise Conflict(
                 f"this step's invoice {invoice.invoice} has been voided. No replacement was created"
             )
         try:
-            return _invoice(await complete(client, invoice, request, call.key))
+            return _build_result(await complete_draft(client, invoice, request, call.key))
         except stripe.StripeError as error:
             message = f"the invoice {invoice.invoice} was created but not finalized: {error.user_message}"
             evidence = proves(error)
@@ -92,10 +101,10 @@ async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoratio
     """
     call, invoice = receipt.call, receipt.result.invoice
     async with stripe_client() as client:
-        snapshot = await look(client, invoice)
+        snapshot = await fetch_invoice(client, invoice)
         if snapshot is None:
-            return await _gone(client, invoice)
-        only_ours(snapshot, call.request, call.key)
+            return await _confirm_invoice_deleted(client, invoice)
+        require_invoice_unchanged(snapshot, call.request, call.key)
         match snapshot.status:
             case "draft":
                 await client.v1.invoices.delete_async(invoice)
@@ -107,7 +116,7 @@ async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoratio
             case "void":
                 return Restoration.equivalent(f"the invoice {invoice} remains in Stripe as void")
             case "paid":
-                note = await credit(client, snapshot, call.undo_key)
+                note = await refund_invoice(client, snapshot, call.undo_key)
                 return Restoration.residue(
                     f"the invoice {invoice} was paid and has been refunded with the credit note {note}"
                 )
@@ -124,10 +133,12 @@ async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent |
     An invoice that is void or was refunded by this call's undo counts as absent.
     """
     async with stripe_client() as client:
-        snapshot = await standing(
-            client, await search(client, call.request.customer, call.key), call.undo_key
+        snapshot = await find_applied_invoice(
+            client, await list_invoices_by_key(client, call.request.customer, call.key), call.undo_key
         )
-    return Applied(result=_invoice(snapshot), partial=snapshot.status == "draft") if snapshot else Absent()
+    return (
+        Applied(result=_build_result(snapshot), partial=snapshot.status == "draft") if snapshot else Absent()
+    )
 
 
 CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
@@ -144,9 +155,9 @@ CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
 )
 
 
-async def _begun(client: stripe.StripeClient, call: Call[CreateInvoice]) -> Found:
+async def _create_draft_or_reject(client: stripe.StripeClient, call: Call[CreateInvoice]) -> InvoiceSnapshot:
     try:
-        return await draft(client, call.request, call.key)
+        return await create_draft(client, call.request, call.key)
     except stripe.StripeError as error:
         if (evidence := proves(error)) is None or evidence.try_again:
             raise
@@ -156,7 +167,7 @@ async def _begun(client: stripe.StripeClient, call: Call[CreateInvoice]) -> Foun
         ) from error
 
 
-async def _gone(client: stripe.StripeClient, invoice: str) -> Restoration:
+async def _confirm_invoice_deleted(client: stripe.StripeClient, invoice: str) -> Restoration:
     """Confirm with a delete request that the invoice is missing, because the read may have been stale."""
     try:
         await client.v1.invoices.delete_async(invoice)
@@ -167,5 +178,5 @@ async def _gone(client: stripe.StripeClient, invoice: str) -> Restoration:
     return Restoration.exact()
 
 
-def _invoice(snapshot: Found) -> Invoice:
+def _build_result(snapshot: InvoiceSnapshot) -> Invoice:
     return Invoice(invoice=snapshot.invoice, number=snapshot.number, status=snapshot.status)

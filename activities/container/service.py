@@ -10,21 +10,21 @@ from docker.models.containers import Container
 from pydantic import Field
 from temporalio import activity
 
-from activities._deployment import Before, Unhealthy, failed
+from activities._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
 from activities.container._engine import (
-    KEY,
-    REVISION,
-    SERVICE,
-    alive,
-    container,
-    current,
-    engine,
-    id_of,
-    image_id,
+    KEY_LABEL,
+    REVISION_LABEL,
+    SERVICE_LABEL,
+    connect_to_docker,
+    get_container,
+    get_container_id,
+    get_container_name,
+    get_image_id,
+    get_label,
+    get_replaceable_container,
     is_superseded,
-    label,
-    name_of,
-    refuse_if_changed,
+    list_active_containers,
+    require_deployment_unchanged,
     wait_until_healthy,
 )
 from rescind import (
@@ -45,8 +45,8 @@ from rescind import (
 from rescind.evidence.docker import proves
 
 RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
-_STOP_SECONDS = 5
-_MARGIN_SECONDS = 12.0
+_STOP_TIMEOUT_SECONDS = 5
+_CLEANUP_RESERVE_SECONDS = 12.0
 """Time reserved after the health wait for stopping one container and removing another."""
 
 
@@ -84,15 +84,19 @@ class DeployedContainer(Result):
 def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
     """Start the new revision, wait until it is healthy, then stop the previous one. Roll back on failure."""
     request = call.request
-    with engine() as client:
-        revision = _revision(client, request)
-        if completed := _finished_or_removed(client, call, remembered(Before)):
+    with connect_to_docker() as client:
+        revision = _hash_revision(client, request)
+        if completed := _recover_earlier_attempt(client, call, remembered(DeploymentBeforeImage)):
             return completed
-        previous = current(client, request.service)
-        if previous and label(previous, REVISION) == revision and previous.status == "running":
-            return DeployedContainer(id=id_of(previous), name=name_of(previous), previous=None, changed=False)
-        before = remember_blocking(Before(previous=id_of(previous) if previous else None))
-        return _replace(client, call, before, revision)
+        previous = get_replaceable_container(client, request.service)
+        if previous and get_label(previous, REVISION_LABEL) == revision and previous.status == "running":
+            return DeployedContainer(
+                id=get_container_id(previous), name=get_container_name(previous), previous=None, changed=False
+            )
+        before = remember_blocking(
+            DeploymentBeforeImage(previous=get_container_id(previous) if previous else None)
+        )
+        return _replace_container(client, call, before, revision)
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -101,13 +105,13 @@ def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> R
     call, result = receipt.call, receipt.result
     if not result.changed:
         return Restoration.nothing("the service was already running the requested revision")
-    with engine() as client:
-        deployed = container(client, _name_of(call))
+    with connect_to_docker() as client:
+        deployed = get_container(client, _build_container_name(call))
         if deployed is not None:
-            refuse_if_changed(client, call.request.service, deployed, result.id, result.previous)
+            require_deployment_unchanged(client, call.request.service, deployed, result.id, result.previous)
         elif is_superseded(client, call.request.service, result.id, result.previous):
             return Restoration.nothing("the container no longer exists, and there is nothing to restart")
-        restarted = _take_back(client, call, result.previous)
+        restarted = _roll_back_container(client, call, result.previous)
     if deployed is None and not restarted:
         return Restoration.nothing("the container no longer exists, and the previous one is running")
     if result.previous is None:
@@ -121,13 +125,13 @@ def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | 
 
     A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
     """
-    before = remembered(Before)
-    with engine() as client:
-        if container(client, _name_of(call)) is None and before and before.previous:
-            previous = container(client, before.previous)
+    before = remembered(DeploymentBeforeImage)
+    with connect_to_docker() as client:
+        if get_container(client, _build_container_name(call)) is None and before and before.previous:
+            previous = get_container(client, before.previous)
             if previous is None or previous.status != "running":
                 return Unknown(why="neither the new container nor the previous one is running")
-        completed = _finished_or_removed(client, call, before)
+        completed = _recover_earlier_attempt(client, call, before)
     return Absent() if completed is None else Applied[DeployedContainer](result=completed)
 
 
@@ -145,76 +149,84 @@ DEPLOY_CONTAINER = Tool(
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=35),
     undo_timeout=timedelta(seconds=35),
-    late_for=timedelta(seconds=_STOP_SECONDS + 1),
+    late_for=timedelta(seconds=_STOP_TIMEOUT_SECONDS + 1),
     proves=proves,
 )
 
 
-def _replace(
-    client: docker.DockerClient, call: Call[DeployContainer], before: Before, revision: str
+def _replace_container(
+    client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage, revision: str
 ) -> DeployedContainer:
     request = call.request
     try:
         deployed = client.containers.create(
             request.image,
             request.command,
-            name=_name_of(call),
+            name=_build_container_name(call),
             environment=request.environment,
-            labels={SERVICE: request.service, REVISION: revision, KEY: call.key},
+            labels={SERVICE_LABEL: request.service, REVISION_LABEL: revision, KEY_LABEL: call.key},
             network_mode=request.network,
             restart_policy=RESTART,
             use_config_proxy=False,
         )
         deployed.start()
-        _wait(deployed, request)
+        _wait_for_container(deployed, request)
         if before.previous:
-            _stop(client, before.previous)
+            _stop_previous_container(client, before.previous)
     except Exception as error:
         subject = f"the deployment of {request.service!r} from {request.image!r}"
         restored_message = "The new container was removed and the previous state was restored"
-        raise failed(
+        raise roll_back_failed_deployment(
             subject,
             error,
             proves,
-            lambda: _take_back(client, call, before.previous),
+            lambda: _roll_back_container(client, call, before.previous),
             restored_message=restored_message,
         ) from error
-    return DeployedContainer(id=id_of(deployed), name=_name_of(call), previous=before.previous)
+    return DeployedContainer(
+        id=get_container_id(deployed), name=_build_container_name(call), previous=before.previous
+    )
 
 
-def _finished_or_removed(
-    client: docker.DockerClient, call: Call[DeployContainer], before: Before | None
+def _recover_earlier_attempt(
+    client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage | None
 ) -> DeployedContainer | None:
     """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None."""
-    deployed = container(client, _name_of(call))
+    deployed = get_container(client, _build_container_name(call))
     if deployed is None:
         return None
     previous = before.previous if before else None
     with suppress(Unhealthy):
-        _wait(deployed, call.request)
-        if [id_of(active) for active in alive(client, call.request.service)] == [id_of(deployed)]:
-            return DeployedContainer(id=id_of(deployed), name=_name_of(call), previous=previous)
-    _take_back(client, call, previous)
+        _wait_for_container(deployed, call.request)
+        if [get_container_id(active) for active in list_active_containers(client, call.request.service)] == [
+            get_container_id(deployed)
+        ]:
+            return DeployedContainer(
+                id=get_container_id(deployed), name=_build_container_name(call), previous=previous
+            )
+    _roll_back_container(client, call, previous)
     return None
 
 
-def _take_back(client: docker.DockerClient, call: Call[DeployContainer], previous: str | None) -> bool:
+def _roll_back_container(
+    client: docker.DockerClient, call: Call[DeployContainer], previous: str | None
+) -> bool:
     """Start the previous container and remove the call's container. Return True if a restart was needed."""
     restarted = False
     if previous:
         previous_container = client.containers.get(previous)
         if restarted := previous_container.status != "running":
             previous_container.start()
-            _wait(previous_container, call.request)
-    deployed = container(client, _name_of(call))
-    if deployed is not None and label(deployed, KEY) == call.key:
+            _wait_for_container(previous_container, call.request)
+    deployed = get_container(client, _build_container_name(call))
+    if deployed is not None and get_label(deployed, KEY_LABEL) == call.key:
         deployed.remove(force=True, v=True)
     return restarted
 
 
-def _revision(client: docker.DockerClient, request: DeployContainer) -> str:
+def _hash_revision(client: docker.DockerClient, request: DeployContainer) -> str:
     parts = (
-        image_id(client, request.image),
+        get_image_id(client, request.image),
         request.command,
         sorted(request.environment.items()),
         request.network,
@@ -222,19 +234,19 @@ def _revision(client: docker.DockerClient, request: DeployContainer) -> str:
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
-def _wait(instance: Container, request: DeployContainer) -> None:
-    within = min(request.healthy_within, max(0.5, time_left() - _MARGIN_SECONDS))
+def _wait_for_container(instance: Container, request: DeployContainer) -> None:
+    within = min(request.healthy_within, max(0.5, time_left() - _CLEANUP_RESERVE_SECONDS))
     wait_until_healthy(instance, within=within, stays_up=request.stays_up)
 
 
-def _stop(client: docker.DockerClient, previous: str) -> None:
-    if time_left() < _STOP_SECONDS:
+def _stop_previous_container(client: docker.DockerClient, previous: str) -> None:
+    if time_left() < _STOP_TIMEOUT_SECONDS:
         raise Unhealthy(
             "the new container became healthy too late to stop the previous one before the timeout"
         )
-    client.containers.get(previous).stop(timeout=_STOP_SECONDS)
+    client.containers.get(previous).stop(timeout=_STOP_TIMEOUT_SECONDS)
 
 
-def _name_of(call: Call[DeployContainer]) -> str:
+def _build_container_name(call: Call[DeployContainer]) -> str:
     """Include the call key in the name. Docker rejects duplicate names, so a call cannot be applied twice."""
     return f"{call.request.service}-{call.key}"

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._http import read_fresh
+from activities._http import get_uncached
 from activities.settings import settings
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
@@ -33,7 +33,7 @@ class Order(Result):
     currency: str
 
 
-class _Shown(BaseModel):
+class _OrderDetailsResponse(BaseModel):
     model_config = ConfigDict(extra="ignore")
 
     status: str
@@ -48,10 +48,10 @@ async def read_order(call: Call[FindOrder]) -> Order:
     """Fetch the order, bypassing caches. Raise `Refused` if it does not exist."""
     name = call.request.order
     url = f"{settings().required('crm_url').rstrip('/')}/orders/{quote(name, safe='')}"
-    response = await read_fresh("the CRM", url, expected=(200, 404))
+    response = await get_uncached("the CRM", url, expected=(200, 404))
     if response.status == 404:
         raise Refused(f"the CRM has no order {name!r}. Check the order ID")
-    return Order(changed=False, order=name, **response.read(_Shown).model_dump())
+    return Order(changed=False, order=name, **response.parse_as(_OrderDetailsResponse).model_dump())
 
 
 FIND_ORDER: Tool[FindOrder, Order] = Tool(

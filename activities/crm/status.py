@@ -9,7 +9,7 @@ from urllib.parse import quote
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities._http import Unreadable, ask, read_fresh
+from activities._http import Unreadable, get_uncached, send_request
 from activities.settings import settings
 from rescind import (
     Absent,
@@ -29,9 +29,9 @@ from rescind import (
 from rescind.evidence import Conflict, NothingHappened, Refused, before_writing
 from rescind.evidence.http import proves
 
-_SYSTEM = "the CRM"
-_CHANGED = 412
-_NO_VERSION = '"no-version"'
+_PROVIDER_NAME = "the CRM"
+_HTTP_PRECONDITION_FAILED = 412
+_NEVER_MATCHING_ETAG = '"no-version"'
 
 
 class SetStatus(Request):
@@ -66,7 +66,7 @@ class StatusBefore(BaseModel):
         )
 
 
-class _Order(BaseModel):
+class _OrderResponse(BaseModel):
     model_config = ConfigDict(extra="ignore")
 
     status: str
@@ -84,7 +84,7 @@ async def set_status(call: Call[SetStatus]) -> OrderStatus:
     """
     name, status = call.request.order, call.request.status
     with before_writing(proves):
-        order = await _order(name)
+        order = await _fetch_order(name)
         if order is None:
             raise Refused(f"the CRM has no order {name!r}. Nothing was changed")
     is_applied = order.reference == call.key
@@ -92,7 +92,7 @@ async def set_status(call: Call[SetStatus]) -> OrderStatus:
         return OrderStatus(changed=False, order=name, status=status, was=status)
     before = await remember(StatusBefore(status=order.status, reference=order.reference, version=order.tag))
     if not is_applied:
-        await _write(name, status, call.key, before.version)
+        await _write_status(name, status, call.key, before.version)
     return OrderStatus(order=name, status=status, was=before.status)
 
 
@@ -104,9 +104,9 @@ async def set_status_back(receipt: Receipt[SetStatus, OrderStatus]) -> Restorati
         Conflict: The status was modified after the step. Nothing was changed.
     """
     call, before = receipt.call, receipt.before_as(StatusBefore)
-    order = await _order(call.request.order)
+    order = await _fetch_order(call.request.order)
     if order is None:
-        await _require_gone(call.request)
+        await _require_order_deleted(call.request)
         return Restoration.nothing(f"the order {call.request.order!r} no longer exists")
     if before is not None and order.tag == before.version:
         raise Unreadable(
@@ -117,7 +117,7 @@ async def set_status_back(receipt: Receipt[SetStatus, OrderStatus]) -> Restorati
             f"no before-image was recorded for the order {call.request.order!r}. Nothing was changed"
         )
     if before.left_by(call).back(order):
-        await _write(call.request.order, before.status, before.reference, order.tag)
+        await _write_status(call.request.order, before.status, before.reference, order.tag)
     return Restoration.exact()
 
 
@@ -127,7 +127,7 @@ async def find_status(call: Call[SetStatus]) -> Applied[OrderStatus] | Absent | 
     before = remembered(StatusBefore)
     if before is None:
         return Absent()  # the before-image is recorded before any write
-    order = await _order(call.request.order)
+    order = await _fetch_order(call.request.order)
     if order is not None and order.reference == call.key:
         return Applied(
             result=OrderStatus(order=call.request.order, status=call.request.status, was=before.status)
@@ -159,12 +159,12 @@ SET_STATUS: Tool[SetStatus, OrderStatus] = Tool(
 )
 
 
-def _url(order: str) -> str:
+def _build_order_url(order: str) -> str:
     return f"{settings().required('crm_url').rstrip('/')}/orders/{quote(order, safe='')}"
 
 
-async def _order(name: str) -> _Order | None:
-    response = await read_fresh(_SYSTEM, _url(name), expected=(200, 404))
+async def _fetch_order(name: str) -> _OrderResponse | None:
+    response = await get_uncached(_PROVIDER_NAME, _build_order_url(name), expected=(200, 404))
     if response.status != 200:
         return None
     version = response.headers.get("etag")
@@ -172,29 +172,36 @@ async def _order(name: str) -> _Order | None:
         raise Unreadable(
             "the CRM response has no ETag, so a conditional update is impossible. Nothing was changed"
         )
-    return response.read(_Order).model_copy(update={"tag": version})
+    return response.parse_as(_OrderResponse).model_copy(update={"tag": version})
 
 
-async def _write(order: str, status: str, reference: str | None, version: str) -> None:
+async def _write_status(order: str, status: str, reference: str | None, version: str) -> None:
     """Write if the order is still at `version`. Versions are never reused, so a delayed write is harmless."""
     body = {"status": status, "reference": reference}
     condition = {"If-Match": version}
-    response = await ask(
-        _SYSTEM, "PATCH", _url(order), expected=(200, _CHANGED), json=body, headers=condition
+    response = await send_request(
+        _PROVIDER_NAME,
+        "PATCH",
+        _build_order_url(order),
+        expected=(200, _HTTP_PRECONDITION_FAILED),
+        json=body,
+        headers=condition,
     )
-    if response.status == _CHANGED:
+    if response.status == _HTTP_PRECONDITION_FAILED:
         raise NothingHappened(f"the order {order!r} was modified concurrently. Nothing was written")
-    if response.read(_Order).status != status:
+    if response.parse_as(_OrderResponse).status != status:
         raise Unreadable(
             f"the CRM accepted the status {status!r} for the order {order!r} but returned a different one"
         )
 
 
-async def _require_gone(request: SetStatus) -> None:
+async def _require_order_deleted(request: SetStatus) -> None:
     """Raise `Unreadable` if the order exists. Reads may be stale, so probe with a write that cannot succeed."""
     body = {"status": request.status, "reference": None}
-    condition = {"If-Match": _NO_VERSION}
-    url = _url(request.order)
-    response = await ask(_SYSTEM, "PATCH", url, expected=(404, _CHANGED), json=body, headers=condition)
+    condition = {"If-Match": _NEVER_MATCHING_ETAG}
+    url = _build_order_url(request.order)
+    response = await send_request(
+        _PROVIDER_NAME, "PATCH", url, expected=(404, _HTTP_PRECONDITION_FAILED), json=body, headers=condition
+    )
     if response.status != 404:
         raise Unreadable(f"the CRM reported the order {request.order!r} as missing, but it exists")

@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from activities._aws import ask_again, code_of, hidden_until, shown_within
+from activities._aws import (
+    compute_visibility_deadline,
+    get_consistency_delay,
+    get_error_code,
+    wait_before_next_poll,
+)
 from activities._deployment import Unhealthy
 from activities.ecs._models import DeployService
 from rescind import Call, time_left
@@ -19,12 +24,12 @@ if TYPE_CHECKING:
     from mypy_boto3_ecs.type_defs import ServiceTypeDef, TagTypeDef, TaskDefinitionTypeDef
 
 
-KEY = "rescind:key"
-ATTEMPT_SECONDS = 30
-_NEWEST = 20
+KEY_TAG = "rescind:key"
+ATTEMPT_TIMEOUT_SECONDS = 30
+_MAX_REVISIONS_SEARCHED = 20
 """More than one, because other clients may register revisions concurrently."""
 _POLL_SECONDS = 0.5
-_MARGIN_SECONDS = 7.0
+_REQUEST_RESERVE_SECONDS = 7.0
 """Leaves time for one more request, which can take six seconds."""
 
 
@@ -32,20 +37,20 @@ class StillRollingOut(Exception):
     """The deployment was still in progress when the attempt ended. The next attempt continues waiting."""
 
 
-def living(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
+def describe_service(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
     """Return the service with its tags, or None. A deleted service, which ECS lists as INACTIVE, counts as None."""
     services = client.describe_services(cluster=cluster, services=[service], include=["TAGS"])["services"]
     return services[0] if services and services[0].get("status") != "INACTIVE" else None
 
 
-def current(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
+def get_deployable_service(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef | None":
     """Return the service if it can accept a deployment, or None if it must be created.
 
     Raises:
         NothingHappened: The service is being deleted, or another deployment is in progress.
         Refused: The service does not use the ECS deployment controller.
     """
-    description = living(client, cluster, service)
+    description = describe_service(client, cluster, service)
     if description is None:
         return None
     subject = f"the service {service!r} in the cluster {cluster!r}"
@@ -60,53 +65,58 @@ def current(client: "ECSClient", cluster: str, service: str) -> "ServiceTypeDef 
     return description
 
 
-def registered(client: "ECSClient", family: str, key: str) -> list[str]:
+def list_definitions_by_key(client: "ECSClient", family: str, key: str) -> list[str]:
     """Return the ARNs of the family's recent active task definitions that are tagged with `key`.
 
     Each status is checked separately, because the listing may include a definition that was just deregistered.
     """
     pages = client.get_paginator("list_task_definitions").paginate(familyPrefix=family, status="ACTIVE")
-    arns = [arn for page in pages for arn in page["taskDefinitionArns"] if family_of(arn) == family]
-    newest = islice(sorted(arns, key=lambda arn: int(arn.rpartition(":")[2]), reverse=True), _NEWEST)
+    arns = [arn for page in pages for arn in page["taskDefinitionArns"] if parse_family(arn) == family]
+    newest = islice(
+        sorted(arns, key=lambda arn: int(arn.rpartition(":")[2]), reverse=True), _MAX_REVISIONS_SEARCHED
+    )
     responses = {arn: client.describe_task_definition(taskDefinition=arn, include=["TAGS"]) for arn in newest}
     return [
         arn
         for arn, response in responses.items()
-        if _key_in(response.get("tags", [])) == key and response["taskDefinition"].get("status") == "ACTIVE"
+        if _get_key_tag(response.get("tags", [])) == key
+        and response["taskDefinition"].get("status") == "ACTIVE"
     ]
 
 
-def key_of_definition(client: "ECSClient", arn: str) -> str | None:
+def get_definition_key(client: "ECSClient", arn: str) -> str | None:
     """Return the call key from the task definition's tags, or None."""
-    return _key_in(client.describe_task_definition(taskDefinition=arn, include=["TAGS"]).get("tags", []))
+    return _get_key_tag(client.describe_task_definition(taskDefinition=arn, include=["TAGS"]).get("tags", []))
 
 
-def key_of_service(service: "ServiceTypeDef") -> str | None:
+def get_service_key(service: "ServiceTypeDef") -> str | None:
     """Return the call key from the service's tags, or None."""
-    return _key_in(service.get("tags", []))
+    return _get_key_tag(service.get("tags", []))
 
 
-def _key_in(tags: "Iterable[TagTypeDef]") -> str | None:
-    return next((tag.get("value") for tag in tags if tag.get("key") == KEY), None)
+def _get_key_tag(tags: "Iterable[TagTypeDef]") -> str | None:
+    return next((tag.get("value") for tag in tags if tag.get("key") == KEY_TAG), None)
 
 
-def definition_of(client: "ECSClient", arn: str) -> "TaskDefinitionTypeDef | None":
+def describe_task_definition(client: "ECSClient", arn: str) -> "TaskDefinitionTypeDef | None":
     """Return the task definition, or None if it does not exist."""
     try:
         return client.describe_task_definition(taskDefinition=arn)["taskDefinition"]
     except ClientError as error:
-        if code_of(error) == "ClientException":
+        if get_error_code(error) == "ClientException":
             return None
         raise
 
 
-def is_active(client: "ECSClient", arn: str) -> bool:
+def is_definition_active(client: "ECSClient", arn: str) -> bool:
     """Return True if the task definition can be deployed."""
-    definition = definition_of(client, arn)
+    definition = describe_task_definition(client, arn)
     return definition is not None and definition.get("status") == "ACTIVE"
 
 
-def seen(client: "ECSClient", call: Call[DeployService], since: datetime | None) -> "ServiceTypeDef | None":
+def describe_service_when_visible(
+    client: "ECSClient", call: Call[DeployService], since: datetime | None
+) -> "ServiceTypeDef | None":
     """Poll the service until the call's deployment is visible or the consistency delay has passed.
 
     `since` is when the first attempt was about to deploy. If it is None, the first read is returned.
@@ -117,22 +127,26 @@ def seen(client: "ECSClient", call: Call[DeployService], since: datetime | None)
     request, deadline = call.request, None
     while True:
         queried_at = datetime.now(UTC)  # taken first, because the response may be slow
-        service = living(client, request.cluster, request.service)
+        service = describe_service(client, request.cluster, request.service)
         running_arn = service.get("taskDefinition") if service else None
         if service and call.key in (
-            key_of_service(service),
-            key_of_definition(client, running_arn) if running_arn else None,
+            get_service_key(service),
+            get_definition_key(client, running_arn) if running_arn else None,
         ):
             return service
-        if since is None or not shown_within("ecs"):
+        if since is None or not get_consistency_delay("ecs"):
             return service
-        deadline = deadline or hidden_until("ecs", queried_at, since, timedelta(seconds=ATTEMPT_SECONDS))
+        deadline = deadline or compute_visibility_deadline(
+            "ecs", queried_at, since, timedelta(seconds=ATTEMPT_TIMEOUT_SECONDS)
+        )
         if queried_at >= deadline:
             return service
-        ask_again(f"the deployment of the service {request.service!r} may not be visible in ECS yet")
+        wait_before_next_poll(
+            f"the deployment of the service {request.service!r} may not be visible in ECS yet"
+        )
 
 
-def family_of(arn: str) -> str:
+def parse_family(arn: str) -> str:
     """Return the family name from a task definition ARN."""
     return arn.rpartition("/")[2].rpartition(":")[0]
 
@@ -162,33 +176,33 @@ def wait_until_deployed(
     while True:
         queried_at = time.time()
         try:
-            service = living(client, request.cluster, request.service)
+            service = describe_service(client, request.cluster, request.service)
         except (BotoCoreError, ClientError) as error:  # a failed read does not mean a failed deployment
             raise StillRollingOut(
                 f"{subject} is being deployed, but its status could not be read: {error}"
             ) from error
         running_arn = service.get("taskDefinition") if service else None
         if service and running_arn == definition:
-            if _is_complete(service):
+            if _is_rollout_complete(service):
                 return
-            if (age := queried_at - began(service)) > timeout:
+            if (age := queried_at - get_deployment_start_time(service)) > timeout:
                 raise Unhealthy(f"{subject} was not healthy after {age:.0f} s; the limit is {timeout:g} s")
-        elif running_arn not in stale_arns or queried_at > since + shown_within("ecs"):
+        elif running_arn not in stale_arns or queried_at > since + get_consistency_delay("ecs"):
             raise Unhealthy(f"{subject} no longer runs {definition}")
-        if time_left() < _MARGIN_SECONDS:
+        if time_left() < _REQUEST_RESERVE_SECONDS:
             raise StillRollingOut(f"the deployment of {request.service!r} is not complete yet")
         time.sleep(_POLL_SECONDS)
 
 
-def wait_until_gone(client: "ECSClient", cluster: str, service: str) -> None:
+def wait_until_service_deleted(client: "ECSClient", cluster: str, service: str) -> None:
     """Wait until a deleted service has drained. Raise `StillRollingOut` if the attempt runs out of time."""
-    while living(client, cluster, service) is not None:
-        if time_left() < _MARGIN_SECONDS:
+    while describe_service(client, cluster, service) is not None:
+        if time_left() < _REQUEST_RESERVE_SECONDS:
             raise StillRollingOut(f"the service {service!r} is being deleted and still has tasks")
         time.sleep(_POLL_SECONDS)
 
 
-def _is_complete(service: "ServiceTypeDef") -> bool:
+def _is_rollout_complete(service: "ServiceTypeDef") -> bool:
     """Return True if only a completed deployment remains. ECS lists older ones while their tasks still run."""
     deployments = service.get("deployments", [])
     states = [deployment.get("rolloutState") for deployment in deployments]
@@ -200,7 +214,7 @@ def _is_complete(service: "ServiceTypeDef") -> bool:
     )
 
 
-def began(service: "ServiceTypeDef") -> float:
+def get_deployment_start_time(service: "ServiceTypeDef") -> float:
     """Return the Unix time at which the newest deployment started, or the current time if ECS omits it."""
     times = [
         deployment["createdAt"].timestamp()

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import enough_time
+from activities._aws import require_time_for_request
 from activities.ecs._models import DeployService
-from activities.ecs._read import KEY
+from activities.ecs._read import KEY_TAG
 from rescind.evidence import Refused
 
 if TYPE_CHECKING:
@@ -16,41 +16,45 @@ if TYPE_CHECKING:
     )
 
 
-_CPU, _MEMORY = 256, 512
+_DEFAULT_CPU_UNITS, _DEFAULT_MEMORY_MIB = 256, 512
 
 
-def register(
+def register_task_definition(
     client: "ECSClient", request: DeployService, key: str, current: "TaskDefinitionTypeDef | None"
 ) -> str:
     """Register a task definition tagged with the call key and return its ARN.
 
     Settings that the request omits are inherited from `current`, which is None for a new service.
     """
-    definition: dict[str, Any] = _changed(client, request, current) if current else _new(request)
-    enough_time()
-    response = client.register_task_definition(**definition, tags=[{"key": KEY, "value": key}])
+    definition: dict[str, Any] = (
+        _build_updated_definition(client, request, current) if current else _build_new_definition(request)
+    )
+    require_time_for_request()
+    response = client.register_task_definition(**definition, tags=[{"key": KEY_TAG, "value": key}])
     return response["taskDefinition"].get("taskDefinitionArn", "")
 
 
-def _new(request: DeployService) -> dict[str, Any]:
-    container = {"name": request.service, "essential": True} | _container(request, {})
+def _build_new_definition(request: DeployService) -> dict[str, Any]:
+    container = {"name": request.service, "essential": True} | _build_container_overrides(request, {})
     return {
         "family": request.service,
         "containerDefinitions": [container],
         "requiresCompatibilities": [request.launch_type],
         "networkMode": "awsvpc" if request.launch_type == "FARGATE" else "bridge",
-        "cpu": str(request.cpu or _CPU),
-        "memory": str(request.memory or _MEMORY),
+        "cpu": str(request.cpu or _DEFAULT_CPU_UNITS),
+        "memory": str(request.memory or _DEFAULT_MEMORY_MIB),
         **({"executionRoleArn": request.execution_role} if request.execution_role else {}),
     }
 
 
-def _changed(client: "ECSClient", request: DeployService, current: "TaskDefinitionTypeDef") -> dict[str, Any]:
+def _build_updated_definition(
+    client: "ECSClient", request: DeployService, current: "TaskDefinitionTypeDef"
+) -> dict[str, Any]:
     input_shape = client.meta.service_model.operation_model("RegisterTaskDefinition").input_shape
     inherited = {
         name: value for name, value in current.items() if input_shape and name in input_shape.members
     }
-    main_name = main_container(request.service, current)
+    main_name = get_main_container_name(request.service, current)
     containers: list[dict[str, Any]] = [
         {**container} for container in current.get("containerDefinitions", [])
     ]
@@ -63,14 +67,16 @@ def _changed(client: "ECSClient", request: DeployService, current: "TaskDefiniti
         **inherited,
         "family": request.service,
         "containerDefinitions": [
-            container | _container(request, container) if container.get("name") == main_name else container
+            container | _build_container_overrides(request, container)
+            if container.get("name") == main_name
+            else container
             for container in containers
         ],
         **{name: value for name, value in optional.items() if value},
     }
 
 
-def _container(request: DeployService, before: dict[str, Any]) -> dict[str, Any]:
+def _build_container_overrides(request: DeployService, before: dict[str, Any]) -> dict[str, Any]:
     """Return the requested container settings, merging environment variables into the existing ones."""
     variables = {
         variable["name"]: variable["value"] for variable in before.get("environment", [])
@@ -82,7 +88,7 @@ def _container(request: DeployService, before: dict[str, Any]) -> dict[str, Any]
     }
 
 
-def main_container(service: str, current: "TaskDefinitionTypeDef") -> str:
+def get_main_container_name(service: str, current: "TaskDefinitionTypeDef") -> str:
     """Return the name of the only container, or of the one named after the service. Otherwise raise `Refused`."""
     names = [container.get("name", "") for container in current.get("containerDefinitions", [])]
     if len(names) == 1 or service in names:
@@ -93,7 +99,7 @@ def main_container(service: str, current: "TaskDefinitionTypeDef") -> str:
     )
 
 
-def create(client: "ECSClient", request: DeployService, key: str, definition: str) -> None:
+def create_service(client: "ECSClient", request: DeployService, key: str, definition: str) -> None:
     """Create the service, using the call key as the idempotency token."""
     service: CreateServiceRequestTypeDef = {
         "cluster": request.cluster,
@@ -104,7 +110,7 @@ def create(client: "ECSClient", request: DeployService, key: str, definition: st
         "clientToken": key,
         # Without the circuit breaker ECS retries failing tasks forever. The tool does its own rollback.
         "deploymentConfiguration": {"deploymentCircuitBreaker": {"enable": True, "rollback": False}},
-        "tags": [{"key": KEY, "value": key}],
+        "tags": [{"key": KEY_TAG, "value": key}],
     }
     if request.subnets:
         vpc: AwsVpcConfigurationTypeDef = {
@@ -112,11 +118,11 @@ def create(client: "ECSClient", request: DeployService, key: str, definition: st
             "securityGroups": request.security_groups,
         }
         service["networkConfiguration"] = {"awsvpcConfiguration": vpc}
-    enough_time()
+    require_time_for_request()
     client.create_service(**service)
 
 
-def update(client: "ECSClient", request: DeployService, definition: str) -> None:
+def update_service(client: "ECSClient", request: DeployService, definition: str) -> None:
     """Switch the service to the task definition, leaving other settings unchanged."""
-    enough_time()
+    require_time_for_request()
     client.update_service(cluster=request.cluster, service=request.service, taskDefinition=definition)

@@ -6,24 +6,24 @@ from typing import TYPE_CHECKING
 
 from temporalio import activity
 
-from activities._aws import ecs_client, enough_time
-from activities._deployment import Before, Unhealthy, failed
+from activities._aws import ecs_client, require_time_for_request
+from activities._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
 from activities.ecs._models import DeployService
 from activities.ecs._read import (
-    ATTEMPT_SECONDS,
+    ATTEMPT_TIMEOUT_SECONDS,
     StillRollingOut,
-    began,
-    current,
-    definition_of,
-    is_active,
-    key_of_definition,
-    key_of_service,
-    registered,
-    seen,
+    describe_service_when_visible,
+    describe_task_definition,
+    get_definition_key,
+    get_deployable_service,
+    get_deployment_start_time,
+    get_service_key,
+    is_definition_active,
+    list_definitions_by_key,
     wait_until_deployed,
-    wait_until_gone,
+    wait_until_service_deleted,
 )
-from activities.ecs._write import create, register, update
+from activities.ecs._write import create_service, register_task_definition, update_service
 from rescind import (
     Absent,
     Applied,
@@ -63,30 +63,34 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
     """
     request, client = call.request, ecs_client()
     with before_writing(proves):
-        service = current(client, request.cluster, request.service)
-        own_arns = registered(client, request.service, call.key)
+        service = get_deployable_service(client, request.cluster, request.service)
+        own_arns = list_definitions_by_key(client, request.service, call.key)
         running_arn = service.get("taskDefinition") if service else None
         base_definition = (
-            _restorable(client, request, running_arn) if running_arn and running_arn not in own_arns else None
+            _get_restorable_definition(client, request, running_arn)
+            if running_arn and running_arn not in own_arns
+            else None
         )
     if running_arn in own_arns:
-        before = remembered(Before) or Before(previous=None)
+        before = remembered(DeploymentBeforeImage) or DeploymentBeforeImage(previous=None)
     else:
-        before = remember_blocking(Before(previous=running_arn, at=datetime.now(UTC)))
+        before = remember_blocking(DeploymentBeforeImage(previous=running_arn, at=datetime.now(UTC)))
     definition, since = next(iter([running_arn] if running_arn in own_arns else own_arns), None), None
     try:
-        definition = definition or register(client, request, call.key, base_definition)
+        definition = definition or register_task_definition(client, request, call.key, base_definition)
         if running_arn != definition:
             if before.previous:
-                update(client, request, definition)
+                update_service(client, request, definition)
             else:
-                create(client, request, call.key, definition)
-        since = began(service) if service and running_arn == definition else time.time()
+                create_service(client, request, call.key, definition)
+        since = get_deployment_start_time(service) if service and running_arn == definition else time.time()
         wait_until_deployed(client, request, definition, stale_arns=[before.previous], since=since)
     except StillRollingOut:
         raise
     except Exception as error:
-        raise _after(client, call, before, error, definition, asked_for=since is not None) from error
+        raise _handle_deployment_failure(
+            client, call, before, error, definition, was_started=since is not None
+        ) from error
     return DeployedService(service=request.service, task_definition=definition, previous=before.previous)
 
 
@@ -94,15 +98,15 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
 def restore_service(receipt: Receipt[DeployService, DeployedService]) -> Restoration:
     """Redeploy the previous revision or delete the new service, unless the service has been modified."""
     call, result, client = receipt.call, receipt.result, ecs_client()
-    before = receipt.before_as(Before)
+    before = receipt.before_as(DeploymentBeforeImage)
     with before_writing(proves):
-        service = seen(client, call, before.at if before else None)
-        is_registered = is_active(client, result.task_definition)
+        service = describe_service_when_visible(client, call, before.at if before else None)
+        is_registered = is_definition_active(client, result.task_definition)
     if not is_registered and (service is None or service.get("taskDefinition") != result.task_definition):
         return Restoration.nothing("this step's task definition is already deregistered and not in use")
     if service is not None:
-        _refuse_if_changed(client, service, call, result)
-    _take_back(client, call, service, result.previous, result.task_definition)
+        _require_service_unchanged(client, service, call, result)
+    _roll_back_service(client, call, service, result.previous, result.task_definition)
     return Restoration.equivalent(f"{result.task_definition.rpartition('/')[2]} stays listed as INACTIVE")
 
 
@@ -117,27 +121,27 @@ def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent
         NothingHappened: The deployment may not be visible yet. Retryable.
         Refused: The deployment failed and was rolled back.
     """
-    request, client, before = call.request, ecs_client(), remembered(Before)
+    request, client, before = call.request, ecs_client(), remembered(DeploymentBeforeImage)
     if before is None:
         return Absent()  # the before-image is recorded before any write
-    service = seen(client, call, before.at)
+    service = describe_service_when_visible(client, call, before.at)
     running_arn = service.get("taskDefinition", "") if service else ""
-    own_arns = registered(client, request.service, call.key)
-    if service and running_arn not in own_arns and key_of_definition(client, running_arn) == call.key:
+    own_arns = list_definitions_by_key(client, request.service, call.key)
+    if service and running_arn not in own_arns and get_definition_key(client, running_arn) == call.key:
         own_arns = [running_arn, *own_arns]
-    if service and running_arn not in own_arns and key_of_service(service) == call.key:
+    if service and running_arn not in own_arns and get_service_key(service) == call.key:
         return Unknown(
             why=f"the service {request.service!r} was created by this step but has been redeployed"
         )
     if running_arn not in own_arns:
         if own_arns:
-            _take_back(client, call, service, before.previous)
+            _roll_back_service(client, call, service, before.previous)
         return Absent()
     try:
-        since = began(service) if service else time.time()
+        since = get_deployment_start_time(service) if service else time.time()
         wait_until_deployed(client, request, running_arn, stale_arns=[before.previous], since=since)
     except Unhealthy as error:
-        raise _after(client, call, before, error, running_arn) from error
+        raise _handle_deployment_failure(client, call, before, error, running_arn) from error
     return Applied(
         result=DeployedService(service=request.service, task_definition=running_arn, previous=before.previous)
     )
@@ -155,7 +159,7 @@ DEPLOY_SERVICE = Tool(
     is_reversible=True,
     acts_on=("ecs/{cluster}/{service}",),
     risk=Risk.MEDIUM,
-    timeout=timedelta(seconds=ATTEMPT_SECONDS),
+    timeout=timedelta(seconds=ATTEMPT_TIMEOUT_SECONDS),
     retries=Retries(tries=30, longest_wait=timedelta(seconds=5)),
     undo_timeout=timedelta(seconds=30),
     undo_retries=Retries(tries=30, longest_wait=timedelta(seconds=10)),
@@ -164,9 +168,11 @@ DEPLOY_SERVICE = Tool(
 )
 
 
-def _restorable(client: "ECSClient", request: DeployService, running_arn: str) -> "TaskDefinitionTypeDef":
+def _get_restorable_definition(
+    client: "ECSClient", request: DeployService, running_arn: str
+) -> "TaskDefinitionTypeDef":
     """Return the running task definition. Raise `Refused` if it is deregistered and cannot be redeployed."""
-    definition = definition_of(client, running_arn)
+    definition = describe_task_definition(client, running_arn)
     if definition is None or definition.get("status") != "ACTIVE":
         raise Refused(
             f"the service {request.service!r} runs {running_arn}, which is deregistered, so an undo could not redeploy "
@@ -175,26 +181,28 @@ def _restorable(client: "ECSClient", request: DeployService, running_arn: str) -
     return definition
 
 
-def _after(
+def _handle_deployment_failure(
     client: "ECSClient",
     call: Call[DeployService],
-    before: Before,
+    before: DeploymentBeforeImage,
     error: Exception,
     definition: str | None,
     *,
-    asked_for: bool = True,
+    was_started: bool = True,
 ) -> Exception:
     """Roll back and return the error to raise. If the rollout never started, only deregister the definition."""
 
     def roll_back() -> None:
-        if asked_for:
-            service = seen(client, call, before.at)  # a read can be stale even after a fresh one
-            _take_back(client, call, service, before.previous, definition)
+        if was_started:
+            service = describe_service_when_visible(
+                client, call, before.at
+            )  # a read can be stale even after a fresh one
+            _roll_back_service(client, call, service, before.previous, definition)
         else:
-            _retire(client, call, definition)
+            _deregister_definitions(client, call, definition)
 
-    restored_message = "The previous state was restored" if asked_for else "The service is unchanged"
-    return failed(
+    restored_message = "The previous state was restored" if was_started else "The service is unchanged"
+    return roll_back_failed_deployment(
         f"the deployment of {call.request.service!r}",
         error,
         proves,
@@ -203,7 +211,7 @@ def _after(
     )
 
 
-def _take_back(
+def _roll_back_service(
     client: "ECSClient",
     call: Call[DeployService],
     service: "ServiceTypeDef | None",
@@ -216,38 +224,41 @@ def _take_back(
         StillRollingOut: The rollback is still in progress. Retryable.
     """
     request = call.request
-    own_arns = {*registered(client, request.service, call.key), *filter(None, [definition])}
+    own_arns = {*list_definitions_by_key(client, request.service, call.key), *filter(None, [definition])}
     running_arn = service.get("taskDefinition") if service else None
     if previous and (running_arn in own_arns or running_arn == previous):
         # Update even if ECS already reports `previous`, because that read may predate the step.
-        update(client, request, previous)
+        update_service(client, request, previous)
         wait_until_deployed(client, request, previous, stale_arns=own_arns, since=time.time())
-    elif service and key_of_service(service) == call.key:
+    elif service and get_service_key(service) == call.key:
         if service.get("status") == "ACTIVE":
-            enough_time()
+            require_time_for_request()
             client.delete_service(cluster=request.cluster, service=request.service, force=True)
-        wait_until_gone(client, request.cluster, request.service)
-    _retire(client, call, definition)
+        wait_until_service_deleted(client, request.cluster, request.service)
+    _deregister_definitions(client, call, definition)
 
 
-def _retire(client: "ECSClient", call: Call[DeployService], definition: str | None) -> None:
-    for arn in {*registered(client, call.request.service, call.key), *filter(None, [definition])}:
-        enough_time()
+def _deregister_definitions(client: "ECSClient", call: Call[DeployService], definition: str | None) -> None:
+    for arn in {
+        *list_definitions_by_key(client, call.request.service, call.key),
+        *filter(None, [definition]),
+    }:
+        require_time_for_request()
         client.deregister_task_definition(taskDefinition=arn)
 
 
-def _refuse_if_changed(
+def _require_service_unchanged(
     client: "ECSClient", service: "ServiceTypeDef", call: Call[DeployService], result: DeployedService
 ) -> None:
     running_arn, subject = service.get("taskDefinition"), f"the service {result.service!r}"
     if running_arn not in (result.task_definition, result.previous):
         raise Conflict(f"{subject} has been redeployed and now runs {running_arn}. Nothing was changed")
-    if result.previous and not is_active(client, result.previous):
+    if result.previous and not is_definition_active(client, result.previous):
         raise Conflict(
             f"{result.previous}, the previous revision of {subject}, has been deregistered. The new revision is still "
             "running"
         )
-    if result.previous is None and key_of_service(service) != call.key:
+    if result.previous is None and get_service_key(service) != call.key:
         raise Conflict(f"{subject} was not created by this step. Nothing was changed")
     if result.previous is None and service.get("desiredCount") not in (call.request.tasks, 0):
         raise Conflict(

@@ -13,19 +13,19 @@ from pathlib import Path
 
 from rescind.evidence import Refused
 
-_LEASH = Path(__file__).with_name("_watchdog.py")
-_BACKSTOP = 3.0
+_WATCHDOG_SCRIPT = Path(__file__).with_name("_watchdog.py")
+_WATCHDOG_GRACE_SECONDS = 3.0
 """Extra time after the timeout before the watchdog itself is killed."""
 
-_KEPT = frozenset(
+_INHERITED_GIT_VARIABLES = frozenset(
     {"GIT_SSH", "GIT_SSH_COMMAND", "GIT_SSH_VARIANT", "GIT_ASKPASS", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"}
 )
 """Transport and TLS settings. SSH's files and agent, ~/.netrc and proxy variables also still apply."""
 
-_OLDEST = (2, 32)
+_MIN_GIT_VERSION = (2, 32)
 """The first version that supports GIT_CONFIG_GLOBAL, which is used to ignore user configuration."""
 
-_PASSWORD = re.compile(r"(?<=://)[^/@\s]+(?=@)")
+_URL_CREDENTIALS_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 
 
 class GitFailed(Exception):
@@ -43,7 +43,7 @@ class GitFailed(Exception):
         super().__init__(f"git {command} {outcome}: {stderr or 'no error output'}")
         self.code = code
         self.output = output
-        self.said = stderr
+        self.stderr = stderr
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,15 @@ class GitProcess:
             GitFailed: Git failed or timed out.
             Refused: Git is missing or too old.
         """
-        command = [sys.executable, "-I", "-S", str(_LEASH), f"{seconds:.3f}", _program(), *args]
+        command = [
+            sys.executable,
+            "-I",
+            "-S",
+            str(_WATCHDOG_SCRIPT),
+            f"{seconds:.3f}",
+            _find_git_executable(),
+            *args,
+        ]
         read_fd, write_fd = os.pipe()
         try:
             process = subprocess.Popen(  # noqa: S603  (the tool has validated the arguments)
@@ -76,20 +84,20 @@ class GitProcess:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 start_new_session=True,
-                env=self._environment(),
+                env=self._build_environment(),
                 text=True,
                 errors="replace",
             )
             os.close(read_fd)
-            output, stderr = _ended(process, seconds + _BACKSTOP)
+            output, stderr = _communicate_or_kill(process, seconds + _WATCHDOG_GRACE_SECONDS)
         finally:
             os.close(write_fd)
         if process.returncode:
-            raise GitFailed(args[0], process.returncode, output, self._without_address(stderr))
+            raise GitFailed(args[0], process.returncode, output, self._redact_url(stderr))
         return output
 
-    def _environment(self) -> dict[str, str]:
-        inherited = {name: value for name, value in os.environ.items() if _is_harmless(name)}
+    def _build_environment(self) -> dict[str, str]:
+        inherited = {name: value for name, value in os.environ.items() if _is_inherited_variable(name)}
         settings = {"remote.origin.url": self.url, "maintenance.auto": "false", "gc.auto": "0"}
         ssh = (
             {}
@@ -106,19 +114,23 @@ class GitProcess:
                 "GIT_TERMINAL_PROMPT": "0",
                 "LC_ALL": "C",
             }
-            | _as_variables(settings)
+            | _encode_git_config(settings)
         )
 
-    def _without_address(self, stderr: str) -> str:
+    def _redact_url(self, stderr: str) -> str:
         redacted = stderr.replace(self.url, self.alias)
-        return "; ".join(line.strip() for line in _PASSWORD.sub("***", redacted).splitlines() if line.strip())
+        return "; ".join(
+            line.strip()
+            for line in _URL_CREDENTIALS_PATTERN.sub("***", redacted).splitlines()
+            if line.strip()
+        )
 
 
-def _is_harmless(name: str) -> bool:
-    return name in _KEPT or not name.startswith(("GIT_", "SSH_ASKPASS", "LC_", "LANG"))
+def _is_inherited_variable(name: str) -> bool:
+    return name in _INHERITED_GIT_VARIABLES or not name.startswith(("GIT_", "SSH_ASKPASS", "LC_", "LANG"))
 
 
-def _as_variables(settings: Mapping[str, str]) -> dict[str, str]:
+def _encode_git_config(settings: Mapping[str, str]) -> dict[str, str]:
     """Encode config as environment variables, which git does not pass on to the servers and hooks it starts."""
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (key, value) in enumerate(settings.items()):
@@ -126,7 +138,7 @@ def _as_variables(settings: Mapping[str, str]) -> dict[str, str]:
     return variables
 
 
-def _ended(process: subprocess.Popen[str], seconds: float) -> tuple[str, str]:
+def _communicate_or_kill(process: subprocess.Popen[str], seconds: float) -> tuple[str, str]:
     try:
         return process.communicate(timeout=seconds)
     except BaseException:
@@ -135,18 +147,18 @@ def _ended(process: subprocess.Popen[str], seconds: float) -> tuple[str, str]:
         raise
 
 
-def _program() -> str:
-    return _checked(shutil.which("git"))
+def _find_git_executable() -> str:
+    return _require_supported_git(shutil.which("git"))
 
 
 @functools.cache
-def _checked(program: str | None) -> str:
+def _require_supported_git(program: str | None) -> str:
     """Return `program` if it is a supported git version. Only success is cached."""
     if program is None:
         raise Refused("git is not installed on this worker. Nothing was sent. Install git 2.32 or newer")
     result = subprocess.run([program, "version"], capture_output=True, text=True, check=True)  # noqa: S603  (git from PATH)
     version = re.search(r"(\d+)\.(\d+)", result.stdout)
-    if version is None or tuple(map(int, version.groups())) < _OLDEST:
+    if version is None or tuple(map(int, version.groups())) < _MIN_GIT_VERSION:
         raise Refused(
             f"this worker has {result.stdout.strip()}, which cannot be isolated from user configuration. Nothing was "
             "sent. Install git 2.32 or newer"

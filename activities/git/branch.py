@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities.git._remote import Update, before_pushing, git_remote, object_name
+from activities.git._remote import RefUpdate, classify_read_errors, compute_object_id, open_git_remote
 from rescind import (
     Absent,
     Applied,
@@ -24,12 +24,14 @@ from rescind import (
 )
 from rescind.evidence import Conflict, Refused, Unproven
 
-_IMPOSSIBLE = re.compile(r"[\x00-\x20\x7f~^:?*\[\\]|\.\.|@\{|//|^/|/$|\.$|(^|/)\.|\.lock(/|$)|^-|^HEAD$|^@$")
+_INVALID_REF_PATTERN = re.compile(
+    r"[\x00-\x20\x7f~^:?*\[\\]|\.\.|@\{|//|^/|/$|\.$|(^|/)\.|\.lock(/|$)|^-|^HEAD$|^@$"
+)
 """Matches what `git check-ref-format` and `git branch` reject in a branch name."""
 
 
-def _ref_name(name: str) -> str:
-    match = _IMPOSSIBLE.search(name)
+def _validate_ref_name(name: str) -> str:
+    match = _INVALID_REF_PATTERN.search(name)
     if match:
         raise ValueError(
             f"{name!r} is not a valid git branch name because of {match.group() or 'its form'!r}"
@@ -37,7 +39,7 @@ def _ref_name(name: str) -> str:
     return name
 
 
-RefName = Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_ref_name)]
+RefName = Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_validate_ref_name)]
 
 
 class CreateBranch(Request):
@@ -80,23 +82,23 @@ def create_branch(call: Call[CreateBranch]) -> Branch:
         GitFailed: The outcome is unknown.
     """
     request, branch, marker = call.request, _branch_ref(call), _marker_ref(call)
-    with git_remote(request.remote) as remote:
-        with before_pushing():
-            refs = remote.refs(branch, marker, f"{marker}^{{}}", *_sources(request.from_ref))
-            result = _made(call, refs)
+    with open_git_remote(request.remote) as remote:
+        with classify_read_errors():
+            refs = remote.read_refs(branch, marker, f"{marker}^{{}}", *_list_source_refs(request.from_ref))
+            result = _get_branch_from_marker(call, refs)
             if result and branch in refs:
                 return result
-            _refuse_unless_free(call, refs)
-            source = _source(request, refs)
+            _require_refs_absent(call, refs)
+            source = _resolve_source_ref(request, refs)
             commit = remote.fetch(source, len(refs[source]))
-            tag = remote.write_tag(_marker(call, commit))
+            tag = remote.write_tag(_build_marker_tag(call, commit))
         remember_blocking(NoBranch(commit=commit))
         # Push the marker first, so that a server crash between the refs cannot leave an unmarked branch.
-        up_to_date = remote.push(Update(marker, None, tag), Update(branch, None, commit))
+        up_to_date = remote.push(RefUpdate(marker, None, tag), RefUpdate(branch, None, commit))
         if branch in up_to_date and marker not in up_to_date:
-            remote.withdraw(Update(marker, tag, None))
+            remote.revert_push(RefUpdate(marker, tag, None))
             raise Refused(
-                f"{_named(call)} was created concurrently by another client. This step left no changes"
+                f"{_describe_branch(call)} was created concurrently by another client. This step left no changes"
             )
     return Branch(remote=request.remote, branch=request.branch, commit=commit)
 
@@ -110,31 +112,33 @@ def delete_branch(receipt: Receipt[CreateBranch, Branch]) -> Restoration:
     """
     call, result = receipt.call, receipt.result
     branch, marker = _branch_ref(call), _marker_ref(call)
-    tag = object_name("tag", _marker(call, result.commit), len(result.commit))
-    with git_remote(call.request.remote) as remote:
-        refs = remote.refs(branch, marker)
+    tag = compute_object_id("tag", _build_marker_tag(call, result.commit), len(result.commit))
+    with open_git_remote(call.request.remote) as remote:
+        refs = remote.read_refs(branch, marker)
         if branch not in refs and marker not in refs:
-            return Restoration.nothing(f"{_named(call)} and its marker were already deleted")
+            return Restoration.nothing(f"{_describe_branch(call)} and its marker were already deleted")
         if refs.get(marker) != tag:
             raise Conflict(
-                f"cannot verify that this step created {_named(call)}: its marker {marker} is "
+                f"cannot verify that this step created {_describe_branch(call)}: its marker {marker} is "
                 f"{refs.get(marker, 'missing')}. Nothing was deleted. Delete the branch manually if it is yours"
             )
         if branch not in refs:
-            remote.push(Update(marker, tag, None))
-            return Restoration.nothing(f"{_named(call)} was already deleted; its marker has been removed")
+            remote.push(RefUpdate(marker, tag, None))
+            return Restoration.nothing(
+                f"{_describe_branch(call)} was already deleted; its marker has been removed"
+            )
         if refs[branch] != result.commit:
             raise Conflict(
-                f"{_named(call)} has moved from {result.commit} to {refs[branch]} since this step created it. Nothing "
-                "was deleted. Keep the branch or delete it manually"
+                f"{_describe_branch(call)} has moved from {result.commit} to {refs[branch]} since this step created "
+                "it. Nothing was deleted. Keep the branch or delete it manually"
             )
         # Delete the marker last, so that a server crash cannot leave an unmarked branch.
         try:
-            remote.push(Update(branch, result.commit, None), Update(marker, tag, None))
+            remote.push(RefUpdate(branch, result.commit, None), RefUpdate(marker, tag, None))
         except Refused as error:
             raise Refused(
-                f"{error}. If the branch is protected, delete {_named(call)} and its marker {marker} in the git host's "
-                "web interface"
+                f"{error}. If the branch is protected, delete {_describe_branch(call)} and its marker {marker} in the "
+                "git host's web interface"
             ) from error
     return Restoration.exact()
 
@@ -147,23 +151,23 @@ def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
         GitFailed: The remote could not be read.
     """
     branch, marker = _branch_ref(call), _marker_ref(call)
-    with git_remote(call.request.remote) as remote:
-        refs = remote.refs(branch, marker, f"{marker}^{{}}")
-    result = _made(call, refs)
+    with open_git_remote(call.request.remote) as remote:
+        refs = remote.read_refs(branch, marker, f"{marker}^{{}}")
+    result = _get_branch_from_marker(call, refs)
     if result and branch in refs:
         return Applied(result=result)
     if marker in refs:
         return Unknown(
             why=(
-                f"the marker {marker} records that {_named(call)} was created, but it does not match the remote's "
-                "current refs"
+                f"the marker {marker} records that {_describe_branch(call)} was created, but it does not match the "
+                "remote's current refs"
             )
         )
     if branch in refs and remembered(NoBranch):
         return Unknown(
             why=(
-                f"{_named(call)} appeared during this step without a marker: either another client created it or the "
-                f"marker {marker} was deleted"
+                f"{_describe_branch(call)} appeared during this step without a marker: either another client created "
+                f"it or the marker {marker} was deleted"
             )
         )
     return Absent()
@@ -197,11 +201,11 @@ def _marker_ref(call: Call[CreateBranch]) -> str:
     return f"refs/rescind/{call.key}"
 
 
-def _named(call: Call[CreateBranch]) -> str:
+def _describe_branch(call: Call[CreateBranch]) -> str:
     return f"the branch {call.request.branch!r} of the remote {call.request.remote!r}"
 
 
-def _marker(call: Call[CreateBranch], commit: str) -> bytes:
+def _build_marker_tag(call: Call[CreateBranch], commit: str) -> bytes:
     """Return a tag object naming the call, branch and commit. Its hash is compared, so the text must not change."""
     return (
         f"object {commit}\ntype commit\ntag {call.key}\ntagger Rescind <rescind@localhost> 0 +0000\n\n"
@@ -209,36 +213,39 @@ def _marker(call: Call[CreateBranch], commit: str) -> bytes:
     ).encode()
 
 
-def _made(call: Call[CreateBranch], refs: dict[str, str]) -> Branch | None:
+def _get_branch_from_marker(call: Call[CreateBranch], refs: dict[str, str]) -> Branch | None:
     """Return the branch as this call created it, or None without a valid marker. It may have moved since."""
     marker = _marker_ref(call)
     commit = refs.get(f"{marker}^{{}}")
-    if commit is None or refs[marker] != object_name("tag", _marker(call, commit), len(commit)):
+    if commit is None or refs[marker] != compute_object_id(
+        "tag", _build_marker_tag(call, commit), len(commit)
+    ):
         return None
     return Branch(remote=call.request.remote, branch=call.request.branch, commit=commit)
 
 
-def _refuse_unless_free(call: Call[CreateBranch], refs: dict[str, str]) -> None:
+def _require_refs_absent(call: Call[CreateBranch], refs: dict[str, str]) -> None:
     if _marker_ref(call) in refs:
         raise Unproven(
-            f"the marker {_marker_ref(call)} records that this step created {_named(call)}, but it does not match the "
-            "remote's current refs. This attempt changed nothing. Inspect the remote and delete the marker if it is "
-            "obsolete"
+            f"the marker {_marker_ref(call)} records that this step created {_describe_branch(call)}, but it does not "
+            "match the remote's current refs. This attempt changed nothing. Inspect the remote and delete the marker "
+            "if it is obsolete"
         )
     if _branch_ref(call) in refs:
         raise Refused(
-            f"{_named(call)} already exists. Nothing was changed. Choose another name, or delete that branch first"
+            f"{_describe_branch(call)} already exists. Nothing was changed. Choose another name, or delete that branch "
+            "first"
         )
 
 
-def _sources(from_ref: str) -> list[str]:
+def _list_source_refs(from_ref: str) -> list[str]:
     if from_ref.startswith("refs/"):
         return [from_ref]
     return [f"refs/heads/{from_ref}", f"refs/tags/{from_ref}"]
 
 
-def _source(request: CreateBranch, refs: dict[str, str]) -> str:
-    for ref in _sources(request.from_ref):
+def _resolve_source_ref(request: CreateBranch, refs: dict[str, str]) -> str:
+    for ref in _list_source_refs(request.from_ref):
         if ref in refs:
             return ref
     raise Refused(

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from temporalio import activity
 
-from activities.git._remote import before_pushing, git_remote
+from activities.git._remote import classify_read_errors, open_git_remote
 from activities.git.branch import RefName
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
@@ -37,8 +37,8 @@ def read_branch(call: Call[FindBranch]) -> FoundBranch:
     """
     request = call.request
     ref = f"refs/heads/{request.branch}"
-    with git_remote(request.remote) as remote, before_pushing():
-        refs = remote.refs(ref)
+    with open_git_remote(request.remote) as remote, classify_read_errors():
+        refs = remote.read_refs(ref)
     if ref not in refs:
         raise Refused(
             f"the remote {request.remote!r} has no branch {request.branch!r}. Check the branch name"

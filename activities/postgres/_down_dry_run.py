@@ -6,26 +6,38 @@ from dataclasses import dataclass
 
 from psycopg import errors
 
-from activities.postgres._introspection import changed_here
-from activities.postgres._later_writes import Own, own
-from activities.postgres._schema_snapshot import Change, Thing, changes, differences, things
-from activities.postgres._sequences import Values, hold_sequences, values
-from activities.postgres._sql import within_limits
+from activities.postgres._introspection import read_changed_oids
+from activities.postgres._later_writes import MigrationWrites, count_migration_writes
+from activities.postgres._schema_snapshot import (
+    SchemaChange,
+    SchemaObject,
+    describe_unrestored_objects,
+    diff_schema_objects,
+    read_schema_objects,
+)
+from activities.postgres._sequences import SequenceValues, make_setval_transactional, read_sequence_values
+from activities.postgres._sql import strip_timeout_settings
 from activities.postgres._transaction import Cursor
-from activities.postgres._write_stats import Written, left, lost, uncompared, written
+from activities.postgres._write_stats import (
+    WriteStats,
+    describe_leftovers,
+    describe_lost_data,
+    describe_unverified_writes,
+    read_write_stats,
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
+class DatabaseBaseline:
     """The schema objects, write statistics and sequence values before `up`."""
 
-    things: dict[str, Thing]
-    written: Written
-    sequences: Values
+    objects: dict[str, SchemaObject]
+    write_stats: WriteStats
+    sequences: SequenceValues
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class DryRunResult:
     """The schema changes made by `up`, and descriptions of what `down` did not restore.
 
     Attributes:
@@ -36,35 +48,40 @@ class Found:
         own_writes: Data that `up` added to existing tables.
     """
 
-    changes: dict[str, Change]
+    changes: dict[str, SchemaChange]
     lost: list[str]
     different: list[str]
     uncompared: list[str]
-    own: Own
+    own_writes: MigrationWrites
 
 
-async def run(cursor: Cursor, text: str) -> None:
+async def execute_script(cursor: Cursor, text: str) -> None:
     """Execute an SQL script. It is passed as bytes so that psycopg does not look for placeholders."""
-    await cursor.execute(within_limits(text).encode())
+    await cursor.execute(strip_timeout_settings(text).encode())
 
 
-async def look(cursor: Cursor, up: str, down: str) -> Before:
+async def capture_baseline(cursor: Cursor, up: str, down: str) -> DatabaseBaseline:
     """Capture the state before `up`, and make both scripts' sequence changes transactional."""
-    sequences = await hold_sequences(cursor, f"{up} {down}")
-    return Before(await things(cursor), await written(cursor), sequences)
+    sequences = await make_setval_transactional(cursor, f"{up} {down}")
+    return DatabaseBaseline(await read_schema_objects(cursor), await read_write_stats(cursor), sequences)
 
 
-async def tried(cursor: Cursor, down: str, before: Before) -> Found:
+async def dry_run_down(cursor: Cursor, down: str, before: DatabaseBaseline) -> DryRunResult:
     """Run `down`, compare the result with the baseline and roll back. Raise `psycopg.Error` if `down` fails."""
-    up_changes = changes(before.things, await things(cursor), await changed_here(cursor))
-    after_up = await written(cursor, before.written)
+    up_changes = diff_schema_objects(
+        before.objects, await read_schema_objects(cursor), await read_changed_oids(cursor)
+    )
+    after_up = await read_write_stats(cursor, before.write_stats)
     try:
         async with cursor.connection.transaction(force_rollback=True):
-            await hold_sequences(cursor, down)
-            await run(cursor, down)
-            objects, after_down = await things(cursor), await written(cursor, before.written)
-            net_changes = changes(before.things, objects, after_down.changed)
-            different = differences(
+            await make_setval_transactional(cursor, down)
+            await execute_script(cursor, down)
+            objects, after_down = (
+                await read_schema_objects(cursor),
+                await read_write_stats(cursor, before.write_stats),
+            )
+            net_changes = diff_schema_objects(before.objects, objects, after_down.changed)
+            different = describe_unrestored_objects(
                 {
                     name: entry
                     for name, entry in net_changes.items()
@@ -72,27 +89,27 @@ async def tried(cursor: Cursor, down: str, before: Before) -> Found:
                 },
                 objects,
             )
-            positions = await values(cursor, before.sequences)
+            positions = await read_sequence_values(cursor, before.sequences)
     except (errors.ObjectInUse, errors.UnsafeNewEnumValueUsage):
         # PostgreSQL cannot run this `down` in the same transaction as `up`, so nothing counts as restored.
-        tables = [entry.shown for entry in before.written.tables.values() if entry.has_old_rows]
-        return Found(
+        tables = [entry.display_name for entry in before.write_stats.tables.values() if entry.has_old_rows]
+        return DryRunResult(
             up_changes,
-            lost(before.written, after_up, after_up),
+            describe_lost_data(before.write_stats, after_up, after_up),
             [],
             sorted(tables) or ["`down` was not tested"],
-            Own(),
+            MigrationWrites(),
         )
-    different += left(before.written, after_up, after_down)
+    different += describe_leftovers(before.write_stats, after_up, after_down)
     different += [
         f"the sequence {'.'.join(name)} was reset to {last}"
         for name, (last, is_called) in positions.items()
         if (last, is_called) < before.sequences[name]
     ]
-    return Found(
+    return DryRunResult(
         up_changes,
-        lost(before.written, after_up, after_down),
+        describe_lost_data(before.write_stats, after_up, after_down),
         different,
-        uncompared(before.written, after_up, after_down),
-        await own(cursor, before.written, after_up, after_down),
+        describe_unverified_writes(before.write_stats, after_up, after_down),
+        await count_migration_writes(cursor, before.write_stats, after_up, after_down),
     )

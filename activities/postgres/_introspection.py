@@ -6,9 +6,9 @@ from typing import LiteralString
 
 from pydantic import BaseModel, ConfigDict
 
-from activities.postgres._transaction import Cursor, one
+from activities.postgres._transaction import Cursor, fetch_one
 
-_DEFINITIONS: LiteralString = """
+_TABLE_DEFINITIONS_QUERY: LiteralString = """
 SELECT c.oid::bigint, n.nspname, c.relname, c.relkind IN ('v', 'm'), md5(concat_ws(E'\\n', c.relkind, c.relowner,
   (SELECT string_agg(concat_ws(' ', a.attnum, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
      a.attidentity, a.attgenerated, pg_get_expr(d.adbin, d.adrelid)), E'\\n' ORDER BY a.attnum)
@@ -26,7 +26,7 @@ WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname NOT LIKE 'pg\\_%%'
   AND n.nspname NOT IN ('information_schema', 'rescind_marks') AND (%(oid)s::bigint IS NULL OR c.oid = %(oid)s)
 """
 
-_COLUMN: LiteralString = """
+_COLUMN_DIGEST_QUERY: LiteralString = """
 SELECT a.attnum::int, md5(concat_ws(E'\\n', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
   pg_get_expr(d.adbin, d.adrelid), a.attacl::text, col_description(a.attrelid, a.attnum),
   (SELECT string_agg(concat_ws(':', classid, objid, objsubid), ' ' ORDER BY classid, objid, objsubid)
@@ -37,7 +37,7 @@ WHERE a.attrelid = %s AND a.attname = %s AND NOT a.attisdropped
 
 # DDL, from VALIDATE CONSTRAINT to DROP, is detected by its lock mode ("Explicit Locking" in the manual). Privilege
 # changes take no lock and are detected by xmin.
-_CHANGED: LiteralString = """
+_CHANGED_RELATIONS_QUERY: LiteralString = """
 SELECT relation::bigint FROM pg_locks
 WHERE locktype = 'relation' AND pid = pg_backend_pid() AND granted
   AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -47,10 +47,10 @@ UNION SELECT attrelid::bigint FROM pg_attribute WHERE xmin::text::bigint = txid_
 """
 
 
-_IN_FULL = "full:"  # stored in results, as part of each digest
+_QUALIFIED_DIGEST_PREFIX = "full:"  # stored in results, as part of each digest
 
 
-class Definition(BaseModel):
+class TableDefinition(BaseModel):
     """A table or view: its name, and a hash of its columns, constraints, indexes and triggers."""
 
     model_config = ConfigDict(frozen=True)
@@ -66,7 +66,7 @@ class Definition(BaseModel):
         return f"{self.schema_name}.{self.table}"
 
 
-class Column(BaseModel):
+class ColumnDefinition(BaseModel):
     """A column's attribute number, which is never reused, and a hash of its definition and dependents."""
 
     model_config = ConfigDict(frozen=True)
@@ -76,7 +76,7 @@ class Column(BaseModel):
 
 
 @asynccontextmanager
-async def named_in_full(cursor: Cursor, like: str = _IN_FULL) -> AsyncGenerator[str]:
+async def use_qualified_names(cursor: Cursor, like: str = _QUALIFIED_DIGEST_PREFIX) -> AsyncGenerator[str]:
     """Make PostgreSQL print schema-qualified names within the block, regardless of `search_path`.
 
     Args:
@@ -86,38 +86,40 @@ async def named_in_full(cursor: Cursor, like: str = _IN_FULL) -> AsyncGenerator[
     Yields:
         The prefix for digests computed within the block.
     """
-    if not like.startswith(_IN_FULL):
+    if not like.startswith(_QUALIFIED_DIGEST_PREFIX):
         yield ""
         return
-    path = (await one(cursor, "SELECT current_setting('search_path')"))[0]
+    path = (await fetch_one(cursor, "SELECT current_setting('search_path')"))[0]
     await cursor.execute("SELECT set_config('search_path', 'pg_catalog', true)")
-    yield _IN_FULL
+    yield _QUALIFIED_DIGEST_PREFIX
     await cursor.execute("SELECT set_config('search_path', %s, true)", (path,))
 
 
-async def definitions(cursor: Cursor, oid: int | None = None, like: str = _IN_FULL) -> dict[int, Definition]:
+async def read_table_definitions(
+    cursor: Cursor, oid: int | None = None, like: str = _QUALIFIED_DIGEST_PREFIX
+) -> dict[int, TableDefinition]:
     """Return all tables and views by OID, or only `oid`. Digests use the same format as the digest `like`."""
-    async with named_in_full(cursor, like) as prefix:
-        await cursor.execute(_DEFINITIONS, {"oid": oid})
+    async with use_qualified_names(cursor, like) as prefix:
+        await cursor.execute(_TABLE_DEFINITIONS_QUERY, {"oid": oid})
         return {
-            oid: Definition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
+            oid: TableDefinition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
             for oid, schema, table, is_view, digest in await cursor.fetchall()
         }
 
 
-async def changed_here(cursor: Cursor) -> set[int]:
+async def read_changed_oids(cursor: Cursor) -> set[int]:
     """Return the OIDs that this transaction may have created or altered. Others cannot alter them until it ends."""
-    await cursor.execute(_CHANGED)
+    await cursor.execute(_CHANGED_RELATIONS_QUERY)
     return {oid for (oid,) in await cursor.fetchall()}
 
 
-async def table_oid(cursor: Cursor, schema: str, name: str) -> int | None:
+async def find_table_oid(cursor: Cursor, schema: str, name: str) -> int | None:
     """Return the OID of the ordinary or partitioned table with exactly this name, or None."""
-    relation = await kind_and_oid(cursor, schema, name)
+    relation = await find_relation(cursor, schema, name)
     return relation[1] if relation and relation[0] in ("r", "p") else None
 
 
-async def kind_and_oid(cursor: Cursor, schema: str, name: str) -> tuple[str, int] | None:
+async def find_relation(cursor: Cursor, schema: str, name: str) -> tuple[str, int] | None:
     """Return the `relkind` and OID of the relation with this name, or None."""
     await cursor.execute(
         "SELECT c.relkind::text, c.oid::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -128,15 +130,17 @@ async def kind_and_oid(cursor: Cursor, schema: str, name: str) -> tuple[str, int
     return None if row is None else (row[0], row[1])
 
 
-async def column(cursor: Cursor, oid: int, name: str, like: str = _IN_FULL) -> Column | None:
+async def read_column_definition(
+    cursor: Cursor, oid: int, name: str, like: str = _QUALIFIED_DIGEST_PREFIX
+) -> ColumnDefinition | None:
     """Return the column's definition, or None. Its digest uses the same format as the digest `like`."""
-    async with named_in_full(cursor, like) as prefix:
-        await cursor.execute(_COLUMN, (oid, name))
+    async with use_qualified_names(cursor, like) as prefix:
+        await cursor.execute(_COLUMN_DIGEST_QUERY, (oid, name))
         row = await cursor.fetchone()
-    return None if row is None else Column(number=row[0], digest=prefix + row[1])
+    return None if row is None else ColumnDefinition(number=row[0], digest=prefix + row[1])
 
 
-async def default_of(cursor: Cursor, oid: int, number: int) -> str:
+async def read_column_default(cursor: Cursor, oid: int, number: int) -> str:
     """Return the column's default expression, or "NULL" if it has none."""
     query = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = %s AND adnum = %s"
     await cursor.execute(query, (oid, number))
@@ -144,12 +148,12 @@ async def default_of(cursor: Cursor, oid: int, number: int) -> str:
     return "NULL" if row is None else str(row[0])
 
 
-async def is_type(cursor: Cursor, name: str) -> bool:
+async def is_known_type(cursor: Cursor, name: str) -> bool:
     """Return True if the server has this type. A malformed name raises the server's syntax error."""
-    return (await one(cursor, "SELECT to_regtype(%s) IS NOT NULL", (name,)))[0] is True
+    return (await fetch_one(cursor, "SELECT to_regtype(%s) IS NOT NULL", (name,)))[0] is True
 
 
-async def is_moment(cursor: Cursor, name: str) -> bool:
+async def is_datetime_type(cursor: Cursor, name: str) -> bool:
     """Return True if the type is in the date/time category."""
     query = "SELECT typcategory = 'D' FROM pg_type WHERE oid = to_regtype(%s)"
-    return (await one(cursor, query, (name,)))[0] is True
+    return (await fetch_one(cursor, query, (name,)))[0] is True

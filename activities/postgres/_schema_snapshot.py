@@ -10,10 +10,10 @@ from typing import LiteralString
 
 from pydantic import BaseModel, ConfigDict
 
-from activities.postgres._introspection import named_in_full
+from activities.postgres._introspection import use_qualified_names
 from activities.postgres._transaction import Cursor
 
-_THINGS: LiteralString = """
+_SCHEMA_OBJECTS_QUERY: LiteralString = """
 WITH ours AS (
   SELECT oid, nspname, nspowner, coalesce(nspacl, acldefault('n', nspowner)) AS acl FROM pg_namespace
   WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'rescind_marks')
@@ -73,14 +73,14 @@ SELECT name, oid, md5(definition) FROM (
 
 
 @dataclass(frozen=True, slots=True)
-class Thing:
+class SchemaObject:
     """The hash of an object's definition, and its OID if it is a table or view."""
 
     digest: str
     oid: int | None
 
 
-class Change(BaseModel):
+class SchemaChange(BaseModel):
     """Hashes of an object's definition before and after a migration. None means that it did not exist."""
 
     model_config = ConfigDict(frozen=True)
@@ -89,25 +89,29 @@ class Change(BaseModel):
     after: str | None
 
 
-async def things(cursor: Cursor) -> dict[str, Thing]:
+async def read_schema_objects(cursor: Cursor) -> dict[str, SchemaObject]:
     """Return all schema objects in the database, by display name."""
-    async with named_in_full(cursor):
-        await cursor.execute(_THINGS)
-        return {name: Thing(digest, oid) for name, oid, digest in await cursor.fetchall()}
+    async with use_qualified_names(cursor):
+        await cursor.execute(_SCHEMA_OBJECTS_QUERY)
+        return {name: SchemaObject(digest, oid) for name, oid, digest in await cursor.fetchall()}
 
 
-def changes(before: dict[str, Thing], after: dict[str, Thing], changed_oids: set[int]) -> dict[str, Change]:
+def diff_schema_objects(
+    before: dict[str, SchemaObject], after: dict[str, SchemaObject], changed_oids: set[int]
+) -> dict[str, SchemaChange]:
     """Return the changed objects. Tables and views outside `changed_oids` are ignored as concurrent changes."""
-    diff: dict[str, Change] = {}
+    diff: dict[str, SchemaChange] = {}
     for name in before.keys() | after.keys():
         old, current = before.get(name), after.get(name)
         oids = {version.oid for version in (old, current) if version}
         if old != current and (oids == {None} or oids & changed_oids):
-            diff[name] = Change(before=old and old.digest, after=current and current.digest)
+            diff[name] = SchemaChange(before=old and old.digest, after=current and current.digest)
     return diff
 
 
-def differences(schema_changes: dict[str, Change], current: dict[str, Thing]) -> list[str]:
+def describe_unrestored_objects(
+    schema_changes: dict[str, SchemaChange], current: dict[str, SchemaObject]
+) -> list[str]:
     """Describe the objects that differ from their state before the migration."""
     findings: list[str] = []
     for name, change in sorted(schema_changes.items()):

@@ -8,15 +8,15 @@ from typing import LiteralString, TypeAlias
 
 from psycopg import sql
 
-from activities.postgres._introspection import kind_and_oid
-from activities.postgres._transaction import Cursor, one
+from activities.postgres._introspection import find_relation
+from activities.postgres._transaction import Cursor, fetch_one
 
-Values: TypeAlias = dict[tuple[str, str], tuple[int, bool]]
+SequenceValues: TypeAlias = dict[tuple[str, str], tuple[int, bool]]
 """Maps (schema, name) to (last_value, is_called)."""
 
-_SETS = re.compile(r"\bsetval\b", re.IGNORECASE)
+_SETVAL_PATTERN = re.compile(r"\bsetval\b", re.IGNORECASE)
 
-_NAMED: LiteralString = """
+_MENTIONED_SEQUENCES_QUERY: LiteralString = """
 SELECT DISTINCT n.nspname, c.relname, s.seqincrement
 FROM pg_sequence s JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 LEFT JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = ('pg_class'::regclass, c.oid, 'pg_class'::regclass)
@@ -27,28 +27,28 @@ ORDER BY 1, 2
 """Selects the sequences whose name, or whose owning table's name, appears in a script."""
 
 
-async def hold_sequences(cursor: Cursor, text: str) -> Values:
+async def make_setval_transactional(cursor: Cursor, text: str) -> SequenceValues:
     """Make the script's `setval` calls roll back with the current transaction or savepoint.
 
     Until then, `nextval` on these sequences blocks in other sessions.
     """
-    if not _SETS.search(text):
+    if not _SETVAL_PATTERN.search(text):
         return {}
-    await cursor.execute(_NAMED, {"text": text})
+    await cursor.execute(_MENTIONED_SEQUENCES_QUERY, {"text": text})
     sequences = await cursor.fetchall()
     for schema, name, increment in sequences:
         # Even a no-op ALTER moves the sequence to a new file, which a rollback discards.
         change = sql.SQL("ALTER SEQUENCE {} INCREMENT BY {}")
         await cursor.execute(change.format(sql.Identifier(schema, name), sql.Literal(increment)))
-    return await values(cursor, [(schema, name) for schema, name, _ in sequences])
+    return await read_sequence_values(cursor, [(schema, name) for schema, name, _ in sequences])
 
 
-async def values(cursor: Cursor, sequences: Iterable[tuple[str, str]]) -> Values:
+async def read_sequence_values(cursor: Cursor, sequences: Iterable[tuple[str, str]]) -> SequenceValues:
     """Return the current values of the sequences that still exist."""
-    positions: Values = {}
+    positions: SequenceValues = {}
     for schema, name in sequences:
-        if await kind_and_oid(cursor, schema, name):
+        if await find_relation(cursor, schema, name):
             query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(schema, name))
-            last, is_called = await one(cursor, query)
+            last, is_called = await fetch_one(cursor, query)
             positions[schema, name] = last, is_called
     return positions

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-_TOKEN = re.compile(
+_TOKEN_PATTERN = re.compile(
     r"""
     (?P<space>\s+ | --[^\n\r]*)
   | (?P<comment>/\*)
@@ -16,7 +16,7 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
 
-_OUTSIDE = re.compile(
+_NON_TRANSACTIONAL_PATTERN = re.compile(
     r"""
     (BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SAVEPOINT|RELEASE|VACUUM|COPY)\b
   | PREPARE\ TRANSACTION\b | ALTER\ SYSTEM\b | (CREATE|DROP)\ (DATABASE|TABLESPACE|SUBSCRIPTION)\b
@@ -27,30 +27,34 @@ _OUTSIDE = re.compile(
 )
 
 
-_LIMITS = re.compile(
+_SET_TIMEOUT_PATTERN = re.compile(
     r"SET (LOCAL |SESSION )?(STATEMENT|LOCK|TRANSACTION|IDLE_IN_TRANSACTION_SESSION)_TIMEOUT\b"
 )
 
 
-def outside_transactions(text: str) -> list[str]:
+def find_non_transactional_statements(text: str) -> list[str]:
     """Return the first tokens of each statement that cannot run in a transaction or would end it."""
-    return [" ".join(lexemes.split()[:4]) for lexemes, _, _ in _statements(text) if _OUTSIDE.match(lexemes)]
+    return [
+        " ".join(lexemes.split()[:4])
+        for lexemes, _, _ in _split_statements(text)
+        if _NON_TRANSACTIONAL_PATTERN.match(lexemes)
+    ]
 
 
-def within_limits(text: str) -> str:
+def strip_timeout_settings(text: str) -> str:
     """Remove statements that set timeouts, as pg_dump output does, because the attempt sets its own."""
-    for lexemes, start, end in reversed(list(_statements(text))):
-        if _LIMITS.match(lexemes):
+    for lexemes, start, end in reversed(list(_split_statements(text))):
+        if _SET_TIMEOUT_PATTERN.match(lexemes):
             text = text[:start] + text[end:]
     return text
 
 
-def _statements(text: str) -> Iterator[tuple[str, int, int]]:
+def _split_statements(text: str) -> Iterator[tuple[str, int, int]]:
     """Yield each statement as uppercase tokens, without strings or comments, with its start and end offsets."""
     lexemes: list[str] = []
     depth = start = 0
-    for lexeme, offset in _words(text):
-        depth = _depth(depth, lexemes, lexeme)
+    for lexeme, offset in _iter_tokens(text):
+        depth = _update_atomic_depth(depth, lexemes, lexeme)
         if lexeme != ";":
             start = start if lexemes else offset
             lexemes.append(lexeme)
@@ -60,7 +64,7 @@ def _statements(text: str) -> Iterator[tuple[str, int, int]]:
     yield " ".join(lexemes), start, len(text)
 
 
-def _depth(depth: int, before: list[str], lexeme: str) -> int:
+def _update_atomic_depth(depth: int, before: list[str], lexeme: str) -> int:
     """Return the BEGIN ATOMIC ... END nesting depth after a token. Semicolons inside do not end the statement."""
     if lexeme == "ATOMIC" and before[:1] == ["CREATE"] and before[-1] == "BEGIN":
         return depth + 1
@@ -69,12 +73,12 @@ def _depth(depth: int, before: list[str], lexeme: str) -> int:
     return depth - 1 if depth and lexeme == "END" else depth
 
 
-def _words(text: str) -> Iterator[tuple[str, int]]:
+def _iter_tokens(text: str) -> Iterator[tuple[str, int]]:
     offset = 0
-    while match := _TOKEN.match(text, offset):
+    while match := _TOKEN_PATTERN.match(text, offset):
         offset = match.end()
         if match["comment"]:
-            offset = _comment_end(text, offset)
+            offset = _find_comment_end(text, offset)
         elif match["word"]:
             yield match["word"].upper(), match.start()
         elif match["end"]:
@@ -83,7 +87,7 @@ def _words(text: str) -> Iterator[tuple[str, int]]:
             yield "?", match.start()
 
 
-def _comment_end(text: str, offset: int) -> int:
+def _find_comment_end(text: str, offset: int) -> int:
     """Return the end of the block comment that opened just before `offset`. PostgreSQL comments nest."""
     depth = 1
     for match in re.finditer(r"/\*|\*/", text[offset:]):

@@ -7,11 +7,11 @@ from typing import LiteralString
 
 from psycopg import sql
 
-from activities.postgres._introspection import changed_here, named_in_full
-from activities.postgres._transaction import Cursor, one
+from activities.postgres._introspection import read_changed_oids, use_qualified_names
+from activities.postgres._transaction import Cursor, fetch_one
 
 # pg_relation_size blocks on a table that another session has locked, so such a table is assumed to have rows.
-_TABLES: LiteralString = """
+_TABLE_STATS_QUERY: LiteralString = """
 WITH busy AS (
   SELECT relation FROM pg_locks
   WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock' AND pid <> pg_backend_pid()
@@ -27,12 +27,12 @@ LEFT JOIN pg_stat_xact_user_tables s ON s.relid = c.oid
 WHERE c.relkind = 'r' AND n.nspname !~ '^pg_' AND n.nspname NOT IN ('information_schema', 'rescind_marks')
 """
 
-_CATALOGUES: LiteralString = """
+_CATALOG_STATS_QUERY: LiteralString = """
 SELECT relname, n_tup_ins, n_tup_upd, n_tup_del FROM pg_stat_xact_sys_tables
 WHERE schemaname = 'pg_catalog' AND relname <> ALL (%s)
 """
 
-_ELSEWHERE = [
+_EXCLUDED_CATALOGS = [
     *(
         "pg_class",
         "pg_attribute",
@@ -49,11 +49,11 @@ _ELSEWHERE = [
 """Catalogs that the schema snapshot covers, and catalogs that PostgreSQL derives from the others."""
 
 
-_NOTHING = (0, 0, 0)
+_NO_WRITES = (0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class TableStats:
     """A table and the number of its rows that the transaction inserted, updated and deleted.
 
     Attributes:
@@ -65,9 +65,9 @@ class Table:
 
     schema: str
     name: str
-    shown: str
+    display_name: str
     has_old_rows: bool
-    file: int | None
+    filenode: int | None
     columns: dict[str, str]
     inserted: int
     updated: int
@@ -75,7 +75,7 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WriteStats:
     """A transaction's write counts for tables, by OID, and for catalogs that the schema snapshot does not cover.
 
     Attributes:
@@ -84,16 +84,16 @@ class Written:
     """
 
     changed: set[int]
-    tables: dict[int, Table]
+    tables: dict[int, TableStats]
     catalogues: dict[str, tuple[int, int, int]]
 
 
-async def written(cursor: Cursor, since: Written | None = None) -> Written:
+async def read_write_stats(cursor: Cursor, since: WriteStats | None = None) -> WriteStats:
     """Return the transaction's writes so far. `since` is an earlier reading from the same transaction."""
-    async with named_in_full(cursor):
-        await cursor.execute(_TABLES)
-        tables = {row[0]: Table(*row[1:]) for row in await cursor.fetchall()}
-        await cursor.execute(_CATALOGUES, (_ELSEWHERE,))
+    async with use_qualified_names(cursor):
+        await cursor.execute(_TABLE_STATS_QUERY)
+        tables = {row[0]: TableStats(*row[1:]) for row in await cursor.fetchall()}
+        await cursor.execute(_CATALOG_STATS_QUERY, (_EXCLUDED_CATALOGS,))
         catalogues = {
             name: (inserted, updated, deleted) for name, inserted, updated, deleted in await cursor.fetchall()
         }
@@ -101,38 +101,38 @@ async def written(cursor: Cursor, since: Written | None = None) -> Written:
         current = tables.get(oid)
         if (
             current
-            and current.file != earlier.file
+            and current.filenode != earlier.filenode
             and current.has_old_rows
             and await _has_only_new_rows(cursor, current)
         ):
             tables[oid] = replace(current, has_old_rows=False)
-    return Written(await changed_here(cursor), tables, catalogues)
+    return WriteStats(await read_changed_oids(cursor), tables, catalogues)
 
 
-async def _has_only_new_rows(cursor: Cursor, table: Table) -> bool:
+async def _has_only_new_rows(cursor: Cursor, table: TableStats) -> bool:
     """Return True if the table has no more rows than were inserted, meaning it was emptied and refilled."""
     count = sql.SQL("SELECT count(*) FROM (SELECT FROM {} LIMIT {}) AS first").format(
         sql.Identifier(table.schema, table.name), sql.Literal(table.inserted + 1)
     )
-    return bool((await one(cursor, count))[0] <= table.inserted)
+    return bool((await fetch_one(cursor, count))[0] <= table.inserted)
 
 
-def lost(before: Written, up: Written, down: Written) -> list[str]:
+def describe_lost_data(before: WriteStats, up: WriteStats, down: WriteStats) -> list[str]:
     """Describe the existing data that was lost, given readings before `up`, after `up` and after `down`."""
     losses = (
-        (original.shown, _lost_of(oid, original, up, down))
+        (original.display_name, _describe_table_loss(oid, original, up, down))
         for oid, original in before.tables.items()
         if original.has_old_rows
     )
     return [f"{loss} of {table}" for table, loss in losses if loss]
 
 
-def _lost_of(oid: int, original: Table, up: Written, down: Written) -> str | None:
+def _describe_table_loss(oid: int, original: TableStats, up: WriteStats, down: WriteStats) -> str | None:
     after_up, after_down = up.tables.get(oid), down.tables.get(oid)
     if after_up is None or after_down is None or not (after_up.has_old_rows and after_down.has_old_rows):
         # Otherwise another transaction dropped or emptied the table.
         is_own = oid in up.changed | down.changed
-        return "the rows" if is_own and not _came_back(original, after_up, after_down, down) else None
+        return "the rows" if is_own and not _was_refilled(original, after_up, after_down, down) else None
     reinserted = after_down.inserted - after_up.inserted
     rows = max(0, after_up.deleted - reinserted) + max(
         0, after_down.deleted - after_up.deleted - after_up.inserted
@@ -146,7 +146,9 @@ def _lost_of(oid: int, original: Table, up: Written, down: Written) -> str | Non
     return "values" if after_up.updated and not after_up.columns.keys() - original.columns.keys() else None
 
 
-def _came_back(original: Table, after_up: Table | None, after_down: Table | None, down: Written) -> bool:
+def _was_refilled(
+    original: TableStats, after_up: TableStats | None, after_down: TableStats | None, down: WriteStats
+) -> bool:
     """Return True if a table that `up` dropped or emptied has rows again."""
     if after_up is None or after_down is None:
         same_name = (
@@ -158,7 +160,7 @@ def _came_back(original: Table, after_up: Table | None, after_down: Table | None
     return after_down.inserted > after_up.inserted and not after_up.has_old_rows
 
 
-def left(before: Written, up: Written, down: Written) -> list[str]:
+def describe_leftovers(before: WriteStats, up: WriteStats, down: WriteStats) -> list[str]:
     """Describe the added rows and catalog changes that remain after `down`."""
     findings: list[str] = []
     for oid in before.tables.keys() & up.tables.keys() & down.tables.keys():
@@ -168,38 +170,38 @@ def left(before: Written, up: Written, down: Written) -> list[str]:
             rows := max(0, after_up.inserted - removed)
             + max(0, reinserted - after_up.deleted) * after_up.has_old_rows
         ):
-            findings.append(f"{rows} rows remain in {after_down.shown}")
+            findings.append(f"{rows} rows remain in {after_down.display_name}")
     for name, (inserted, updated, deleted) in down.catalogues.items():
         if inserted != deleted or (updated and (inserted, updated, deleted) == up.catalogues.get(name)):
             findings.append(f"the system catalog {name} was not restored")
     return sorted(findings)
 
 
-def uncompared(before: Written, up: Written, down: Written) -> list[str]:
+def describe_unverified_writes(before: WriteStats, up: WriteStats, down: WriteStats) -> list[str]:
     """Return the tables and system catalogs that were overwritten and may or may not have been restored."""
     tables = [
-        original.shown
+        original.display_name
         for oid, original in before.tables.items()
         if original.has_old_rows
-        and (_is_updated(down.tables.get(oid)) or _is_converted(original, up.tables.get(oid)))
+        and (_has_updates(down.tables.get(oid)) or _has_converted_column(original, up.tables.get(oid)))
     ]
     names = [
         f"the system catalog {name}"
         for name, (_, updated, _deleted) in down.catalogues.items()
-        if updated or up.catalogues.get(name, _NOTHING)[2]
+        if updated or up.catalogues.get(name, _NO_WRITES)[2]
     ]
     return sorted(tables) + sorted(names)
 
 
-def _is_updated(table: Table | None) -> bool:
+def _has_updates(table: TableStats | None) -> bool:
     return table is not None and table.updated > 0
 
 
-def _is_converted(original: Table, after_up: Table | None) -> bool:
+def _has_converted_column(original: TableStats, after_up: TableStats | None) -> bool:
     """Return True if the table was rewritten to change a column's type."""
     return (
         after_up is not None
-        and after_up.file != original.file
+        and after_up.filenode != original.filenode
         and any(
             after_up.columns.get(number, type_name) != type_name
             for number, type_name in original.columns.items()

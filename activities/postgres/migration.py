@@ -8,19 +8,41 @@ from psycopg import errors, sql
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities.postgres._down_dry_run import Before, Found, look, run, tried
-from activities.postgres._introspection import Definition, changed_here, definitions
-from activities.postgres._later_writes import Own, deleted, others
-from activities.postgres._schema_snapshot import Change, Thing, differences, things
-from activities.postgres._sequences import hold_sequences
-from activities.postgres._sql import outside_transactions
-from activities.postgres._transaction import PATIENCE, Cursor, found, once, one, undone
-from activities.postgres._write_stats import written
+from activities.postgres._down_dry_run import (
+    DatabaseBaseline,
+    DryRunResult,
+    capture_baseline,
+    dry_run_down,
+    execute_script,
+)
+from activities.postgres._introspection import TableDefinition, read_changed_oids, read_table_definitions
+from activities.postgres._later_writes import (
+    MigrationWrites,
+    find_later_column_values,
+    find_later_rows_deleted,
+)
+from activities.postgres._schema_snapshot import (
+    SchemaChange,
+    SchemaObject,
+    describe_unrestored_objects,
+    read_schema_objects,
+)
+from activities.postgres._sequences import make_setval_transactional
+from activities.postgres._sql import find_non_transactional_statements
+from activities.postgres._transaction import (
+    LOCK_RETRIES,
+    Cursor,
+    apply_once,
+    fetch_one,
+    look_up_marker,
+    undo_once,
+)
+from activities.postgres._write_stats import read_write_stats
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Risk, Tool, Unknown
 from rescind.evidence import Conflict, Refused
 from rescind.evidence.postgres import proves
 
-_UNDO_SECONDS = 60
+_UNDO_TIMEOUT_SECONDS = 60
 """Time limit for `down`. The step's `timeout` applies to `up`."""
 
 
@@ -58,7 +80,7 @@ class Touched(BaseModel):
     model_config = ConfigDict(frozen=True)
 
     made: bool
-    definition: Definition
+    definition: TableDefinition
     rows: str | None = None
 
 
@@ -77,11 +99,11 @@ class Migration(Result):
 
     name: str
     touched: dict[int, Touched]
-    changes: dict[str, Change] | None = None
+    changes: dict[str, SchemaChange] | None = None
     lost: list[str] = Field(default_factory=list)
     different: list[str] = Field(default_factory=list)
     overwritten: list[str] = Field(default_factory=list)
-    own: Own | None = None
+    own: MigrationWrites | None = None
 
 
 @activity.defn
@@ -93,7 +115,7 @@ async def migrate(call: Call[Migrate]) -> Migration:
     """
     request = call.request
     for direction, text in (("up", request.up), ("down", request.down)):
-        if rejected := outside_transactions(text):
+        if rejected := find_non_transactional_statements(text):
             raise Refused(
                 f"`{direction}` of the migration {request.name!r} has statements that cannot run in a transaction or "
                 f"would end it: {'; '.join(rejected)}. Nothing was sent to {request.database!r}. Remove them or run "
@@ -101,21 +123,24 @@ async def migrate(call: Call[Migrate]) -> Migration:
             )
 
     async def change(cursor: Cursor) -> Migration:
-        before, baseline = await definitions(cursor), await look(cursor, request.up, request.down)
-        await run(cursor, request.up)
+        before, baseline = (
+            await read_table_definitions(cursor),
+            await capture_baseline(cursor, request.up, request.down),
+        )
+        await execute_script(cursor, request.up)
         # Pending deferred constraints would block `down`.
         await cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
-        changed_oids = await changed_here(cursor)  # excludes concurrent DDL from other sessions
+        changed_oids = await read_changed_oids(cursor)  # excludes concurrent DDL from other sessions
         touched = {
             oid: Touched(
                 made=oid not in before,
                 definition=current,
-                rows=await _rows(cursor, current, made=oid not in before),
+                rows=await _hash_rows(cursor, current, made=oid not in before),
             )
-            for oid, current in (await definitions(cursor)).items()
+            for oid, current in (await read_table_definitions(cursor)).items()
             if oid in changed_oids and before.get(oid) != current
         }
-        dry_run = await _tried(cursor, request, baseline)
+        dry_run = await _verify_down(cursor, request, baseline)
         return Migration(
             name=request.name,
             touched=touched,
@@ -123,10 +148,10 @@ async def migrate(call: Call[Migrate]) -> Migration:
             lost=dry_run.lost,
             different=[entry for entry in dry_run.different if not entry.startswith(tuple(dry_run.changes))],
             overwritten=dry_run.uncompared,
-            own=dry_run.own,
+            own=dry_run.own_writes,
         )
 
-    return await once(request.database, call.key, "postgres.migrate", Migration, change)
+    return await apply_once(request.database, call.key, "postgres.migrate", Migration, change)
 
 
 @activity.defn
@@ -139,27 +164,29 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
 
     async def undo(cursor: Cursor, migration: Migration) -> Restoration:
         for oid, recorded in migration.touched.items():
-            await _refuse_if_changed(cursor, oid, recorded, request)
-        baseline = await things(cursor)
+            await _require_table_unchanged(cursor, oid, recorded, request)
+        baseline = await read_schema_objects(cursor)
         unchanged = {
             name: entry
             for name, entry in (migration.changes or {}).items()
-            if _is_as_left(name, entry, baseline, request)
+            if _is_object_unchanged(name, entry, baseline, request)
         }
-        await _down(cursor, request, migration)
-        current = await things(cursor)
+        await _run_down(cursor, request, migration)
+        current = await read_schema_objects(cursor)
         different = (
-            differences(unchanged, current) + await _forgotten(cursor, migration) + migration.different
+            describe_unrestored_objects(unchanged, current)
+            + await _describe_leftover_tables(cursor, migration)
+            + migration.different
         )
-        return _compared(request, migration, different)
+        return _grade_restoration(request, migration, different)
 
-    return await undone(request.database, receipt.call.key, Migration, undo)
+    return await undo_once(request.database, receipt.call.key, Migration, undo)
 
 
 @activity.defn
 async def find_migration(call: Call[Migrate]) -> Applied[Migration] | Absent | Unknown:
     """Look up the marker that was committed with the migration."""
-    return await found(call.request.database, call.key, Migration)
+    return await look_up_marker(call.request.database, call.key, Migration)
 
 
 MIGRATE = Tool(
@@ -175,21 +202,24 @@ MIGRATE = Tool(
     acts_on=("postgres/{database}",),
     loses_if=("restores", "residue"),
     risk=Risk.MEDIUM,
-    retries=PATIENCE,
+    retries=LOCK_RETRIES,
     timeout=timedelta(seconds=10),
-    undo_timeout=timedelta(seconds=_UNDO_SECONDS),
+    undo_timeout=timedelta(seconds=_UNDO_TIMEOUT_SECONDS),
     proves=proves,
 )
 
 
-async def _down(cursor: Cursor, request: Migrate, migration: Migration) -> None:
+async def _run_down(cursor: Cursor, request: Migrate, migration: Migration) -> None:
     """Run `down`. Raise `Conflict`, which rolls it back, if it deletes data written after the migration."""
-    baseline, own_writes = await written(cursor), migration.own if request.restores != "residue" else None
-    conflicts = await others(cursor, own_writes, baseline) if own_writes else []
-    await hold_sequences(cursor, request.down)
-    await run(cursor, request.down)
+    baseline, own_writes = (
+        await read_write_stats(cursor),
+        migration.own if request.restores != "residue" else None,
+    )
+    conflicts = await find_later_column_values(cursor, own_writes, baseline) if own_writes else []
+    await make_setval_transactional(cursor, request.down)
+    await execute_script(cursor, request.down)
     if own_writes:
-        conflicts += await deleted(
+        conflicts += await find_later_rows_deleted(
             cursor, own_writes, baseline, {oid for oid, entry in migration.touched.items() if entry.made}
         )
     if conflicts:
@@ -199,49 +229,49 @@ async def _down(cursor: Cursor, request: Migrate, migration: Migration) -> None:
         )
 
 
-async def _refuse_if_changed(cursor: Cursor, oid: int, recorded: Touched, request: Migrate) -> None:
+async def _require_table_unchanged(cursor: Cursor, oid: int, recorded: Touched, request: Migrate) -> None:
     digest = recorded.definition.digest
-    current = (await definitions(cursor, oid, digest)).get(oid)
+    current = (await read_table_definitions(cursor, oid, digest)).get(oid)
     subject = f"{recorded.definition.name} in {request.database!r}, which the migration {request.name!r} "
     subject += "created" if recorded.made else "changed"
     if current is not None and recorded.rows is not None:
-        await cursor.execute(_named("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE", current))
-        current = (await definitions(cursor, oid, digest)).get(oid)
+        await cursor.execute(_format_table_query("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE", current))
+        current = (await read_table_definitions(cursor, oid, digest)).get(oid)
     if current is None:
         raise Conflict(f"{subject}, no longer exists; `down` was not run")
     if current != recorded.definition:
         raise Conflict(f"{subject}, has been altered; `down` was not run")
-    if await _rows(cursor, current, made=recorded.rows is not None) != recorded.rows:
+    if await _hash_rows(cursor, current, made=recorded.rows is not None) != recorded.rows:
         raise Conflict(f"{subject}, now has different rows; they were kept and `down` was not run")
 
 
-async def _rows(cursor: Cursor, table: Definition, *, made: bool) -> str | None:
+async def _hash_rows(cursor: Cursor, table: TableDefinition, *, made: bool) -> str | None:
     """Return the row count and an order-independent hash, or None for views and existing tables."""
     if not made or table.is_view:
         return None
     await cursor.execute("SELECT set_config('row_security', 'off', true)")
     query = "SELECT concat_ws(' ', count(*), sum(hashtextextended(t::text, 0))) FROM {} AS t"
-    digest: Any = (await one(cursor, _named(query, table)))[0]
+    digest: Any = (await fetch_one(cursor, _format_table_query(query, table)))[0]
     return str(digest)
 
 
-def _named(template: Any, table: Definition) -> sql.Composed:
+def _format_table_query(template: Any, table: TableDefinition) -> sql.Composed:
     return sql.SQL(template).format(sql.Identifier(table.schema_name, table.table))
 
 
-async def _tried(cursor: Cursor, request: Migrate, before: Before) -> Found:
+async def _verify_down(cursor: Cursor, request: Migrate, before: DatabaseBaseline) -> DryRunResult:
     """Dry-run `down`. Raise `Refused` if it fails, is too slow for an undo, or restores less than declared."""
     started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
     try:
-        dry_run = await tried(cursor, request.down, before)
+        dry_run = await dry_run_down(cursor, request.down, before)
     except (errors.ProgrammingError, errors.DataError, errors.IntegrityError) as error:
         raise Refused(
             f"{subject} fails: {error.diag.message_primary}. Nothing was changed. Fix the SQL"
         ) from error
-    if (seconds := time.monotonic() - started_at) > _UNDO_SECONDS / 2:
+    if (seconds := time.monotonic() - started_at) > _UNDO_TIMEOUT_SECONDS / 2:
         raise Refused(
-            f"{subject} took {seconds:.0f} s, more than half of the {_UNDO_SECONDS} s undo timeout. Nothing was "
-            "changed. Run the migration manually"
+            f"{subject} took {seconds:.0f} s, more than half of the {_UNDO_TIMEOUT_SECONDS} s undo timeout. Nothing "
+            "was changed. Run the migration manually"
         )
     if dry_run.lost and request.restores != "residue":
         raise Refused(
@@ -257,7 +287,9 @@ async def _tried(cursor: Cursor, request: Migrate, before: Before) -> Found:
     return dry_run
 
 
-def _is_as_left(name: str, change: Change, current: dict[str, Thing], request: Migrate) -> bool:
+def _is_object_unchanged(
+    name: str, change: SchemaChange, current: dict[str, SchemaObject], request: Migrate
+) -> bool:
     """Return True if the object is as `up` left it. Tables can differ here only in privileges and comments.
 
     Raises:
@@ -271,11 +303,11 @@ def _is_as_left(name: str, change: Change, current: dict[str, Thing], request: M
     return digest == change.after
 
 
-async def _forgotten(cursor: Cursor, migration: Migration) -> list[str]:
+async def _describe_leftover_tables(cursor: Cursor, migration: Migration) -> list[str]:
     """Describe the created tables that `down` did not drop. Used for older results that lack `changes`."""
     if migration.changes is not None:
         return []
-    current = await definitions(cursor)
+    current = await read_table_definitions(cursor)
     return [
         f"the table {current[oid].name} still exists"
         for oid, entry in migration.touched.items()
@@ -283,7 +315,7 @@ async def _forgotten(cursor: Cursor, migration: Migration) -> list[str]:
     ]
 
 
-def _compared(request: Migrate, migration: Migration, different: list[str]) -> Restoration:
+def _grade_restoration(request: Migrate, migration: Migration, different: list[str]) -> Restoration:
     """Grade the undo from the comparison, but never better than the request declared."""
     lost = [f"{entry} are permanently lost" for entry in migration.lost]
     if different or lost:

@@ -8,34 +8,43 @@ from pydantic import AfterValidator, Field
 from temporalio import activity
 
 from activities.postgres._introspection import (
-    column,
-    default_of,
-    definitions,
-    is_moment,
-    is_type,
-    kind_and_oid,
-    table_oid,
+    find_relation,
+    find_table_oid,
+    is_datetime_type,
+    is_known_type,
+    read_column_default,
+    read_column_definition,
+    read_table_definitions,
 )
-from activities.postgres._transaction import PATIENCE, Cursor, found, once, one, undone
+from activities.postgres._transaction import (
+    LOCK_RETRIES,
+    Cursor,
+    apply_once,
+    fetch_one,
+    look_up_marker,
+    undo_once,
+)
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Risk, Tool, Unknown
 from rescind.evidence import Conflict, Refused
 from rescind.evidence.postgres import proves
 
 
-def _fits(name: str) -> str:
+def _validate_identifier(name: str) -> str:
     if "\0" in name or not 0 < len(name.encode()) <= 63:
         raise ValueError("a PostgreSQL identifier must be 1 to 63 bytes long and must not contain NUL")
     return name
 
 
-Name = Annotated[str, AfterValidator(_fits)]
+Name = Annotated[str, AfterValidator(_validate_identifier)]
 """A case-sensitive identifier, used verbatim."""
 
 TYPE = r"^[A-Za-z_][A-Za-z0-9_ .]*(\( ?[0-9]+( ?, ?[0-9]+)? ?\)[a-z ]*)?(\[\])*$"
 """Pattern for a type name. The server checks that the type exists."""
 
 
-_MOMENTS = frozenset({"now", "now()", "today", "tomorrow", "yesterday", "current_timestamp", "current_date"})
+_RELATIVE_TIME_LITERALS = frozenset(
+    {"now", "now()", "today", "tomorrow", "yesterday", "current_timestamp", "current_date"}
+)
 """Literals that PostgreSQL evaluates once, at parse time."""
 
 
@@ -61,15 +70,15 @@ async def rename_table(call: Call[RenameTable]) -> RenamedTable:
     request = call.request
 
     async def change(cursor: Cursor) -> RenamedTable:
-        oid = await _locked_table(cursor, request.schema_name, request.table)
+        oid = await _lock_table(cursor, request.schema_name, request.table)
         if oid is None:
             raise Refused(f"there is no table {request.schema_name}.{request.table} in {request.database!r}")
         if request.table != request.to:
-            await _rename(cursor, request.schema_name, request.table, request.to)
-        current = (await definitions(cursor, oid))[oid]
+            await _execute_rename(cursor, request.schema_name, request.table, request.to)
+        current = (await read_table_definitions(cursor, oid))[oid]
         return RenamedTable(oid=oid, definition=current.digest, changed=request.table != request.to)
 
-    return await once(request.database, call.key, "postgres.rename_table", RenamedTable, change)
+    return await apply_once(request.database, call.key, "postgres.rename_table", RenamedTable, change)
 
 
 @activity.defn
@@ -79,11 +88,14 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
     subject = f"the table {request.schema_name}.{request.to} in {request.database!r}"
 
     async def undo(cursor: Cursor, result: RenamedTable) -> Restoration:
-        oid = await _locked_table(cursor, request.schema_name, request.to)
-        current = (await definitions(cursor, result.oid, like=result.definition)).get(result.oid)
+        oid = await _lock_table(cursor, request.schema_name, request.to)
+        current = (await read_table_definitions(cursor, result.oid, like=result.definition)).get(result.oid)
         if current is None and oid is None:
             return Restoration.nothing(f"{subject} no longer exists")
-        if oid != result.oid and await table_oid(cursor, request.schema_name, request.table) == result.oid:
+        if (
+            oid != result.oid
+            and await find_table_oid(cursor, request.schema_name, request.table) == result.oid
+        ):
             return Restoration.nothing(f"{subject} has already been renamed back")
         if current is None or oid != result.oid:
             raise Conflict(
@@ -92,18 +104,18 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
             )
         if current.digest != result.definition:
             raise Conflict(f"{subject} was altered after this step; it keeps its new name")
-        if await kind_and_oid(cursor, request.schema_name, request.table):
+        if await find_relation(cursor, request.schema_name, request.table):
             raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
-        await _rename(cursor, request.schema_name, request.to, request.table)
+        await _execute_rename(cursor, request.schema_name, request.to, request.table)
         return Restoration.exact()
 
-    return await undone(request.database, receipt.call.key, RenamedTable, undo)
+    return await undo_once(request.database, receipt.call.key, RenamedTable, undo)
 
 
 @activity.defn
 async def find_renamed_table(call: Call[RenameTable]) -> Applied[RenamedTable] | Absent | Unknown:
     """Look up the marker that was committed with the rename."""
-    return await found(call.request.database, call.key, RenamedTable)
+    return await look_up_marker(call.request.database, call.key, RenamedTable)
 
 
 RENAME_TABLE = Tool(
@@ -116,7 +128,7 @@ RENAME_TABLE = Tool(
     quick=True,
     acts_on=("postgres/{database}/{schema_name}/{table}", "postgres/{database}/{schema_name}/{to}"),
     risk=Risk.MEDIUM,
-    retries=PATIENCE,
+    retries=LOCK_RETRIES,
     timeout=timedelta(seconds=8),
     undo_timeout=timedelta(seconds=8),
     proves=proves,
@@ -150,25 +162,27 @@ async def add_column(call: Call[AddColumn]) -> AddedColumn:
     subject = f"{request.schema_name}.{request.table} in {request.database!r}"
 
     async def change(cursor: Cursor) -> AddedColumn:
-        oid = await _locked_table(cursor, request.schema_name, request.table)
+        oid = await _lock_table(cursor, request.schema_name, request.table)
         if oid is None:
             raise Refused(f"there is no table {subject}")
-        if await column(cursor, oid, request.column):
+        if await read_column_definition(cursor, oid, request.column):
             raise Refused(f"the column {request.column!r} already exists in {subject}. Nothing was changed")
-        if not await is_type(cursor, request.type):
+        if not await is_known_type(cursor, request.type):
             raise Refused(f"the database {request.database!r} has no type {request.type!r}")
-        if str(request.default).strip().lower() in _MOMENTS and await is_moment(cursor, request.type):
+        if str(request.default).strip().lower() in _RELATIVE_TIME_LITERALS and await is_datetime_type(
+            cursor, request.type
+        ):
             raise Refused(
                 f"the default {request.default!r} would be evaluated once, giving every future row the same time. "
                 "Nothing was changed. For a per-row time, use postgres.migrate with ALTER TABLE ... ADD COLUMN ... "
                 "DEFAULT now()"
             )
-        await cursor.execute(_add(request))
-        if (added := await column(cursor, oid, request.column)) is None:
+        await cursor.execute(_build_add_column_sql(request))
+        if (added := await read_column_definition(cursor, oid, request.column)) is None:
             raise Refused(f"{subject} has no column {request.column!r} although it was added; rolled back")
         return AddedColumn(table=oid, number=added.number, definition=added.digest)
 
-    return await once(request.database, call.key, "postgres.add_column", AddedColumn, change)
+    return await apply_once(request.database, call.key, "postgres.add_column", AddedColumn, change)
 
 
 @activity.defn
@@ -180,14 +194,14 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
     )
 
     async def undo(cursor: Cursor, result: AddedColumn) -> Restoration:
-        oid = await _locked_table(cursor, request.schema_name, request.table)
+        oid = await _lock_table(cursor, request.schema_name, request.table)
         if oid != result.table:
-            if renamed := (await definitions(cursor, result.table)).get(result.table):
+            if renamed := (await read_table_definitions(cursor, result.table)).get(result.table):
                 raise Conflict(
                     f"{subject} was not dropped, because its table has been renamed to {renamed.name}"
                 )
             return Restoration.nothing(f"{subject} was already dropped with its table")
-        current = await column(cursor, result.table, request.column, like=result.definition)
+        current = await read_column_definition(cursor, result.table, request.column, like=result.definition)
         if current is None and not await _has_column(cursor, result):
             return Restoration.nothing(f"{subject} no longer exists")
         if current is None or (current.number, current.digest) != (result.number, result.definition):
@@ -195,24 +209,29 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
                 f"{subject} was altered or gained dependent objects after this step; it was not dropped"
             )
         await cursor.execute("SELECT set_config('row_security', 'off', true)")
-        if (await one(cursor, _holds_data(request, await default_of(cursor, result.table, result.number))))[
-            0
-        ]:
+        if (
+            await fetch_one(
+                cursor,
+                _build_has_data_query(
+                    request, await read_column_default(cursor, result.table, result.number)
+                ),
+            )
+        )[0]:
             raise Conflict(f"{subject} now contains data; it was not dropped")
         await cursor.execute(
             sql.SQL("ALTER TABLE {} DROP COLUMN {} RESTRICT").format(
-                _table(request), sql.Identifier(request.column)
+                _table_identifier(request), sql.Identifier(request.column)
             )
         )
         return Restoration.exact()
 
-    return await undone(request.database, receipt.call.key, AddedColumn, undo)
+    return await undo_once(request.database, receipt.call.key, AddedColumn, undo)
 
 
 @activity.defn
 async def find_added_column(call: Call[AddColumn]) -> Applied[AddedColumn] | Absent | Unknown:
     """Look up the marker that was committed with the column."""
-    return await found(call.request.database, call.key, AddedColumn)
+    return await look_up_marker(call.request.database, call.key, AddedColumn)
 
 
 ADD_COLUMN = Tool(
@@ -225,25 +244,25 @@ ADD_COLUMN = Tool(
     quick=True,
     acts_on=("postgres/{database}/{schema_name}/{table}",),
     risk=Risk.MEDIUM,
-    retries=PATIENCE,
+    retries=LOCK_RETRIES,
     timeout=timedelta(seconds=8),
     undo_timeout=timedelta(seconds=8),
     proves=proves,
 )
 
 
-async def _locked_table(cursor: Cursor, schema: str, name: str) -> int | None:
+async def _lock_table(cursor: Cursor, schema: str, name: str) -> int | None:
     """Lock the table exclusively and return its OID, or None if it does not exist."""
-    relation = await kind_and_oid(cursor, schema, name)
+    relation = await find_relation(cursor, schema, name)
     if relation is None or relation[0] not in ("r", "p"):
         return None
     await cursor.execute(
         sql.SQL("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE").format(sql.Identifier(schema, name))
     )
-    return await table_oid(cursor, schema, name)
+    return await find_table_oid(cursor, schema, name)
 
 
-async def _rename(cursor: Cursor, schema: str, table: str, to: str) -> None:
+async def _execute_rename(cursor: Cursor, schema: str, table: str, to: str) -> None:
     statement = sql.SQL("ALTER TABLE {} RENAME TO {}")
     await cursor.execute(statement.format(sql.Identifier(schema, table), sql.Identifier(to)))
 
@@ -253,17 +272,17 @@ async def _has_column(cursor: Cursor, result: AddedColumn) -> bool:
     query = (
         "SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = %s AND attnum = %s AND NOT attisdropped)"
     )
-    return (await one(cursor, query, (result.table, result.number)))[0] is True
+    return (await fetch_one(cursor, query, (result.table, result.number)))[0] is True
 
 
-def _table(request: AddColumn) -> sql.Identifier:
+def _table_identifier(request: AddColumn) -> sql.Identifier:
     return sql.Identifier(request.schema_name, request.table)
 
 
-def _add(request: AddColumn) -> sql.Composed:
+def _build_add_column_sql(request: AddColumn) -> sql.Composed:
     # Safe to interpolate: the type matches TYPE, and the server has confirmed that it names a type.
     statement = sql.SQL("ALTER TABLE {} ADD COLUMN {} {}").format(
-        _table(request),
+        _table_identifier(request),
         sql.Identifier(request.column),
         sql.SQL(request.type),  # pyright: ignore[reportArgumentType]
     )
@@ -272,10 +291,10 @@ def _add(request: AddColumn) -> sql.Composed:
     return statement if request.nullable else statement + sql.SQL(" NOT NULL")
 
 
-def _holds_data(request: AddColumn, default: str) -> sql.Composed:
+def _build_has_data_query(request: AddColumn, default: str) -> sql.Composed:
     # Compare as text, because types such as json have no equality. The default expression comes from the server.
     return sql.SQL("SELECT EXISTS (SELECT FROM {} WHERE {}::text IS DISTINCT FROM ({})::text)").format(
-        _table(request),
+        _table_identifier(request),
         sql.Identifier(request.column),
         sql.SQL(default),  # pyright: ignore[reportArgumentType]
     )

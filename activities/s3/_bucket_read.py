@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 from botocore.exceptions import ClientError
 from pydantic import Field
 
-from activities._aws import code_of, is_not_implemented, shown_within
+from activities._aws import get_consistency_delay, get_error_code, is_not_implemented
 from rescind import WhenNew
 from rescind.evidence import NothingHappened, Refused
 
@@ -17,32 +17,34 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-_SOON = 5.0
+_NEGLIGIBLE_DELAY_SECONDS = 5.0
 """A consistency delay this short is assumed to have passed before the next step reads the bucket."""
 
 
-_NAME = re.compile(r"(?!.*\.\.)[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]|arn:\S+")
+_EXISTING_BUCKET_PATTERN = re.compile(r"(?!.*\.\.)[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]|arn:\S+")
 """Also accepts legacy bucket names and access point ARNs."""
 
 
-def _can_be_there(bucket: str) -> None:
-    if not _NAME.fullmatch(bucket):
+def _validate_existing_bucket_name(bucket: str) -> None:
+    if not _EXISTING_BUCKET_PATTERN.fullmatch(bucket):
         raise ValueError(f"{bucket!r} is not a valid bucket name. Use the bare name, such as env-blue")
 
 
-ExistingBucket: TypeAlias = Annotated[str, Field(examples=["env-blue"]), WhenNew(_can_be_there)]
+ExistingBucketName: TypeAlias = Annotated[
+    str, Field(examples=["env-blue"]), WhenNew(_validate_existing_bucket_name)
+]
 
 
 class KeepsNoTags(Refused):
     """The server does not support bucket tags, so a bucket cannot be attributed to a call."""
 
 
-def tags_of(s3: S3Client, name: str) -> dict[str, str]:
+def get_bucket_tags(s3: S3Client, name: str) -> dict[str, str]:
     """Return the bucket's tags. Raise `KeepsNoTags` if the server does not support them."""
     try:
         return {tag["Key"]: tag["Value"] for tag in s3.get_bucket_tagging(Bucket=name)["TagSet"]}
     except ClientError as error:
-        if code_of(error) == "NoSuchTagSet":
+        if get_error_code(error) == "NoSuchTagSet":
             return {}
         if is_not_implemented(error):
             raise KeepsNoTags(
@@ -51,7 +53,7 @@ def tags_of(s3: S3Client, name: str) -> dict[str, str]:
         raise
 
 
-def created_at(s3: S3Client, name: str) -> datetime | None:
+def get_bucket_creation_time(s3: S3Client, name: str) -> datetime | None:
     """Return the bucket's creation time, or None if this account does not own it."""
     pages = s3.get_paginator("list_buckets").paginate(Prefix=name, PaginationConfig={"PageSize": 1000})
     for page in pages:
@@ -61,7 +63,7 @@ def created_at(s3: S3Client, name: str) -> datetime | None:
     return None
 
 
-def first_content_of(s3: S3Client, name: str) -> str | None:
+def describe_first_bucket_entry(s3: S3Client, name: str) -> str | None:
     """Describe the first object, version, delete marker or unfinished upload. Return None if the bucket is empty."""
     versions = s3.list_object_versions(Bucket=name, MaxKeys=1)
     for kind, entries in (
@@ -75,10 +77,10 @@ def first_content_of(s3: S3Client, name: str) -> str | None:
     return None
 
 
-def no_bucket(name: str) -> Refused | NothingHappened:
+def build_missing_bucket_error(name: str) -> Refused | NothingHappened:
     """Return the error for a missing bucket. It is retryable if a new bucket might not be visible yet."""
     message = f"there is no bucket {name!r}"
-    if shown_within("s3") > _SOON:
+    if get_consistency_delay("s3") > _NEGLIGIBLE_DELAY_SECONDS:
         return NothingHappened(
             f"{message}, or it is not visible in S3 yet. Nothing was changed; the next attempt checks again",
             retry_after=5,

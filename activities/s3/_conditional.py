@@ -7,18 +7,22 @@ from typing import TYPE_CHECKING, Any
 
 from botocore.exceptions import ClientError
 
-from activities._aws import code_of, is_not_implemented
+from activities._aws import get_error_code, is_not_implemented
 from rescind.evidence import NothingHappened, Refused
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-_NO_LOCK = ("ObjectLockConfigurationNotFoundError", "AccessDenied", "NoSuchObjectLockConfiguration")
+_NO_OBJECT_LOCK_CODES = (
+    "ObjectLockConfigurationNotFoundError",
+    "AccessDenied",
+    "NoSuchObjectLockConfiguration",
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Versions:
+class ObjectVersions:
     """An object's version IDs and delete marker IDs, each newest first, and the latest ID overall."""
 
     versions: tuple[str, ...]
@@ -26,17 +30,17 @@ class Versions:
     latest: str | None
 
     @property
-    def deleted(self) -> bool:
+    def is_deleted(self) -> bool:
         """Whether the latest version is a delete marker."""
         return self.latest in self.markers
 
 
-def versions_of(s3: S3Client, bucket: str, key: str) -> Versions:
+def list_object_versions(s3: S3Client, bucket: str, key: str) -> ObjectVersions:
     """Return up to 1,000 of the object's newest versions."""
     response = s3.list_object_versions(Bucket=bucket, Prefix=key)
     versions = [entry for entry in response.get("Versions", []) if entry.get("Key") == key]
     deletions = [entry for entry in response.get("DeleteMarkers", []) if entry.get("Key") == key]
-    return Versions(
+    return ObjectVersions(
         versions=tuple(entry.get("VersionId", "") for entry in versions),
         markers=tuple(entry.get("VersionId", "") for entry in deletions),
         latest=next(
@@ -45,7 +49,7 @@ def versions_of(s3: S3Client, bucket: str, key: str) -> Versions:
     )
 
 
-def has_versions(s3: S3Client, bucket: str) -> bool:
+def is_versioning_enabled(s3: S3Client, bucket: str) -> bool:
     """Return True if the bucket has versioning enabled.
 
     Raises:
@@ -64,7 +68,9 @@ def has_versions(s3: S3Client, bucket: str) -> bool:
         )
     if versioning.get("Status") != "Enabled":
         return False
-    lock = "MFA Delete" if versioning.get("MFADelete") == "Enabled" else _retention(s3, bucket)
+    lock = (
+        "MFA Delete" if versioning.get("MFADelete") == "Enabled" else _describe_default_retention(s3, bucket)
+    )
     if lock:
         raise Refused(
             f"the bucket {bucket!r} has {lock}, which prevents deleting a new version, so the write could not be "
@@ -73,28 +79,28 @@ def has_versions(s3: S3Client, bucket: str) -> bool:
     return True
 
 
-def _retention(s3: S3Client, bucket: str) -> str | None:
+def _describe_default_retention(s3: S3Client, bucket: str) -> str | None:
     """Describe the bucket's default retention. Return None if it is unset, unreadable or unsupported."""
     try:
         lock = s3.get_object_lock_configuration(Bucket=bucket).get("ObjectLockConfiguration", {})
     except ClientError as error:
-        if code_of(error) in _NO_LOCK or is_not_implemented(error):
+        if get_error_code(error) in _NO_OBJECT_LOCK_CODES or is_not_implemented(error):
             return None
         raise
     retention = lock.get("Rule", {}).get("DefaultRetention")
     return f"Object Lock with a default retention ({retention.get('Mode')})" if retention else None
 
 
-def put_if(s3: S3Client, bucket: str, key: str, arguments: dict[str, Any]) -> dict[str, Any]:
+def put_conditionally(s3: S3Client, bucket: str, key: str, arguments: dict[str, Any]) -> dict[str, Any]:
     """Write the object. Raise `NothingHappened` if the precondition in `arguments` fails."""
     try:
         return {**s3.put_object(Bucket=bucket, Key=key, **arguments)}
     except ClientError as error:
-        _raise_if_moved(error, bucket, key)
+        _raise_if_precondition_failed(error, bucket, key)
         raise
 
 
-def delete_if(s3: S3Client, bucket: str, key: str, etag: str) -> str | None:
+def delete_conditionally(s3: S3Client, bucket: str, key: str, etag: str) -> str | None:
     """Delete the object if its ETag matches, and return the delete marker's version ID, if any.
 
     Raises:
@@ -103,12 +109,12 @@ def delete_if(s3: S3Client, bucket: str, key: str, etag: str) -> str | None:
     try:
         return s3.delete_object(Bucket=bucket, Key=key, IfMatch=etag).get("VersionId")
     except ClientError as error:
-        _raise_if_moved(error, bucket, key)
+        _raise_if_precondition_failed(error, bucket, key)
         raise
 
 
-def _raise_if_moved(error: ClientError, bucket: str, key: str) -> None:
-    if code_of(error) in ("PreconditionFailed", "412", "NoSuchKey"):
+def _raise_if_precondition_failed(error: ClientError, bucket: str, key: str) -> None:
+    if get_error_code(error) in ("PreconditionFailed", "412", "NoSuchKey"):
         raise NothingHappened(
             f"the object {key!r} in {bucket!r} was modified concurrently. Nothing was written; the next attempt reads "
             "it again"

@@ -9,21 +9,21 @@ from urllib.parse import urlencode
 from botocore.exceptions import ClientError
 from pydantic import BaseModel, ConfigDict
 
-from activities._aws import code_of, is_not_implemented
-from activities.s3._bucket_read import no_bucket
+from activities._aws import get_error_code, is_not_implemented
+from activities.s3._bucket_read import build_missing_bucket_error
 from rescind.evidence import Refused
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
     from mypy_boto3_s3.type_defs import GetObjectOutputTypeDef
 
-LARGEST = 256 * 1024
+MAX_OBJECT_BYTES = 256 * 1024
 """Size limit for both request bodies and before-images."""
 
 KEY_METADATA = "rescind-key"
 """The object metadata (x-amz-meta-rescind-key) that holds the key of the call that wrote it."""
 
-_HEADERS = (
+_RESTORABLE_HEADERS = (
     "CacheControl",
     "ContentDisposition",
     "ContentEncoding",
@@ -36,10 +36,10 @@ _HEADERS = (
 )
 """Fields that have the same name in the `get_object` response and the `put_object` arguments."""
 
-ADDED_BY_THE_BUCKET = frozenset({"SSEKMSKeyId", "ServerSideEncryption", "StorageClass"})
+BUCKET_MANAGED_HEADERS = frozenset({"SSEKMSKeyId", "ServerSideEncryption", "StorageClass"})
 """Headers that default encryption or lifecycle transitions can set without the writer."""
 
-_GRANTS = {
+_GRANT_ARGUMENTS = {
     "FULL_CONTROL": "GrantFullControl",
     "READ": "GrantRead",
     "READ_ACP": "GrantReadACP",
@@ -47,7 +47,7 @@ _GRANTS = {
 }
 """Maps ACL permissions to `put_object` arguments."""
 
-_NOT_RESTORABLE = ("ObjectLockMode", "ObjectLockLegalHoldStatus", "SSECustomerAlgorithm")
+_UNRESTORABLE_HEADERS = ("ObjectLockMode", "ObjectLockLegalHoldStatus", "SSECustomerAlgorithm")
 """Locks and customer keys that a plain put cannot restore."""
 
 
@@ -70,7 +70,7 @@ class StoredContent(BaseModel):
     tags: dict[str, str]
     grants: dict[str, str] | None = None
 
-    def arguments(self) -> dict[str, Any]:
+    def to_put_arguments(self) -> dict[str, Any]:
         """Return the `put_object` arguments that recreate the object."""
         optional = {"Expires": self.expires, "Tagging": urlencode(self.tags) or None}
         return {
@@ -82,7 +82,7 @@ class StoredContent(BaseModel):
         }
 
 
-class Seen(BaseModel):
+class ObjectSnapshot(BaseModel):
     """An object as read from S3.
 
     Attributes:
@@ -99,7 +99,7 @@ class Seen(BaseModel):
     restorable: str | None = None
 
 
-class Overwritten(BaseModel):
+class ObjectBeforeImage(BaseModel):
     """Before-image: the previous object, if any.
 
     Attributes:
@@ -116,57 +116,57 @@ class Overwritten(BaseModel):
     marker: str | None = None
 
 
-def named(bucket: str, key: str) -> str:
+def describe_object(bucket: str, key: str) -> str:
     """Return the object's name for use in messages."""
     return f"the object {key!r} in {bucket!r}"
 
 
-def see(s3: S3Client, bucket: str, key: str) -> Seen | None:
+def read_object_snapshot(s3: S3Client, bucket: str, key: str) -> ObjectSnapshot | None:
     """Return the current object, or None. Object reads are strongly consistent (S3's "data consistency model")."""
     try:
         response = s3.get_object(Bucket=bucket, Key=key)
     except ClientError as error:
-        if code_of(error) in ("NoSuchKey", "404"):
+        if get_error_code(error) in ("NoSuchKey", "404"):
             return None
-        if code_of(error) == "NoSuchBucket":
-            raise no_bucket(bucket) from error
+        if get_error_code(error) == "NoSuchBucket":
+            raise build_missing_bucket_error(bucket) from error
         raise
     with response["Body"] as body:
-        content = body.read() if response["ContentLength"] <= LARGEST else None
+        content = body.read() if response["ContentLength"] <= MAX_OBJECT_BYTES else None
     stored = StoredContent(
         content=content,
-        headers={name: str(response[name]) for name in _HEADERS if response.get(name)},  # type: ignore[literal-required]
+        headers={name: str(response[name]) for name in _RESTORABLE_HEADERS if response.get(name)},  # type: ignore[literal-required]
         expires=response.get("Expires"),
         metadata=response["Metadata"],
-        tags=_tags(s3, bucket, key) if response.get("TagCount") else {},
+        tags=_read_object_tags(s3, bucket, key) if response.get("TagCount") else {},
     )
-    return Seen(
+    return ObjectSnapshot(
         etag=response["ETag"],
         version_id=response.get("VersionId"),
         stored=stored,
-        restorable=_obstacle(response, content),
+        restorable=_find_restore_blocker(response, content),
     )
 
 
-def with_all(s3: S3Client, bucket: str, key: str, snapshot: Seen) -> Seen:
+def load_tags_and_grants(s3: S3Client, bucket: str, key: str, snapshot: ObjectSnapshot) -> ObjectSnapshot:
     """Return the snapshot with its tags and ACL grants, which a put would discard.
 
     Raises:
         Refused: The credentials cannot read them, so they could not be restored.
     """
     try:
-        extra = {"tags": _tags(s3, bucket, key), "grants": _grants(s3, bucket, key)}
+        extra = {"tags": _read_object_tags(s3, bucket, key), "grants": _read_grants(s3, bucket, key)}
     except ClientError as error:
-        if code_of(error) not in ("AccessDenied", "403"):
+        if get_error_code(error) not in ("AccessDenied", "403"):
             raise
         raise Refused(
-            f"the tags or ACL of {named(bucket, key)} cannot be read, so they could not be restored. Nothing was "
-            "written. Allow s3:GetObjectTagging and s3:GetObjectAcl, or enable bucket versioning"
+            f"the tags or ACL of {describe_object(bucket, key)} cannot be read, so they could not be restored. Nothing "
+            "was written. Allow s3:GetObjectTagging and s3:GetObjectAcl, or enable bucket versioning"
         ) from error
     return snapshot.model_copy(update={"stored": snapshot.stored.model_copy(update=extra)})
 
 
-def _grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
+def _read_grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
     """Return the ACL grants. The result is empty for the default owner-only ACL or if ACLs are unsupported."""
     try:
         acl = s3.get_object_acl(Bucket=bucket, Key=key)
@@ -179,13 +179,13 @@ def _grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
     for grant in acl.get("Grants", []):
         grantee = grant.get("Grantee", {})
         principal = f'uri="{grantee["URI"]}"' if "URI" in grantee else f'id="{grantee.get("ID")}"'
-        grants.setdefault(_GRANTS[str(grant.get("Permission"))], []).append(principal)
+        grants.setdefault(_GRANT_ARGUMENTS[str(grant.get("Permission"))], []).append(principal)
     if grants == {"GrantFullControl": [f'id="{owner}"']}:
         return {}
     return {name: ", ".join(sorted(principal)) for name, principal in grants.items()}
 
 
-def _tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
+def _read_object_tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
     try:
         return {tag["Key"]: tag["Value"] for tag in s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"]}
     except ClientError as error:
@@ -194,12 +194,12 @@ def _tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
         raise
 
 
-def _obstacle(response: GetObjectOutputTypeDef, content: bytes | None) -> str | None:
-    locks = [name for name in _NOT_RESTORABLE if response.get(name)]
+def _find_restore_blocker(response: GetObjectOutputTypeDef, content: bytes | None) -> str | None:
+    locks = [name for name in _UNRESTORABLE_HEADERS if response.get(name)]
     if locks:
         return f"it has {', '.join(locks)}"
     if content is None:
-        return f"it has {response['ContentLength']} bytes, and a before-image can hold at most {LARGEST}"
+        return f"it has {response['ContentLength']} bytes, and a before-image can hold at most {MAX_OBJECT_BYTES}"
     if response.get("ExpiresString") and not response.get("Expires"):
         return "its Expires header is not a valid date"
     return None

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import enough_time
-from activities.s3._conditional import Versions, delete_if, put_if, versions_of
-from activities.s3._object_snapshot import Overwritten, Seen, named
+from activities._aws import require_time_for_request
+from activities.s3._conditional import (
+    ObjectVersions,
+    delete_conditionally,
+    list_object_versions,
+    put_conditionally,
+)
+from activities.s3._object_snapshot import ObjectBeforeImage, ObjectSnapshot, describe_object
 from rescind import Restoration
 from rescind.evidence import Conflict
 
@@ -14,19 +19,21 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-def put_back(s3: S3Client, bucket: str, key: str, current: Seen, before: Overwritten) -> Restoration:
+def restore_unversioned_object(
+    s3: S3Client, bucket: str, key: str, current: ObjectSnapshot, before: ObjectBeforeImage
+) -> Restoration:
     """Undo with one conditional request. A server that ignores If-Match on DELETE leaves a race of milliseconds.
 
     Raises:
         NothingHappened: The object was modified concurrently. Nothing was written.
     """
-    enough_time()
+    require_time_for_request()
     if before.stored is None:
-        new_version = delete_if(s3, bucket, key, current.etag)
+        new_version = delete_conditionally(s3, bucket, key, current.etag)
         restoration = Restoration.exact()
     else:
-        arguments = before.stored.arguments() | {"IfMatch": current.etag}
-        new_version = put_if(s3, bucket, key, arguments).get("VersionId")
+        arguments = before.stored.to_put_arguments() | {"IfMatch": current.etag}
+        new_version = put_conditionally(s3, bucket, key, arguments).get("VersionId")
         acl_note = (
             "the previous ACL was not recorded, so only the owner has access"
             if before.stored.grants is None
@@ -37,14 +44,14 @@ def put_back(s3: S3Client, bucket: str, key: str, current: Seen, before: Overwri
         )
     if new_version not in (None, "null"):
         return Restoration.residue(
-            f"versioning was enabled after this step: {named(bucket, key)} was restored, but the step's write remains "
-            "as an older version"
+            f"versioning was enabled after this step: {describe_object(bucket, key)} was restored, but the step's "
+            "write remains as an older version"
         )
     return restoration
 
 
 def remove_version(
-    s3: S3Client, bucket: str, key: str, version: str | None, before: Overwritten
+    s3: S3Client, bucket: str, key: str, version: str | None, before: ObjectBeforeImage
 ) -> Restoration:
     """Delete the version that the step wrote, making the previous version current again.
 
@@ -52,39 +59,45 @@ def remove_version(
         Conflict: The object was overwritten or deleted after the step, the previous version is gone, or the step's
             version is locked. Nothing was changed.
     """
-    history = versions_of(s3, bucket, key)
+    history = list_object_versions(s3, bucket, key)
     if version is None:
         raise Conflict(
-            f"S3 returned no version ID for {named(bucket, key)}, so the version cannot be deleted. Nothing was "
-            "changed"
+            f"S3 returned no version ID for {describe_object(bucket, key)}, so the version cannot be deleted. Nothing "
+            "was changed"
         )
     if version not in history.versions:
-        return Restoration.nothing(f"the version {version} of {named(bucket, key)} was already deleted")
-    if version != history.latest and not (history.deleted and before.etag is None):
-        raise Conflict(
-            f"{named(bucket, key)} was {'deleted' if history.deleted else 'written to'} after this step, so the step's "
-            f"version {version} is no longer current. Nothing was changed"
+        return Restoration.nothing(
+            f"the version {version} of {describe_object(bucket, key)} was already deleted"
         )
-    _require_the_one_before(history, version, named(bucket, key), before)
+    if version != history.latest and not (history.is_deleted and before.etag is None):
+        raise Conflict(
+            f"{describe_object(bucket, key)} was {'deleted' if history.is_deleted else 'written to'} after this step, "
+            f"so the step's version {version} is no longer current. Nothing was changed"
+        )
+    _require_previous_version(history, version, describe_object(bucket, key), before)
     head: dict[str, Any] = {**s3.head_object(Bucket=bucket, Key=key, VersionId=version)}
     if head.get("ObjectLockMode") or head.get("ObjectLockLegalHoldStatus") == "ON":
         raise Conflict(
-            f"the version {version} of {named(bucket, key)} has an Object Lock and cannot be deleted. Nothing was "
-            "changed. Remove the lock, or keep the version"
+            f"the version {version} of {describe_object(bucket, key)} has an Object Lock and cannot be deleted. "
+            "Nothing was changed. Remove the lock, or keep the version"
         )
-    enough_time()
+    require_time_for_request()
     s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
-    if history.deleted:
-        return Restoration.residue(f"{named(bucket, key)} was already deleted, and its delete marker remains")
+    if history.is_deleted:
+        return Restoration.residue(
+            f"{describe_object(bucket, key)} was already deleted, and its delete marker remains"
+        )
     if head.get("ReplicationStatus") in ("PENDING", "COMPLETED", "COMPLETE"):
         return Restoration.residue(
             f"the bucket is replicated and S3 does not replicate version deletions, so the version {version} of "
-            f"{named(bucket, key)} remains in the destination bucket"
+            f"{describe_object(bucket, key)} remains in the destination bucket"
         )
     return Restoration.exact()
 
 
-def _require_the_one_before(history: Versions, version: str, subject: str, before: Overwritten) -> None:
+def _require_previous_version(
+    history: ObjectVersions, version: str, subject: str, before: ObjectBeforeImage
+) -> None:
     """Raise `Conflict` unless deleting the step's version would expose the previous state."""
     older = history.versions[history.versions.index(version) + 1 :]
     if before.etag is not None and (before.version_id or "null") not in older:

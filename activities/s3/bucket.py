@@ -13,15 +13,20 @@ from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
 from activities._aws import (
-    ask_again,
-    code_of,
-    enough_time,
-    headers_of,
-    hidden_until,
+    compute_visibility_deadline,
+    get_consistency_delay,
+    get_error_code,
+    get_response_headers,
+    require_time_for_request,
     s3_client,
-    shown_within,
+    wait_before_next_poll,
 )
-from activities.s3._bucket_read import KeepsNoTags, created_at, first_content_of, tags_of
+from activities.s3._bucket_read import (
+    KeepsNoTags,
+    describe_first_bucket_entry,
+    get_bucket_creation_time,
+    get_bucket_tags,
+)
 from rescind import (
     Absent,
     Applied,
@@ -46,29 +51,29 @@ if TYPE_CHECKING:
 KEY_TAG = "rescind-key"
 """The tag that holds the key of the call that created the bucket."""
 
-_TIMEOUT = timedelta(seconds=15)
-_CLOCK = timedelta(seconds=2)
+_CREATE_TIMEOUT = timedelta(seconds=15)
+_CLOCK_TOLERANCE = timedelta(seconds=2)
 """Assumed precision of S3 timestamps. The Date header has a resolution of one second."""
 
-_TAKES_NO_TAG = ("MalformedXML", "InvalidRequest", "NotImplemented")
+_CREATE_TAGS_UNSUPPORTED_CODES = ("MalformedXML", "InvalidRequest", "NotImplemented")
 """Returned by servers that do not support tags in CreateBucket. AWS instead names the missing permission."""
 
-_TRAP = "us-east-1"
+_LEGACY_REGION = "us-east-1"
 """In this region, CreateBucket succeeds for a bucket that the account already owns (S3 API reference)."""
 
 
-_TAKEN_BEGINNINGS = ("xn--", "sthree-", "amzn-s3-demo-")
-_TAKEN_ENDS = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
+_RESERVED_PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
+_RESERVED_SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
-def _can_be_a_name(bucket: str) -> None:
+def _validate_new_bucket_name(bucket: str) -> None:
     """Apply S3's "General purpose bucket naming rules" beyond character set and length."""
     if ".." in bucket:
         raise ValueError(f"{bucket} contains two consecutive dots, which S3 does not allow in a bucket name")
     if re.fullmatch(r"[0-9]+(\.[0-9]+){3}", bucket):
         raise ValueError(f"{bucket} looks like an IP address, which S3 does not allow as a bucket name")
-    reserved = [affix for affix in _TAKEN_BEGINNINGS if bucket.startswith(affix)]
-    reserved += [affix for affix in _TAKEN_ENDS if bucket.endswith(affix)]
+    reserved = [affix for affix in _RESERVED_PREFIXES if bucket.startswith(affix)]
+    reserved += [affix for affix in _RESERVED_SUFFIXES if bucket.endswith(affix)]
     if reserved:
         raise ValueError(f"S3 reserves bucket names with {reserved[0]}. Choose a name other than {bucket}")
 
@@ -83,7 +88,7 @@ class CreateBucket(Request):
     bucket: Annotated[
         str,
         Field(pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$", examples=["env-blue"]),
-        WhenNew(_can_be_a_name),
+        WhenNew(_validate_new_bucket_name),
     ]
 
 
@@ -106,9 +111,9 @@ class BucketUntagged(Exception):
     """The bucket was created, but it may not be tagged with the call key."""
 
 
-class _Whose(Enum):
-    OURS = auto()
-    ANOTHERS = auto()
+class _Ownership(Enum):
+    THIS_CALL = auto()
+    OTHER_CALL = auto()
     UNCLEAR = auto()
 
 
@@ -123,15 +128,15 @@ def create_bucket(call: Call[CreateBucket]) -> Bucket:
     s3, name = s3_client(), call.request.bucket
     result = Bucket(bucket=name, region=s3.meta.region_name)
     with before_writing(proves):
-        state = _tags_or_missing(s3, name)
+        state = _read_tags_or_absence(s3, name)
         if not isinstance(state, NoBucket):
             if state.get(KEY_TAG) == call.key:
                 return result
             raise Refused(f"the bucket {name!r} already exists. Nothing was changed. Choose another name")
     remember_blocking(state)
-    enough_time()
-    _create(s3, result, call.key)
-    _tag(s3, result, call.key, state)
+    require_time_for_request()
+    _send_create_bucket(s3, result, call.key)
+    _ensure_key_tag(s3, result, call.key, state)
     return result
 
 
@@ -144,28 +149,28 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
         NothingHappened: The bucket may not be visible yet.
     """
     s3, name, before = s3_client(), receipt.call.request.bucket, receipt.before_as(NoBucket)
-    tags = _tags_once_shown(s3, name, before)
+    tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Restoration.nothing(f"the bucket {name!r} was already deleted")
-    if _whose(s3, receipt.call, tags, before) is not _Whose.OURS:
+    if _determine_ownership(s3, receipt.call, tags, before) is not _Ownership.THIS_CALL:
         raise Conflict(
             f"cannot verify that this step created the bucket {name!r}: it does not have the tag "
             f"{KEY_TAG}={receipt.call.key}. Nothing was deleted. Delete it manually if it is yours"
         )
-    content = first_content_of(s3, name)
+    content = describe_first_bucket_entry(s3, name)
     if content:
         raise Conflict(
             f"the bucket {name!r} contains {content}, which this step did not create. Nothing was deleted"
         )
-    enough_time()
+    require_time_for_request()
     try:
         s3.delete_bucket(Bucket=name)
     except ClientError as error:
-        if code_of(error) == "BucketNotEmpty":
+        if get_error_code(error) == "BucketNotEmpty":
             raise Conflict(
                 f"the bucket {name!r} was written to during the undo and is no longer empty. Nothing was deleted"
             ) from error
-        if code_of(error) != "NoSuchBucket" or _tags_once_shown(s3, name, before) is not None:
+        if get_error_code(error) != "NoSuchBucket" or _read_tags_when_visible(s3, name, before) is not None:
             raise
     return Restoration.exact()
 
@@ -179,16 +184,16 @@ def find_bucket(call: Call[CreateBucket]) -> Applied[Bucket] | Absent | Unknown:
         NothingHappened: The bucket may not be visible yet.
     """
     s3, before, name = s3_client(), remembered(NoBucket), call.request.bucket
-    tags = _tags_once_shown(s3, name, before)
+    tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Absent()
-    ownership = _whose(s3, call, tags, before)
-    if ownership is _Whose.OURS:
+    ownership = _determine_ownership(s3, call, tags, before)
+    if ownership is _Ownership.THIS_CALL:
         result = Bucket(bucket=name, region=s3.meta.region_name)
         if KEY_TAG not in tags:
-            _put_tag(s3, result, call.key)
+            _put_key_tag(s3, result, call.key)
         return Applied(result=result)
-    if ownership is _Whose.ANOTHERS or before is None:
+    if ownership is _Ownership.OTHER_CALL or before is None:
         return Absent()
     return Unknown(
         why=(
@@ -207,7 +212,7 @@ CREATE_BUCKET = Tool(
     is_reversible=True,
     acts_on=("s3/{bucket}",),
     risk=Risk.LOW,
-    timeout=_TIMEOUT,
+    timeout=_CREATE_TIMEOUT,
     # Allows the lookup and the undo to wait for a new bucket to become visible.
     undo_timeout=timedelta(seconds=40),
     late_for=timedelta(seconds=3),
@@ -215,14 +220,14 @@ CREATE_BUCKET = Tool(
 )
 
 
-def _missing(s3: S3Client, name: str) -> NoBucket | None:
+def _check_bucket_missing(s3: S3Client, name: str) -> NoBucket | None:
     """Return a before-image with S3's current time if the bucket is missing, or None if it exists."""
     try:
         s3.head_bucket(Bucket=name)
     except ClientError as error:
-        if code_of(error) in ("404", "NoSuchBucket"):
-            return NoBucket(at=_time_of(error))
-        if code_of(error) in ("403", "AccessDenied", "301", "PermanentRedirect"):
+        if get_error_code(error) in ("404", "NoSuchBucket"):
+            return NoBucket(at=_parse_response_date(error))
+        if get_error_code(error) in ("403", "AccessDenied", "301", "PermanentRedirect"):
             raise Refused(
                 f"the bucket {name!r} belongs to another account or is not accessible with these credentials. Nothing "
                 "was changed. Choose another name, or allow s3:ListBucket"
@@ -231,107 +236,118 @@ def _missing(s3: S3Client, name: str) -> NoBucket | None:
     return None
 
 
-def _tags_once_shown(s3: S3Client, name: str, before: NoBucket | None) -> dict[str, str] | None:
+def _read_tags_when_visible(s3: S3Client, name: str, before: NoBucket | None) -> dict[str, str] | None:
     """Return the bucket's tags, or None if the bucket is still missing after the consistency delay.
 
     Raises:
         NothingHappened: The wait would outlast this attempt.
     """
     deadline = None
-    while isinstance(state := _tags_or_missing(s3, name), NoBucket):
-        if not shown_within("s3") or before is None:
+    while isinstance(state := _read_tags_or_absence(s3, name), NoBucket):
+        if not get_consistency_delay("s3") or before is None:
             return None
         queried_at = state.at or datetime.now(UTC)
-        deadline = deadline or hidden_until("s3", queried_at, before.at or queried_at, _TIMEOUT)
+        deadline = deadline or compute_visibility_deadline(
+            "s3", queried_at, before.at or queried_at, _CREATE_TIMEOUT
+        )
         if queried_at >= deadline:
             return None
-        ask_again(f"the bucket {name!r} was not found, but a new bucket may not be visible in S3 yet")
+        wait_before_next_poll(
+            f"the bucket {name!r} was not found, but a new bucket may not be visible in S3 yet"
+        )
     return state
 
 
-def _tags_or_missing(s3: S3Client, name: str) -> dict[str, str] | NoBucket:
+def _read_tags_or_absence(s3: S3Client, name: str) -> dict[str, str] | NoBucket:
     """Return the tags or `NoBucket`. For a recently deleted bucket, HEAD can succeed while reading tags fails."""
-    missing = _missing(s3, name)
+    missing = _check_bucket_missing(s3, name)
     if missing:
         return missing
     try:
-        return tags_of(s3, name)
+        return get_bucket_tags(s3, name)
     except ClientError as error:
-        if code_of(error) != "NoSuchBucket":
+        if get_error_code(error) != "NoSuchBucket":
             raise
-        return NoBucket(at=_time_of(error))
+        return NoBucket(at=_parse_response_date(error))
 
 
-def _time_of(error: ClientError) -> datetime | None:
+def _parse_response_date(error: ClientError) -> datetime | None:
     """Return the response's Date header, or None if it is missing, invalid or has no time zone."""
     try:
-        timestamp = parsedate_to_datetime(headers_of(error).get("date", ""))
+        timestamp = parsedate_to_datetime(get_response_headers(error).get("date", ""))
     except ValueError:
         return None
     return timestamp if timestamp.tzinfo else None
 
 
-def _create(s3: S3Client, target: Bucket, key: str) -> None:
+def _send_create_bucket(s3: S3Client, target: Bucket, key: str) -> None:
     """Create the bucket, tagging it in the same request if the server and the permissions allow that."""
-    location: Any = {} if target.region == _TRAP else {"LocationConstraint": target.region}
+    location: Any = {} if target.region == _LEGACY_REGION else {"LocationConstraint": target.region}
     tagged = location | {"Tags": [{"Key": KEY_TAG, "Value": key}]}
     try:
         try:
             s3.create_bucket(Bucket=target.bucket, CreateBucketConfiguration=tagged)
         except ClientError as error:
-            if code_of(error) not in _TAKES_NO_TAG and "s3:TagResource" not in str(error):
+            if get_error_code(error) not in _CREATE_TAGS_UNSUPPORTED_CODES and "s3:TagResource" not in str(
+                error
+            ):
                 raise
-            enough_time()
+            require_time_for_request()
             s3.create_bucket(
                 Bucket=target.bucket, **({"CreateBucketConfiguration": location} if location else {})
             )
     except ClientError as error:
-        if code_of(error) not in ("BucketAlreadyExists", "BucketAlreadyOwnedByYou"):
+        if get_error_code(error) not in ("BucketAlreadyExists", "BucketAlreadyOwnedByYou"):
             raise
-        if code_of(error) == "BucketAlreadyOwnedByYou" and tags_of(s3, target.bucket).get(KEY_TAG) == key:
+        if (
+            get_error_code(error) == "BucketAlreadyOwnedByYou"
+            and get_bucket_tags(s3, target.bucket).get(KEY_TAG) == key
+        ):
             return  # created by an earlier attempt and not yet visible when this one started
         raise Refused(
             f"the bucket {target.bucket!r} was created concurrently by another client. This step left no changes"
         ) from error
 
 
-def _tag(s3: S3Client, result: Bucket, key: str, missing: NoBucket) -> None:
+def _ensure_key_tag(s3: S3Client, result: Bucket, key: str, missing: NoBucket) -> None:
     """Tag the bucket if needed. Errors are wrapped so that they are not mistaken for a failed creation."""
     try:
-        tags = tags_of(s3, result.bucket)
+        tags = get_bucket_tags(s3, result.bucket)
         if tags.get(KEY_TAG) == key:
             return
-        if result.region == _TRAP and (tags or _is_older(created_at(s3, result.bucket), missing)):
+        if result.region == _LEGACY_REGION and (
+            tags or _predates_attempt(get_bucket_creation_time(s3, result.bucket), missing)
+        ):
             raise Refused(
                 f"the bucket {result.bucket!r} was created concurrently by another client. This step left no changes"
             )
     except KeepsNoTags as error:
-        _withdraw(s3, result.bucket, error)
+        _delete_untaggable_bucket(s3, result.bucket, error)
     except (BotoCoreError, ClientError) as error:
-        raise _untagged(result, error) from error
-    _put_tag(s3, result, key)
+        raise _build_untagged_error(result, error) from error
+    _put_key_tag(s3, result, key)
 
 
-def _put_tag(s3: S3Client, result: Bucket, key: str) -> None:
+def _put_key_tag(s3: S3Client, result: Bucket, key: str) -> None:
     try:
-        enough_time()
+        require_time_for_request()
         s3.put_bucket_tagging(Bucket=result.bucket, Tagging={"TagSet": [{"Key": KEY_TAG, "Value": key}]})
     except (BotoCoreError, ClientError, NothingHappened) as error:
-        raise _untagged(result, error) from error
+        raise _build_untagged_error(result, error) from error
 
 
-def _untagged(result: Bucket, error: Exception) -> BucketUntagged:
+def _build_untagged_error(result: Bucket, error: Exception) -> BucketUntagged:
     return BucketUntagged(
         f"the bucket {result.bucket!r} was created but may not be tagged with {KEY_TAG}: {error}"
     )
 
 
-def _is_older(created: datetime | None, missing: NoBucket) -> bool:
+def _predates_attempt(created: datetime | None, missing: NoBucket) -> bool:
     """Return True if the bucket was created before this attempt read it as missing."""
-    return created is not None and missing.at is not None and created < missing.at - _CLOCK
+    return created is not None and missing.at is not None and created < missing.at - _CLOCK_TOLERANCE
 
 
-def _withdraw(s3: S3Client, name: str, error: KeepsNoTags) -> NoReturn:
+def _delete_untaggable_bucket(s3: S3Client, name: str, error: KeepsNoTags) -> NoReturn:
     """Delete the new bucket if it is empty, then raise `Refused`. Raise `Unproven` if the deletion fails."""
     try:
         s3.delete_bucket(Bucket=name)
@@ -344,16 +360,18 @@ def _withdraw(s3: S3Client, name: str, error: KeepsNoTags) -> NoReturn:
     ) from error
 
 
-def _whose(s3: S3Client, call: Call[CreateBucket], tags: dict[str, str], before: NoBucket | None) -> _Whose:
+def _determine_ownership(
+    s3: S3Client, call: Call[CreateBucket], tags: dict[str, str], before: NoBucket | None
+) -> _Ownership:
     """Attribute the bucket by its tag. An untagged bucket belongs to this call if it was created during the attempt.
 
     That is wrong only if another client in the same account created it, without tags, within those seconds.
     """
     if KEY_TAG in tags:
-        return _Whose.OURS if tags[KEY_TAG] == call.key else _Whose.ANOTHERS
+        return _Ownership.THIS_CALL if tags[KEY_TAG] == call.key else _Ownership.OTHER_CALL
     if tags or before is None or before.at is None:
-        return _Whose.UNCLEAR
-    created = created_at(s3, call.request.bucket)
-    if created and before.at - _CLOCK <= created <= before.at + _TIMEOUT + _CLOCK:
-        return _Whose.OURS
-    return _Whose.UNCLEAR
+        return _Ownership.UNCLEAR
+    created = get_bucket_creation_time(s3, call.request.bucket)
+    if created and before.at - _CLOCK_TOLERANCE <= created <= before.at + _CREATE_TIMEOUT + _CLOCK_TOLERANCE:
+        return _Ownership.THIS_CALL
+    return _Ownership.UNCLEAR

@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 from pydantic import Field
 from temporalio import activity
 
-from activities._aws import code_of, headers_of, s3_client
-from activities.s3._bucket_read import KeepsNoTags, no_bucket, tags_of
+from activities._aws import get_error_code, get_response_headers, s3_client
+from activities.s3._bucket_read import KeepsNoTags, build_missing_bucket_error, get_bucket_tags
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
 from rescind.evidence.aws import proves
@@ -38,17 +38,17 @@ def read_bucket(call: Call[FindBucket]) -> FoundBucket:
     try:
         response = s3.head_bucket(Bucket=name)
     except ClientError as error:
-        if code_of(error) in ("404", "NoSuchBucket"):
-            raise no_bucket(name) from error
-        if code_of(error) in ("301", "PermanentRedirect"):
-            other_region = headers_of(error).get("x-amz-bucket-region", "(unknown)")
+        if get_error_code(error) in ("404", "NoSuchBucket"):
+            raise build_missing_bucket_error(name) from error
+        if get_error_code(error) in ("301", "PermanentRedirect"):
+            other_region = get_response_headers(error).get("x-amz-bucket-region", "(unknown)")
             raise Refused(
                 f"the bucket {name!r} is in the region {other_region}, which this worker does not use"
             ) from error
         raise
     tags: dict[str, str] = {}
     with suppress(KeepsNoTags):
-        tags = tags_of(s3, name)
+        tags = get_bucket_tags(s3, name)
     region = response.get("BucketRegion") or s3.meta.region_name
     return FoundBucket(changed=False, bucket=name, region=region, tags=tags)
 

@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Annotated, Any
 from pydantic import AfterValidator, Field
 from temporalio import activity
 
-from activities._aws import enough_time, s3_client
-from activities.s3._bucket_read import ExistingBucket
-from activities.s3._conditional import has_versions, put_if, versions_of
+from activities._aws import require_time_for_request, s3_client
+from activities.s3._bucket_read import ExistingBucketName
+from activities.s3._conditional import is_versioning_enabled, list_object_versions, put_conditionally
 from activities.s3._object_snapshot import (
-    ADDED_BY_THE_BUCKET,
+    BUCKET_MANAGED_HEADERS,
     KEY_METADATA,
-    LARGEST,
-    Overwritten,
-    Seen,
+    MAX_OBJECT_BYTES,
+    ObjectBeforeImage,
+    ObjectSnapshot,
     StoredContent,
-    named,
-    see,
-    with_all,
+    describe_object,
+    load_tags_and_grants,
+    read_object_snapshot,
 )
-from activities.s3._undo import put_back, remove_version
+from activities.s3._undo import remove_version, restore_unversioned_object
 from rescind import (
     Absent,
     Applied,
@@ -44,14 +44,14 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-def _small(body: str) -> str:
+def _validate_body_size(body: str) -> str:
     size = len(body.encode())
-    if size > LARGEST:
-        raise ValueError(f"the body has {size} bytes; the limit is {LARGEST}")
+    if size > MAX_OBJECT_BYTES:
+        raise ValueError(f"the body has {size} bytes; the limit is {MAX_OBJECT_BYTES}")
     return body
 
 
-def _not_ours(metadata: dict[str, str]) -> dict[str, str]:
+def _reject_reserved_metadata(metadata: dict[str, str]) -> dict[str, str]:
     if KEY_METADATA in metadata:
         raise ValueError(
             f"the metadata key {KEY_METADATA} is reserved, because the undo uses it to identify the object"
@@ -76,11 +76,11 @@ class PutObject(Request):
         metadata: User metadata, with lowercase names and printable ASCII values.
     """
 
-    bucket: ExistingBucket
+    bucket: ExistingBucketName
     key: Annotated[str, Field(min_length=1, max_length=1024)]
-    body: Annotated[str, AfterValidator(_small)]
+    body: Annotated[str, AfterValidator(_validate_body_size)]
     content_type: str = "text/plain; charset=utf-8"
-    metadata: Annotated[dict[MetadataName, MetadataValue], AfterValidator(_not_ours)] = Field(
+    metadata: Annotated[dict[MetadataName, MetadataValue], AfterValidator(_reject_reserved_metadata)] = Field(
         default_factory=dict
     )
 
@@ -104,17 +104,17 @@ def put_object(call: Call[PutObject]) -> StoredObject:
     """
     s3, request = s3_client(), call.request
     with before_writing(proves):
-        current = see(s3, request.bucket, request.key)
+        current = read_object_snapshot(s3, request.bucket, request.key)
         if current and current.stored.metadata.get(KEY_METADATA) == call.key:
-            return _stored(request, current.etag, current.version_id)
-        if current and _is_as_wanted(request, current.stored):
-            return _stored(request, current.etag, current.version_id, changed=False)
-        before_image = _to_remember(s3, request, current)
+            return _build_result(request, current.etag, current.version_id)
+        if current and _matches_request(request, current.stored):
+            return _build_result(request, current.etag, current.version_id, changed=False)
+        before_image = _build_before_image(s3, request, current)
     before = remember_blocking(before_image)
-    enough_time()
+    require_time_for_request()
     condition = {"IfMatch": before.etag} if before.etag else {"IfNoneMatch": "*"}
-    response = put_if(s3, request.bucket, request.key, _arguments(call) | condition)
-    return _stored(request, response["ETag"], response.get("VersionId"))
+    response = put_conditionally(s3, request.bucket, request.key, _build_put_arguments(call) | condition)
+    return _build_result(request, response["ETag"], response.get("VersionId"))
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -124,42 +124,42 @@ def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
     Raises:
         Conflict: The object was modified after the step. Nothing was changed.
     """
-    s3, before, result = s3_client(), receipt.before_as(Overwritten), receipt.result
+    s3, before, result = s3_client(), receipt.before_as(ObjectBeforeImage), receipt.result
     if not result.changed:
         return Restoration.nothing("the object already matched the request before this step")
     if before is None:
         raise Conflict("no before-image was recorded for the object. Nothing was changed")
     if before.versions:
         return remove_version(s3, result.bucket, result.key, result.version_id, before)
-    current = see(s3, result.bucket, result.key)
+    current = read_object_snapshot(s3, result.bucket, result.key)
     if current and before.stored and before.stored.grants is not None:
-        current = with_all(s3, result.bucket, result.key, current)
+        current = load_tags_and_grants(s3, result.bucket, result.key, current)
     if (current.stored if current else None) == before.stored:
         return Restoration.nothing("the object is already in its previous state")
-    if current is None or current.stored != _as_left(receipt.call, current.stored):
+    if current is None or current.stored != _build_expected_content(receipt.call, current.stored):
         raise Conflict(
-            f"{named(result.bucket, result.key)} was modified after this step: "
+            f"{describe_object(result.bucket, result.key)} was modified after this step: "
             f"{'it was deleted' if current is None else 'it was overwritten or tagged'}. Nothing was changed"
         )
-    return put_back(s3, result.bucket, result.key, current, before)
+    return restore_unversioned_object(s3, result.bucket, result.key, current, before)
 
 
 @activity.defn(no_thread_cancel_exception=True)
 def find_object(call: Call[PutObject]) -> Applied[StoredObject] | Absent | Unknown:
     """Look up whether this call wrote the object, using the call key in its metadata."""
-    s3, request, before = s3_client(), call.request, remembered(Overwritten)
-    current = see(s3, request.bucket, request.key)
+    s3, request, before = s3_client(), call.request, remembered(ObjectBeforeImage)
+    current = read_object_snapshot(s3, request.bucket, request.key)
     if current and current.stored.metadata.get(KEY_METADATA) == call.key:
-        return Applied(result=_stored(request, current.etag, current.version_id))
+        return Applied(result=_build_result(request, current.etag, current.version_id))
     if before and before.versions:
-        result = _written_version(s3, call, before)
+        result = _find_written_version(s3, call, before)
         return Applied(result=result) if result else Absent()
     if before is None or (current.etag if current else None) == before.etag:
         return Absent()
     return Unknown(
         why=(
-            f"{named(request.bucket, request.key)} was written or deleted by another client during this step, so it is "
-            "unknown whether this step wrote it first"
+            f"{describe_object(request.bucket, request.key)} was written or deleted by another client during this "
+            "step, so it is unknown whether this step wrote it first"
         )
     )
 
@@ -182,19 +182,21 @@ PUT_OBJECT = Tool(
 )
 
 
-def _stored(request: PutObject, etag: str, version: str | None, *, changed: bool = True) -> StoredObject:
+def _build_result(
+    request: PutObject, etag: str, version: str | None, *, changed: bool = True
+) -> StoredObject:
     return StoredObject(
         bucket=request.bucket, key=request.key, etag=etag, version_id=version, changed=changed
     )
 
 
-def _is_as_wanted(request: PutObject, stored: StoredContent) -> bool:
+def _matches_request(request: PutObject, stored: StoredContent) -> bool:
     metadata = {name: value for name, value in stored.metadata.items() if name != KEY_METADATA}
     same_type = stored.headers.get("ContentType") == request.content_type
     return same_type and stored.content == request.body.encode() and metadata == request.metadata
 
 
-def _arguments(call: Call[PutObject]) -> dict[str, Any]:
+def _build_put_arguments(call: Call[PutObject]) -> dict[str, Any]:
     return {
         "Body": call.request.body.encode(),
         "ContentType": call.request.content_type,
@@ -202,10 +204,10 @@ def _arguments(call: Call[PutObject]) -> dict[str, Any]:
     }
 
 
-def _as_left(call: Call[PutObject], current: StoredContent) -> StoredContent:
+def _build_expected_content(call: Call[PutObject], current: StoredContent) -> StoredContent:
     """Return the object as the call wrote it, plus any current headers that the bucket manages."""
-    arguments = _arguments(call)
-    added = {name: value for name, value in current.headers.items() if name in ADDED_BY_THE_BUCKET}
+    arguments = _build_put_arguments(call)
+    added = {name: value for name, value in current.headers.items() if name in BUCKET_MANAGED_HEADERS}
     return StoredContent(
         content=arguments["Body"],
         headers=added | {"ContentType": arguments["ContentType"]},
@@ -215,29 +217,35 @@ def _as_left(call: Call[PutObject], current: StoredContent) -> StoredContent:
     )
 
 
-def _to_remember(s3: S3Client, request: PutObject, current: Seen | None) -> Overwritten:
-    versions = has_versions(s3, request.bucket)
+def _build_before_image(
+    s3: S3Client, request: PutObject, current: ObjectSnapshot | None
+) -> ObjectBeforeImage:
+    versions = is_versioning_enabled(s3, request.bucket)
     if current is None:
-        history = versions_of(s3, request.bucket, request.key) if versions else None
-        return Overwritten(versions=versions, marker=history.latest if history and history.deleted else None)
+        history = list_object_versions(s3, request.bucket, request.key) if versions else None
+        return ObjectBeforeImage(
+            versions=versions, marker=history.latest if history and history.is_deleted else None
+        )
     if versions:
-        return Overwritten(etag=current.etag, version_id=current.version_id, versions=True)
+        return ObjectBeforeImage(etag=current.etag, version_id=current.version_id, versions=True)
     if current.restorable:
         raise Refused(
-            f"{named(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. Nothing was "
-            "written. Enable bucket versioning, or choose another key"
+            f"{describe_object(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. "
+            "Nothing was written. Enable bucket versioning, or choose another key"
         )
-    stored = with_all(s3, request.bucket, request.key, current).stored
-    return Overwritten(etag=current.etag, stored=stored, versions=False)
+    stored = load_tags_and_grants(s3, request.bucket, request.key, current).stored
+    return ObjectBeforeImage(etag=current.etag, stored=stored, versions=False)
 
 
-def _written_version(s3: S3Client, call: Call[PutObject], before: Overwritten) -> StoredObject | None:
+def _find_written_version(
+    s3: S3Client, call: Call[PutObject], before: ObjectBeforeImage
+) -> StoredObject | None:
     """Return the version that this call wrote, searching only versions newer than the before-image."""
     request = call.request
-    for version in versions_of(s3, request.bucket, request.key).versions:
+    for version in list_object_versions(s3, request.bucket, request.key).versions:
         if version == before.version_id:
             return None
         head = s3.head_object(Bucket=request.bucket, Key=request.key, VersionId=version)
         if head["Metadata"].get(KEY_METADATA) == call.key:
-            return _stored(request, head["ETag"], version)
+            return _build_result(request, head["ETag"], version)
     return None

@@ -13,10 +13,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from benchmarks.undo.contestant import Servers
-from benchmarks.undo.faults import Fault, Run
-from benchmarks.undo.runner import WAITING, Result, contestant, trial
-from benchmarks.undo.steps import BadTask, tasks
-from benchmarks.undo.table import by_fault, table, told
+from benchmarks.undo.faults import Fault, Scenario
+from benchmarks.undo.runner import THREADS_PER_CONTESTANT, RunResult, load_contestant, start_contestant
+from benchmarks.undo.steps import InvalidTaskError, load_tasks
+from benchmarks.undo.table import format_bad_runs, format_fault_table, format_verdict_table
 from rescind_dev import DevServers, settings
 
 CONTESTANTS = {
@@ -27,7 +27,7 @@ CONTESTANTS = {
     "with_restate": "with_restate",
 }
 """The module for each name that `--only` accepts."""
-SHORT = 10
+SHORT_RUN_STRIDE = 10
 """`--short` runs every n-th task."""
 
 
@@ -43,33 +43,35 @@ def main() -> None:
     parser.add_argument("--show", action="store_true", help="list each incorrect or needlessly escalated run")
     args = parser.parse_args()
     try:
-        all_tasks = tasks(args.tasks) if args.tasks else tasks()
-        modules = _modules(args.only)
-    except (BadTask, ModuleNotFoundError) as error:
+        all_tasks = load_tasks(args.tasks) if args.tasks else load_tasks()
+        modules = _resolve_contestants(args.only)
+    except (InvalidTaskError, ModuleNotFoundError) as error:
         parser.error(f"{error}. Nothing was run.")
-    signal.signal(signal.SIGTERM, _end)
+    signal.signal(signal.SIGTERM, _exit_on_sigterm)
     with tempfile.TemporaryDirectory(prefix="undo-") as folder, DevServers(folder, ui_port=0) as stack:
         environment = settings(stack.description)
         servers = Servers(environment["TEMPORAL_ADDRESS"], environment["RESCIND_LEDGER_ADMIN_DSN"], folder)
-        selected = all_tasks[::SHORT] if args.short else all_tasks
-        runs = [Run.drawn(args.seed, task, fault) for fault in Fault for task in selected]
+        selected = all_tasks[::SHORT_RUN_STRIDE] if args.short else all_tasks
+        runs = [Scenario.from_seed(args.seed, task, fault) for fault in Fault for task in selected]
         results = asyncio.run(
-            _found(modules, servers, runs, concurrency=len(modules) if args.short else 1, show=args.show)
+            _run_contestants(
+                modules, servers, runs, concurrency=len(modules) if args.short else 1, show=args.show
+            )
         )
-    print(f"\n{table(results)}\n\n{by_fault(results)}")
+    print(f"\n{format_verdict_table(results)}\n\n{format_fault_table(results)}")
 
 
-def _end(*_: object) -> None:
+def _exit_on_sigterm(*_: object) -> None:
     sys.exit("Received SIGTERM; the servers are stopped.")
 
 
-def _modules(names: list[str] | None) -> dict[str, str]:
+def _resolve_contestants(names: list[str] | None) -> dict[str, str]:
     """Map titles to contestant modules. Without `names`, return all that are installed."""
     modules = dict[str, str]()
     for name in names or CONTESTANTS:
         module = f"benchmarks.undo.contestants.{CONTESTANTS[name]}" if name in CONTESTANTS else name
         try:
-            modules[contestant(module).title] = module
+            modules[load_contestant(module).title] = module
         except ModuleNotFoundError as missing:
             if names:
                 raise
@@ -79,19 +81,22 @@ def _modules(names: list[str] | None) -> dict[str, str]:
     return modules
 
 
-async def _found(
-    modules: dict[str, str], servers: Servers, runs: list[Run], *, concurrency: int, show: bool
-) -> dict[str, list[Result]]:
+async def _run_contestants(
+    modules: dict[str, str], servers: Servers, runs: list[Scenario], *, concurrency: int, show: bool
+) -> dict[str, list[RunResult]]:
     """Return the results of all runs by contestant title."""
-    started, results, slots = time.monotonic(), dict[str, list[Result]](), asyncio.Semaphore(concurrency)
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(WAITING * concurrency))
+    started, results, slots = time.monotonic(), dict[str, list[RunResult]](), asyncio.Semaphore(concurrency)
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS_PER_CONTESTANT * concurrency))
 
     async def run_contestant(title: str, module: str) -> None:
-        async with slots, trial(module, replace(servers, folder=f"{servers.folder}/{module}")) as runner:
-            results[title] = await runner.all(runs)
+        async with (
+            slots,
+            start_contestant(module, replace(servers, folder=f"{servers.folder}/{module}")) as runner,
+        ):
+            results[title] = await runner.run_all(runs)
         print(f"{title}: {len(runs)} runs, {time.monotonic() - started:.0f} s so far", flush=True)
         if show:
-            print(told({title: results[title]}), flush=True)
+            print(format_bad_runs({title: results[title]}), flush=True)
 
     async with asyncio.TaskGroup() as group:
         for title, module in modules.items():

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Self
 
-from benchmarks.undo.scoring import Said
+from benchmarks.undo.scoring import ReportedOutcome
 from benchmarks.undo.steps import Step
 
 
@@ -36,19 +36,19 @@ class Servers:
         return Path(self.folder)
 
 
-TRIES = 4
+MAX_ATTEMPTS = 4
 """The attempt limit per call. All contestants share it, so that none wins by retrying longer."""
 
-SOON = 0.1
+INITIAL_RETRY_SECONDS = 0.1
 """Seconds before the first retry. The interval doubles after each attempt."""
 
-LIMIT = 5.0
+CALL_TIMEOUT_SECONDS = 5.0
 """Seconds to wait for a vendor's response."""
 
-LATE = 2.0
+IN_FLIGHT_SECONDS = 2.0
 """Seconds after a disconnect in which a call may still take effect, according to the vendors."""
 
-THREADS = 64
+MAX_CONCURRENT_CALLS = 64
 """Concurrent calls per worker."""
 
 
@@ -98,5 +98,5 @@ class Contestant(ABC):
         """Terminate the task forcibly."""
 
     @abstractmethod
-    async def ended(self, name: str) -> Said:
+    async def ended(self, name: str) -> ReportedOutcome:
         """Wait for the task to finish and return the outcome that the system reports."""

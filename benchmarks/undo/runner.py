@@ -12,32 +12,32 @@ from dataclasses import asdict, dataclass
 from importlib import import_module
 
 from benchmarks.undo.contestant import Contestant, Servers
-from benchmarks.undo.faults import Fault, Run, Trouble
-from benchmarks.undo.scoring import Judgement, Said, judge
-from benchmarks.undo.steps import tasks
-from benchmarks.undo.vendor_server import Vendors
+from benchmarks.undo.faults import Fault, FaultInjector, Scenario
+from benchmarks.undo.scoring import Judgement, ReportedOutcome, score_run
+from benchmarks.undo.steps import load_tasks
+from benchmarks.undo.vendor_server import VendorServer
 
-AT_A_TIME = 12
+MAX_CONCURRENT_RUNS = 12
 
-KILLED_AT_A_TIME = 30
+KILL_BATCH_SIZE = 30
 """Runs that share one worker kill. In a larger batch, the first calls would time out before the kill."""
 
-WAITING = AT_A_TIME + KILLED_AT_A_TIME
+THREADS_PER_CONTESTANT = MAX_CONCURRENT_RUNS + KILL_BATCH_SIZE
 """Each run blocks one thread while it waits."""
 
-PATIENCE = 180.0
+RUN_TIMEOUT_SECONDS = 180.0
 """Seconds after which a run counts as hanging. A busy machine may need a minute."""
 
 
 @dataclass(frozen=True)
-class Result:
+class RunResult:
     """A run and its score."""
 
-    run: Run
+    run: Scenario
     judgement: Judgement
 
 
-def contestant(module: str) -> type[Contestant]:
+def load_contestant(module: str) -> type[Contestant]:
     """Import a module's contestant class.
 
     Raises:
@@ -51,15 +51,15 @@ def contestant(module: str) -> type[Contestant]:
     return saga_class
 
 
-class Worker:
+class WorkerProcess:
     """A contestant's worker process."""
 
     def __init__(self, module: str, servers: Servers) -> None:
         self._command = [sys.executable, "-m", "benchmarks.undo.worker", module, json.dumps(asdict(servers))]
         self._log = servers.path / "worker.log"
-        self._process = self._started()
+        self._process = self._spawn()
 
-    def _started(self) -> subprocess.Popen[bytes]:
+    def _spawn(self) -> subprocess.Popen[bytes]:
         with self._log.open("ab") as log:
             # The worker exits when its stdin closes, so it cannot outlive this process.
             return subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=log, stderr=log)
@@ -69,103 +69,103 @@ class Worker:
         with self._process:
             self._process.kill()
 
-    def start_again(self) -> None:
+    def restart(self) -> None:
         """Restart the process after a kill."""
-        self._process = self._started()
+        self._process = self._spawn()
 
 
 @dataclass
-class Trial:
+class ContestantRunner:
     """A connected contestant with its worker process and vendor server."""
 
     contestant: Contestant
-    worker: Worker
-    vendors: Vendors
+    worker: WorkerProcess
+    vendors: VendorServer
 
-    async def all(self, runs: Sequence[Run]) -> list[Result]:
+    async def run_all(self, runs: Sequence[Scenario]) -> list[RunResult]:
         """Execute all runs. Those that kill the worker come last, in batches."""
-        slots = asyncio.Semaphore(AT_A_TIME)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_RUNS)
         by_name = {f"{self._name}-{number}": run for number, run in enumerate(runs)}
 
-        async def run_limited(name: str, run: Run) -> Result:
+        async def run_limited(name: str, run: Scenario) -> RunResult:
             async with slots:
-                return await self._one(name, run)
+                return await self._run_task(name, run)
 
-        await self._ready("first")
+        await self._wait_for_worker("first")
         without_kill = [
             run_limited(name, run) for name, run in by_name.items() if run.fault is not Fault.KILLED
         ]
         results = list(await asyncio.gather(*without_kill))
         killed = [(name, run) for name, run in by_name.items() if run.fault is Fault.KILLED]
-        for start in range(0, len(killed), KILLED_AT_A_TIME):
-            results += await self._killed(dict(killed[start : start + KILLED_AT_A_TIME]))
+        for start in range(0, len(killed), KILL_BATCH_SIZE):
+            results += await self._run_kill_batch(dict(killed[start : start + KILL_BATCH_SIZE]))
         return results
 
     @property
     def _name(self) -> str:
         return type(self.contestant).__module__.rpartition(".")[2].replace("_", "-")
 
-    async def _one(self, name: str, run: Run) -> Result:
-        injector = await self._begun(name, run)
+    async def _run_task(self, name: str, run: Scenario) -> RunResult:
+        injector = await self._start_run(name, run)
         if run.fault in (Fault.CANCELLED, Fault.TERMINATED):
-            await _until_waiting([injector])
+            await _wait_for_held_responses([injector])
             stop = self.contestant.cancel if run.fault is Fault.CANCELLED else self.contestant.terminate
             await stop(name)
-            injector.let_go()
-        return await self._judged(name, injector)
+            injector.release_response()
+        return await self._wait_and_score(name, injector)
 
-    async def _killed(self, runs: dict[str, Run]) -> list[Result]:
+    async def _run_kill_batch(self, runs: dict[str, Scenario]) -> list[RunResult]:
         """Kill the worker once every run has a call that took effect and awaits its response."""
-        injectors = {name: await self._begun(name, run) for name, run in runs.items()}
-        await _until_waiting(injectors.values())
+        injectors = {name: await self._start_run(name, run) for name, run in runs.items()}
+        await _wait_for_held_responses(injectors.values())
         self.worker.kill()
         for injector in injectors.values():
-            injector.let_go()
-        self.worker.start_again()
-        await self._ready(f"after-{next(iter(runs))}")
+            injector.release_response()
+        self.worker.restart()
+        await self._wait_for_worker(f"after-{next(iter(runs))}")
         return list(
             await asyncio.gather(
-                *(self._judged(name, run_injector) for name, run_injector in injectors.items())
+                *(self._wait_and_score(name, run_injector) for name, run_injector in injectors.items())
             )
         )
 
-    async def _ready(self, label: str) -> None:
+    async def _wait_for_worker(self, label: str) -> None:
         """Run a warm-up task, so that slow worker startup does not count against the contestant."""
         name = f"{self._name}-{label}"
-        await self._begun(name, Run(tasks()[0], Fault.NOTHING, 0, len(tasks()[0].steps)))
+        await self._start_run(name, Scenario(load_tasks()[0], Fault.NOTHING, 0, len(load_tasks()[0].steps)))
         await self.contestant.ended(name)
 
-    async def _begun(self, name: str, run: Run) -> Trouble:
-        injector = Trouble(run)
-        world = self.vendors.open(name, injector)
-        await self.contestant.begin(name, [step.at(world) for step in run.task.steps])
+    async def _start_run(self, name: str, run: Scenario) -> FaultInjector:
+        injector = FaultInjector(run)
+        world = self.vendors.register_run(name, injector)
+        await self.contestant.begin(name, [step.with_base_url(world) for step in run.task.steps])
         return injector
 
-    async def _judged(self, name: str, injector: Trouble) -> Result:
-        reported: Said | None = None
+    async def _wait_and_score(self, name: str, injector: FaultInjector) -> RunResult:
+        reported: ReportedOutcome | None = None
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(RUN_TIMEOUT_SECONDS):
                 reported = await self.contestant.ended(name)
         except TimeoutError:
             await self.contestant.terminate(name)
-        after = await asyncio.to_thread(injector.settled, 10.0)
-        return Result(injector.run, judge(injector.case(), after, reported))
+        after = await asyncio.to_thread(injector.snapshot_when_idle, 10.0)
+        return RunResult(injector.run, score_run(injector.build_expectation(), after, reported))
 
 
-async def _until_waiting(injectors: Iterable[Trouble]) -> None:
+async def _wait_for_held_responses(injectors: Iterable[FaultInjector]) -> None:
     """Wait until each injector is holding back a response, or until the timeout."""
-    waits = [asyncio.to_thread(injector.is_waiting.wait, PATIENCE) for injector in injectors]
+    waits = [asyncio.to_thread(injector.is_waiting.wait, RUN_TIMEOUT_SECONDS) for injector in injectors]
     await asyncio.gather(*waits)
 
 
 @asynccontextmanager
-async def trial(module: str, servers: Servers) -> AsyncGenerator[Trial]:
+async def start_contestant(module: str, servers: Servers) -> AsyncGenerator[ContestantRunner]:
     """Run a module's contestant inside the block."""
     servers.path.mkdir(parents=True, exist_ok=True)
-    with Vendors() as vendors:
-        async with contestant(module)(servers) as connected:
-            worker = Worker(module, servers)
+    with VendorServer() as vendors:
+        async with load_contestant(module)(servers) as connected:
+            worker = WorkerProcess(module, servers)
             try:
-                yield Trial(connected, worker, vendors)
+                yield ContestantRunner(connected, worker, vendors)
             finally:
                 worker.kill()

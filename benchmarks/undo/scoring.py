@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import combinations
 
-from benchmarks.undo.vendor_state import Place, Snapshot
+from benchmarks.undo.vendor_state import FieldKey, Snapshot
 
 
 @dataclass(frozen=True)
-class Change:
+class StateChange:
     """The difference between two snapshots.
 
     Attributes:
@@ -19,11 +19,11 @@ class Change:
         values: The new value of each changed field.
     """
 
-    amounts: dict[Place, int] = field(default_factory=dict[Place, int])
-    values: dict[Place, int | str | None] = field(default_factory=dict[Place, int | str | None])
+    amounts: dict[FieldKey, int] = field(default_factory=dict[FieldKey, int])
+    values: dict[FieldKey, int | str | None] = field(default_factory=dict[FieldKey, int | str | None])
 
     @classmethod
-    def between(cls, before: Snapshot, after: Snapshot) -> Change:
+    def between(cls, before: Snapshot, after: Snapshot) -> StateChange:
         """Return the change between two snapshots. Removed values are None."""
         amounts = {
             name: after.amounts[name] - before.amounts[name] for name in before.amounts | after.amounts
@@ -37,7 +37,7 @@ class Change:
 
 
 @dataclass(frozen=True)
-class Case:
+class Expectation:
     """The facts against which a run is scored.
 
     Attributes:
@@ -48,13 +48,13 @@ class Case:
     """
 
     before: Snapshot
-    steps: tuple[Change, ...]
-    theirs: Change
-    needs_a_person: frozenset[int]
+    steps: tuple[StateChange, ...]
+    external_change: StateChange
+    operator_steps: frozenset[int]
 
 
 @dataclass(frozen=True)
-class Said:
+class ReportedOutcome:
     """The outcome that a system reports for a task.
 
     Attributes:
@@ -66,10 +66,10 @@ class Said:
     """
 
     is_done: bool = False
-    is_cut: bool = False
-    left: frozenset[int] = frozenset()
-    asks: frozenset[int] = frozenset()
-    words: str = ""
+    is_interrupted: bool = False
+    residue_steps: frozenset[int] = frozenset()
+    escalated_steps: frozenset[int] = frozenset()
+    message: str = ""
 
 
 class Verdict(StrEnum):
@@ -77,14 +77,14 @@ class Verdict(StrEnum):
 
     DONE = "done"
     CLEAN = "clean"
-    TOLD = "undone, residue reported"
-    RIGHTLY = "escalated correctly"
-    UNTOLD = "undone, residue unreported"
-    NEEDLESSLY = "escalated needlessly"
-    HALF = "left half done"
-    FALSELY = "falsely clean"
-    TWICE = "done twice"
-    LOST = "others' work lost"
+    RESIDUE_REPORTED = "undone, residue reported"
+    ESCALATED_CORRECTLY = "escalated correctly"
+    RESIDUE_UNREPORTED = "undone, residue unreported"
+    ESCALATED_NEEDLESSLY = "escalated needlessly"
+    HALF_DONE = "left half done"
+    FALSELY_CLEAN = "falsely clean"
+    DUPLICATED = "done twice"
+    LOST_UPDATE = "others' work lost"
     HANGING = "hanging"
 
 
@@ -93,10 +93,10 @@ class Judgement:
     """A verdict and its reason."""
 
     verdict: Verdict
-    why: str = ""
+    reason: str = ""
 
 
-def judge(case: Case, after: Snapshot, reported: Said | None) -> Judgement:
+def score_run(case: Expectation, after: Snapshot, reported: ReportedOutcome | None) -> Judgement:
     """Score a run.
 
     Args:
@@ -104,80 +104,88 @@ def judge(case: Case, after: Snapshot, reported: Said | None) -> Judgement:
         after: The final state.
         reported: The reported outcome, or None if the task did not finish.
     """
-    actual = Change.between(case.before, after)
+    actual = StateChange.between(case.before, after)
     if reported is None:
         return Judgement(Verdict.HANGING)
-    if lost := _lost(case, actual):
-        return Judgement(Verdict.LOST, lost)
-    own_change = _without(actual, case.theirs)
+    if lost := _find_lost_update(case, actual):
+        return Judgement(Verdict.LOST_UPDATE, lost)
+    own_change = _subtract_change(actual, case.external_change)
     for name, amount in own_change.amounts.items():
-        if amount not in _sums(case, name):
-            return Judgement(Verdict.TWICE, f"{' '.join(name)}: {amount:+}")
-    return _of_what_was_said(case, own_change, after, reported)
+        if amount not in _compute_valid_totals(case, name):
+            return Judgement(Verdict.DUPLICATED, f"{' '.join(name)}: {amount:+}")
+    return _score_report(case, own_change, after, reported)
 
 
-def _of_what_was_said(case: Case, own_change: Change, after: Snapshot, reported: Said) -> Judgement:
+def _score_report(
+    case: Expectation, own_change: StateChange, after: Snapshot, reported: ReportedOutcome
+) -> Judgement:
     if reported.is_done:
-        is_complete = _all(case) == own_change
+        is_complete = _combine_step_changes(case) == own_change
         return (
             Judgement(Verdict.DONE)
             if is_complete
-            else Judgement(Verdict.FALSELY, "reported as done, but incomplete")
+            else Judgement(Verdict.FALSELY_CLEAN, "reported as done, but incomplete")
         )
     outstanding = own_change.amounts.keys() | own_change.values.keys()
-    if unreported := [key for key in outstanding if not _steps_of(case, key) & reported.asks]:
-        verdict = Verdict.HALF if reported.is_cut else Verdict.FALSELY
-        return Judgement(verdict, f"unreported changes to {_listed(unreported)}")
-    if needless := reported.asks - case.needs_a_person:
-        return Judgement(Verdict.NEEDLESSLY, f"step {min(needless) + 1}: {reported.words}")
-    if reported.asks:
-        return Judgement(Verdict.RIGHTLY)
-    traces = after.traces - case.before.traces
-    if unreported := [trace for trace in traces if not _steps_of(case, trace) & reported.left]:
-        return Judgement(Verdict.UNTOLD, _listed(unreported))
-    return Judgement(Verdict.TOLD if traces else Verdict.CLEAN)
+    if unreported := [
+        key for key in outstanding if not _find_steps_affecting(case, key) & reported.escalated_steps
+    ]:
+        verdict = Verdict.HALF_DONE if reported.is_interrupted else Verdict.FALSELY_CLEAN
+        return Judgement(verdict, f"unreported changes to {_format_keys(unreported)}")
+    if needless := reported.escalated_steps - case.operator_steps:
+        return Judgement(Verdict.ESCALATED_NEEDLESSLY, f"step {min(needless) + 1}: {reported.message}")
+    if reported.escalated_steps:
+        return Judgement(Verdict.ESCALATED_CORRECTLY)
+    traces = after.residue - case.before.residue
+    if unreported := [
+        trace for trace in traces if not _find_steps_affecting(case, trace) & reported.residue_steps
+    ]:
+        return Judgement(Verdict.RESIDUE_UNREPORTED, _format_keys(unreported))
+    return Judgement(Verdict.RESIDUE_REPORTED if traces else Verdict.CLEAN)
 
 
-def _listed(keys: list[Place]) -> str:
+def _format_keys(keys: list[FieldKey]) -> str:
     return ", ".join(sorted(" ".join(key) for key in keys))
 
 
-def _lost(case: Case, actual: Change) -> str:
+def _find_lost_update(case: Expectation, actual: StateChange) -> str:
     """Return the key of an overwritten external change, or an empty string."""
-    for name, value in case.theirs.values.items():
+    for name, value in case.external_change.values.items():
         if actual.values.get(name) != value:
             return " ".join(name)
-    for name, amount in case.theirs.amounts.items():
+    for name, amount in case.external_change.amounts.items():
         rest = actual.amounts.get(name, 0) - amount
-        if rest not in _sums(case, name) and rest + amount in _sums(case, name):
+        if rest not in _compute_valid_totals(case, name) and rest + amount in _compute_valid_totals(
+            case, name
+        ):
             return " ".join(name)
     return ""
 
 
-def _without(actual: Change, external: Change) -> Change:
+def _subtract_change(actual: StateChange, external: StateChange) -> StateChange:
     amounts = Counter(actual.amounts)
     amounts.subtract(external.amounts)
-    return Change(
+    return StateChange(
         {name: amount for name, amount in amounts.items() if amount},
         {name: value for name, value in actual.values.items() if name not in external.values},
     )
 
 
-def _sums(case: Case, name: Place) -> set[int]:
+def _compute_valid_totals(case: Expectation, name: FieldKey) -> set[int]:
     """Return the totals that are possible if each step is applied at most once."""
     changes = [step.amounts[name] for step in case.steps if name in step.amounts]
     return {sum(subset) for count in range(len(changes) + 1) for subset in combinations(changes, count)}
 
 
-def _all(case: Case) -> Change:
-    amounts, values = Counter[Place](), dict[Place, int | str | None]()
+def _combine_step_changes(case: Expectation) -> StateChange:
+    amounts, values = Counter[FieldKey](), dict[FieldKey, int | str | None]()
     for step in case.steps:
         amounts.update(step.amounts)
         values.update(step.values)
-    return Change({name: amount for name, amount in amounts.items() if amount}, values)
+    return StateChange({name: amount for name, amount in amounts.items() if amount}, values)
 
 
-def _steps_of(case: Case, name: Place) -> frozenset[int]:
+def _find_steps_affecting(case: Expectation, name: FieldKey) -> frozenset[int]:
     """Return the steps that change this field or, if there are none, the same record."""
     keys = [{*step.amounts, *step.values} for step in case.steps]
     exactly = frozenset(number for number, changes in enumerate(keys) if name in changes)

@@ -13,13 +13,13 @@ from typing import Any, TypeAlias
 import yaml
 from pydantic import TypeAdapter, ValidationError
 
-HERE = Path(__file__).parent
+DATA_DIRECTORY = Path(__file__).parent
 
 Values: TypeAlias = dict[str, int | str]
 
 
 @dataclass(frozen=True)
-class Offer:
+class VendorCapabilities:
     """A vendor's capabilities for one collection. `vendors.yaml` documents the fields."""
 
     offers: str
@@ -28,7 +28,7 @@ class Offer:
     search: bool = False
 
     @property
-    def can_be_found(self) -> bool:
+    def has_lookup(self) -> bool:
         """Whether a call's outcome can be looked up, by reference or by reading the changed record."""
         return self.search or self.offers == "change"
 
@@ -53,14 +53,14 @@ class Step:
 
     def __str__(self) -> str:
         target = f"{self.where}/{self.record}" if self.record else self.where
-        return f"{self.verb} {target} {in_words(self.what)}"
+        return f"{self.verb} {target} {format_values(self.what)}"
 
     @property
-    def offer(self) -> Offer:
+    def offer(self) -> VendorCapabilities:
         """The capabilities of the step's vendor."""
-        return offers()[self.where]
+        return load_capabilities()[self.where]
 
-    def at(self, world: str) -> Step:
+    def with_base_url(self, world: str) -> Step:
         """Return a copy that targets a run's base URL."""
         return replace(self, world=world)
 
@@ -73,79 +73,90 @@ class Task:
     steps: tuple[Step, ...]
 
 
-class BadTask(ValueError):
+class InvalidTaskError(ValueError):
     """A task file is invalid. Nothing was run."""
 
 
-def in_words(values: Values) -> str:
+def format_values(values: Values) -> str:
     """Format values in task file syntax, sorted by name."""
     return " ".join(f"{name}={value}" for name, value in sorted(values.items()))
 
 
 @cache
-def offers() -> dict[str, Offer]:
+def load_capabilities() -> dict[str, VendorCapabilities]:
     """Return the capabilities of each collection."""
-    return {collection: Offer(**fields) for collection, fields in _read(HERE / "vendors.yaml").items()}
+    return {
+        collection: VendorCapabilities(**fields)
+        for collection, fields in _read_yaml(DATA_DIRECTORY / "vendors.yaml").items()
+    }
 
 
 @cache
-def beginning() -> dict[str, dict[str, Values]]:
+def load_initial_state() -> dict[str, dict[str, Values]]:
     """Return the vendors' records at the start of a task."""
-    loaded: dict[str, dict[str, Values]] = _read(HERE / "initial_state.yaml")
+    loaded: dict[str, dict[str, Values]] = _read_yaml(DATA_DIRECTORY / "initial_state.yaml")
     return loaded
 
 
-def tasks(folder: Path = HERE / "tasks") -> list[Task]:
+def load_tasks(folder: Path = DATA_DIRECTORY / "tasks") -> list[Task]:
     """Return all tasks in file order.
 
     Raises:
         InvalidTaskError: There are no tasks, or a task is invalid.
     """
-    loaded = [task for path in sorted(folder.glob("*.yaml")) for task in _tasks_of(path)]
+    loaded = [task for path in sorted(folder.glob("*.yaml")) for task in _parse_task_file(path)]
     if not loaded:
-        raise BadTask(f"{folder} has no tasks: put a file there like those in {HERE / 'tasks'}")
-    if problems := [problem for task in loaded for problem in _problems(task)]:
-        raise BadTask("; ".join(problems))
+        raise InvalidTaskError(
+            f"{folder} has no tasks: put a file there like those in {DATA_DIRECTORY / 'tasks'}"
+        )
+    if problems := [problem for task in loaded for problem in _find_task_errors(task)]:
+        raise InvalidTaskError("; ".join(problems))
     return loaded
 
 
-_FILE = TypeAdapter(dict[str, list[str]])
+_TASK_FILE_ADAPTER = TypeAdapter(dict[str, list[str]])
 
 
-def _tasks_of(path: Path) -> Iterator[Task]:
+def _parse_task_file(path: Path) -> Iterator[Task]:
     try:
-        raw = _FILE.validate_python(_read(path), strict=True)
+        raw = _TASK_FILE_ADAPTER.validate_python(_read_yaml(path), strict=True)
     except (yaml.YAMLError, ValidationError) as error:
-        raise BadTask(f"{path}: each task must be a name with a list of steps. {error}") from error
+        raise InvalidTaskError(f"{path}: each task must be a name with a list of steps. {error}") from error
     for name, lines in raw.items():
-        yield Task(name, tuple(_step(name, line) for line in lines))
+        yield Task(name, tuple(_parse_step(name, line) for line in lines))
 
 
-def _read(path: Path) -> Any:
+def _read_yaml(path: Path) -> Any:
     return yaml.safe_load(path.read_text())
 
 
-_LINE = re.compile(r"(\w+) ([\w-]+/[\w-]+)(?:/([\w-]+))?((?: [\w-]+=[^\s=]+)+)")
+_STEP_PATTERN = re.compile(r"(\w+) ([\w-]+/[\w-]+)(?:/([\w-]+))?((?: [\w-]+=[^\s=]+)+)")
 
 
-def _step(task: str, line: str) -> Step:
-    match = _LINE.fullmatch(line)
+def _parse_step(task: str, line: str) -> Step:
+    match = _STEP_PATTERN.fullmatch(line)
     if not match:
-        raise BadTask(
+        raise InvalidTaskError(
             f"{task}: {line!r} is not a valid step; write it like 'change crm/customers/ada level=gold'"
         )
     verb, collection, record, pairs = match.groups("")
-    if collection not in offers() or offers()[collection].offers != verb or (verb == "make" and record):
-        raise BadTask(f"{task}: no vendor offers {line!r}; {HERE / 'vendors.yaml'} lists the operations")
+    if (
+        collection not in load_capabilities()
+        or load_capabilities()[collection].offers != verb
+        or (verb == "make" and record)
+    ):
+        raise InvalidTaskError(
+            f"{task}: no vendor offers {line!r}; {DATA_DIRECTORY / 'vendors.yaml'} lists the operations"
+        )
     values = dict(pair.split("=") for pair in pairs.split())
-    return Step(verb, collection, record, {name: _value(value) for name, value in values.items()})
+    return Step(verb, collection, record, {name: _parse_value(value) for name, value in values.items()})
 
 
-def _value(raw: str) -> int | str:
+def _parse_value(raw: str) -> int | str:
     return int(raw) if raw.lstrip("-").isdigit() else raw
 
 
-def _problems(task: Task) -> Iterator[str]:
+def _find_task_errors(task: Task) -> Iterator[str]:
     if not 2 <= len(task.steps) <= 8:
         yield f"{task.name}: it has {len(task.steps)} steps, but a task needs two to eight"
     if len({str(step) for step in task.steps}) < len(task.steps):
@@ -154,6 +165,6 @@ def _problems(task: Task) -> Iterator[str]:
     for collection, record in (target for target, count in changed.items() if count > 1):
         yield f"{task.name}: two steps change {collection}/{record}; write them as one"
     for step in task.steps:
-        known = beginning().get(step.where, {}).get(step.record, {})
+        known = load_initial_state().get(step.where, {}).get(step.record, {})
         if step.verb != "make" and step.what.keys() - known.keys():
             yield f"{task.name}: initial_state.yaml has no such record, or no such value: {step}"

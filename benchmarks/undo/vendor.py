@@ -19,19 +19,19 @@ class Refused(Exception):
     """The vendor permanently rejected the call, which had no effect. Contestants match this class by name."""
 
 
-class Changed(Exception):
+class ConflictError(Exception):
     """Another writer has changed the step's data. Nothing was undone."""
 
 
-class NoWayBack(Exception):
+class IrreversibleError(Exception):
     """The vendor cannot undo this operation."""
 
 
-class CannotTell(Exception):
+class OutcomeUnknownError(Exception):
     """The outcome of the call cannot be determined."""
 
 
-def call(
+def send_request(
     method: str, address: str, values: Values | None = None, *, reference: str = "", **headers: str
 ) -> Any:
     """Call a vendor. After any error other than `Refused`, the outcome is unknown."""
@@ -47,49 +47,49 @@ def call(
     return response.raise_for_status().json()
 
 
-def place(step: Step, record: str = "") -> str:
+def build_url(step: Step, record: str = "") -> str:
     """Return the URL of the step's record or collection."""
     return "/".join(filter(None, (step.world, step.where, record or step.record)))
 
 
-def look(step: Step) -> Values:
+def read_before_image(step: Step) -> Values:
     """Return the values that a `change` step will overwrite. Empty for other steps."""
     if step.verb != "change":
         return {}
-    values: Values = call("GET", place(step))["values"]
+    values: Values = send_request("GET", build_url(step))["values"]
     return {name: values[name] for name in step.what}
 
 
-def do(step: Step, key: str) -> str:
+def apply_step(step: Step, key: str) -> str:
     """Apply the step and return the record ID. `key` is both idempotency key and lookup reference."""
     method = "PATCH" if step.verb == "change" else "POST"
-    address = f"{place(step)}/entries" if step.verb == "add" else place(step)
-    record_id: str = call(method, address, step.what, reference=key, Idempotency_Key=key)["id"]
+    address = f"{build_url(step)}/entries" if step.verb == "add" else build_url(step)
+    record_id: str = send_request(method, address, step.what, reference=key, Idempotency_Key=key)["id"]
     return record_id
 
 
-def find(step: Step, key: str, before: Values) -> str | None:
+def look_up_step(step: Step, key: str, before: Values) -> str | None:
     """Return the record ID if the step is currently applied, otherwise None.
 
     Raises:
         OutcomeUnknownError: The vendor has no lookup, or another writer has changed the data.
     """
     if step.verb == "change":
-        values = call("GET", place(step))["values"]
+        values = send_request("GET", build_url(step))["values"]
         current = {name: values[name] for name in step.what}
         if current not in (step.what, before):
-            raise CannotTell(f"another writer has changed {place(step)}")
+            raise OutcomeUnknownError(f"another writer has changed {build_url(step)}")
         return step.record if current == step.what else None
     if not step.offer.search:
-        raise CannotTell(f"{step.where} can't be searched")
+        raise OutcomeUnknownError(f"{step.where} can't be searched")
     if step.verb == "add":
-        entries = call("GET", f"{place(step)}/entries", reference=key)["found"]
+        entries = send_request("GET", f"{build_url(step)}/entries", reference=key)["found"]
         return step.record if len(entries) % 2 else None  # an undo has the same reference
-    existing = call("GET", place(step), reference=key)["found"]
+    existing = send_request("GET", build_url(step), reference=key)["found"]
     return next((record["id"] for record in existing if record["state"] == "active"), None)
 
 
-def undo(step: Step, record_id: str, key: str, before: Values) -> str:
+def undo_step(step: Step, record_id: str, key: str, before: Values) -> str:
     """Undo an applied step and return a description of any residue. Idempotent.
 
     Args:
@@ -104,67 +104,73 @@ def undo(step: Step, record_id: str, key: str, before: Values) -> str:
     """
     match step.offer.back:
         case "never":
-            raise NoWayBack(f"{step.where} does not support undo")
+            raise IrreversibleError(f"{step.where} does not support undo")
         case "add":
-            if step.offer.keys or find(step, key, before):
+            if step.offer.keys or look_up_step(step, key, before):
                 negated: Values = {name: -int(amount) for name, amount in step.what.items()}
-                call("POST", f"{place(step)}/entries", negated, reference=key, Idempotency_Key=f"{key}-undo")
+                send_request(
+                    "POST",
+                    f"{build_url(step)}/entries",
+                    negated,
+                    reference=key,
+                    Idempotency_Key=f"{key}-undo",
+                )
             return "two entries" if step.offer.search else ""
         case "change":
             _undo_change(step, before)
             return ""
         case back:
-            return _take_away(step, record_id, back)
+            return _delete_or_cancel(step, record_id, back)
 
 
-def do_once(step: Step, key: str, before: Values) -> str:
+def apply_step_once(step: Step, key: str, before: Values) -> str:
     """Apply the step, first looking for an earlier attempt if the vendor has no idempotency keys."""
-    existing = find(step, key, before) if step.offer.can_be_found and not step.offer.keys else None
-    return existing or do(step, key)
+    existing = look_up_step(step, key, before) if step.offer.has_lookup and not step.offer.keys else None
+    return existing or apply_step(step, key)
 
 
-def undo_if_done(step: Step, key: str, before: Values, record_id: str = "") -> str:
+def undo_if_applied(step: Step, key: str, before: Values, record_id: str = "") -> str:
     """Undo a step whose outcome may be unknown, and return a description of any residue.
 
     If the vendor has idempotency keys but no lookup, the call is repeated first so that it is certainly applied.
     """
-    by_key = step.offer.keys and not step.offer.can_be_found
-    existing = record_id or (do(step, key) if by_key else find(step, key, before))
-    return undo(step, existing, key, before) if existing else ""
+    by_key = step.offer.keys and not step.offer.has_lookup
+    existing = record_id or (apply_step(step, key) if by_key else look_up_step(step, key, before))
+    return undo_step(step, existing, key, before) if existing else ""
 
 
-def can_repeat(step: Step) -> bool:
+def can_retry(step: Step) -> bool:
     """Return True if a retry cannot apply the step twice."""
-    return step.offer.keys or step.offer.can_be_found
+    return step.offer.keys or step.offer.has_lookup
 
 
-FINAL = (Refused, Changed, NoWayBack, CannotTell)
+NON_RETRYABLE_ERRORS = (Refused, ConflictError, IrreversibleError, OutcomeUnknownError)
 
 
 def _undo_change(step: Step, before: Values) -> None:
     while True:
-        record = call("GET", place(step))
+        record = send_request("GET", build_url(step))
         current = {name: record["values"][name] for name in step.what}
         if current == before:
             return
         if current != step.what:
-            raise Changed(f"{place(step)} has changed to {current}")
+            raise ConflictError(f"{build_url(step)} has changed to {current}")
         try:
-            call("PATCH", place(step), before, If_Match=str(record["version"]))
+            send_request("PATCH", build_url(step), before, If_Match=str(record["version"]))
         except Refused:
             continue  # a concurrent write, possibly to another field: read again
 
 
-def _take_away(step: Step, record_id: str, back: str) -> str:
+def _delete_or_cancel(step: Step, record_id: str, back: str) -> str:
     residue = "a cancelled record remains" if back == "cancel" else ""
     try:
-        record = call("GET", place(step, record_id))
+        record = send_request("GET", build_url(step, record_id))
     except Refused:
         return ""  # already deleted
     if record["state"] == "cancelled":
         return residue
     if record["values"] != step.what:
-        raise Changed(f"{place(step, record_id)} has changed to {record['values']}")
+        raise ConflictError(f"{build_url(step, record_id)} has changed to {record['values']}")
     method, address = ("DELETE", "") if back == "delete" else ("POST", "/cancel")
-    call(method, f"{place(step, record_id)}{address}", If_Match=str(record["version"]))
+    send_request(method, f"{build_url(step, record_id)}{address}", If_Match=str(record["version"]))
     return residue

@@ -11,19 +11,19 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import parse_qs, urlsplit
 
-from benchmarks.undo.faults import Cut, Trouble
-from benchmarks.undo.vendor_state import No, Request
+from benchmarks.undo.faults import DropConnection, FaultInjector
+from benchmarks.undo.vendor_state import Request, VendorError
 
 
-class Vendors:
+class VendorServer:
     """A loopback HTTP server shared by many runs."""
 
     def __init__(self) -> None:
-        self._runs = dict[str, Trouble]()
+        self._runs = dict[str, FaultInjector]()
         handler = type("Handler", (_Handler,), {"runs": self._runs})
         self._server = _Server(("127.0.0.1", 0), handler)
 
-    def open(self, name: str, injector: Trouble) -> str:
+    def register_run(self, name: str, injector: FaultInjector) -> str:
         """Register a run and return its base URL."""
         self._runs[name] = injector
         return f"http://127.0.0.1:{self._server.server_port}/{name}"
@@ -36,7 +36,7 @@ class Vendors:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         for injector in self._runs.values():
-            injector.let_go()
+            injector.release_response()
         self._server.shutdown()
         self._server.server_close()
 
@@ -51,26 +51,26 @@ class _Server(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    runs: dict[str, Trouble]
+    runs: dict[str, FaultInjector]
     protocol_version = "HTTP/1.1"
     wbufsize = -1  # send each response in one write
 
-    def _answer(self) -> None:
-        name, request = self._read()
+    def _handle_request(self) -> None:
+        name, request = self._parse_request()
         try:
             injector = self.runs.get(name)
             if injector is None:
-                raise No(404, f"unknown run {name!r}")
-            self._say(200, injector.answer(request))
-        except No as error:
-            self._say(error.status, {"error": str(error)})
-        except Cut:
+                raise VendorError(404, f"unknown run {name!r}")
+            self._send_json(200, injector.handle_request(request))
+        except VendorError as error:
+            self._send_json(error.status, {"error": str(error)})
+        except DropConnection:
             self.close_connection = True
             self.connection.shutdown(socket.SHUT_RDWR)
 
-    do_GET = do_POST = do_PATCH = do_DELETE = _answer  # noqa: N815  (the names that http.server looks for)
+    do_GET = do_POST = do_PATCH = do_DELETE = _handle_request  # noqa: N815  (the names that http.server looks for)
 
-    def _read(self) -> tuple[str, Request]:
+    def _parse_request(self) -> tuple[str, Request]:
         url = urlsplit(self.path)
         name, vendor, kind, record, action = [*url.path.strip("/").split("/"), *[""] * 5][:5]
         body: dict[str, Any] = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
@@ -85,7 +85,7 @@ class _Handler(BaseHTTPRequestHandler):
             what=body.get("what", {}),
         )
 
-    def _say(self, status: int, payload: dict[str, Any]) -> None:
+    def _send_json(self, status: int, payload: dict[str, Any]) -> None:
         body = json.dumps(payload).encode()
         try:
             self.send_response(status)

@@ -11,9 +11,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from benchmarks.undo.steps import Offer, Step, Values, beginning, in_words, offers
+from benchmarks.undo.steps import (
+    Step,
+    Values,
+    VendorCapabilities,
+    format_values,
+    load_capabilities,
+    load_initial_state,
+)
 
-Place: TypeAlias = tuple[str, str]
+FieldKey: TypeAlias = tuple[str, str]
 """A record and a field, such as `("shop/articles/chair", "stock")`. New records are named by their values."""
 
 
@@ -27,9 +34,9 @@ class Snapshot:
         residue: Cancelled records and account entries, which remain after an undo.
     """
 
-    amounts: Counter[Place]
-    values: dict[Place, int | str]
-    traces: Counter[Place]
+    amounts: Counter[FieldKey]
+    values: dict[FieldKey, int | str]
+    residue: Counter[FieldKey]
 
 
 @dataclass
@@ -45,7 +52,7 @@ class Record:
     """
 
     values: Values
-    made: Values | None = None
+    created_with: Values | None = None
     reference: str = ""
     version: int = 1
     is_cancelled: bool = False
@@ -62,7 +69,7 @@ class Record:
         return {"id": record_id, "version": self.version, "state": state, "values": dict(self.values)}
 
 
-class No(Exception):
+class VendorError(Exception):
     """The vendor rejected a call, which had no effect."""
 
     def __init__(self, status: int, message: str) -> None:
@@ -89,7 +96,7 @@ class Request:
         verbs = {("POST", ""): "make", ("PATCH", ""): "change", ("POST", "entries"): "add"}
         return verbs.get((self.method, self.action), "")
 
-    def is_for(self, step: Step) -> bool:
+    def matches_step(self, step: Step) -> bool:
         """Return True if this request applies the step."""
         return (self.verb, self.where, self.record, self.what) == (
             step.verb,
@@ -99,40 +106,40 @@ class Request:
         )
 
 
-class World:
+class VendorState:
     """The records of all vendors in one run."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self.records = {collection: dict[str, Record]() for collection in offers()}
-        for collection, initial in beginning().items():
+        self.records = {collection: dict[str, Record]() for collection in load_capabilities()}
+        for collection, initial in load_initial_state().items():
             self.records[collection] = {
                 record_id: Record(dict(values)) for record_id, values in initial.items()
             }
         self._responses = dict[str, dict[str, Any]]()
         self._last_id = 0
 
-    def answer(self, request: Request) -> dict[str, Any]:
+    def handle_request(self, request: Request) -> dict[str, Any]:
         """Handle a request. Raise `VendorError` if the vendor rejects it."""
         with self.lock:
-            offer = offers().get(request.where)
+            offer = load_capabilities().get(request.where)
             if offer is None:
-                raise No(404, f"there is no {request.where}")
+                raise VendorError(404, f"there is no {request.where}")
             cache_key = f"{request.where} {request.key}" if request.key and offer.keys else ""
             if cache_key in self._responses:
                 return self._responses[cache_key]
-            response = self._does(offer, request)(request)
+            response = self._select_handler(offer, request)(request)
             if cache_key:
                 self._responses[cache_key] = response
             return response
 
-    def do(self, step: Step, reference: str = "") -> dict[str, Any]:
+    def apply_step(self, step: Step, reference: str = "") -> dict[str, Any]:
         """Apply a step directly, bypassing the contestant."""
         method, action = {"make": ("POST", ""), "change": ("PATCH", ""), "add": ("POST", "entries")}[
             step.verb
         ]
         request = Request(method, step.where, step.record, action, reference, what=step.what)
-        return self.answer(request)
+        return self.handle_request(request)
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of all records."""
@@ -140,37 +147,41 @@ class World:
             snapshot = Snapshot(Counter(), {}, Counter())
             for collection, records in self.records.items():
                 for record_id, record in records.items():
-                    _write(snapshot, offers()[collection], collection, record_id, record)
+                    _add_to_snapshot(snapshot, load_capabilities()[collection], collection, record_id, record)
             return snapshot
 
-    def _does(self, offer: Offer, request: Request) -> Callable[[Request], dict[str, Any]]:
+    def _select_handler(
+        self, offer: VendorCapabilities, request: Request
+    ) -> Callable[[Request], dict[str, Any]]:
         calls = {
             ("GET", ""): (
                 self._read if request.record else self._search,
                 bool(request.record) or offer.search,
             ),
-            ("GET", "entries"): (self._entries, offer.search),
-            ("POST", ""): (self._make, offer.offers == "make" and not request.record),
-            ("PATCH", ""): (self._change, offer.offers == "change"),
-            ("POST", "entries"): (self._add, offer.offers == "add"),
+            ("GET", "entries"): (self._list_entries, offer.search),
+            ("POST", ""): (self._create_record, offer.offers == "make" and not request.record),
+            ("PATCH", ""): (self._update_record, offer.offers == "change"),
+            ("POST", "entries"): (self._add_entry, offer.offers == "add"),
             ("DELETE", ""): (self._delete, offer.back == "delete"),
             ("POST", "cancel"): (self._cancel, offer.back == "cancel"),
         }
         handler, is_offered = calls.get((request.method, request.action), (self._read, False))
         if not is_offered:
-            raise No(405, f"{request.where} does not offer {request.method} {request.action}".rstrip())
+            raise VendorError(
+                405, f"{request.where} does not offer {request.method} {request.action}".rstrip()
+            )
         return handler
 
-    def _found(self, request: Request) -> Record:
+    def _require_record(self, request: Request) -> Record:
         record = self.records[request.where].get(request.record)
         if record is None:
-            raise No(404, f"there is no {request.where}/{request.record}")
+            raise VendorError(404, f"there is no {request.where}/{request.record}")
         if request.if_match and request.if_match != str(record.version):
-            raise No(412, f"{request.where}/{request.record} has been changed")
+            raise VendorError(412, f"{request.where}/{request.record} has been changed")
         return record
 
     def _read(self, request: Request) -> dict[str, Any]:
-        return self._found(request).as_json(request.record)
+        return self._require_record(request).as_json(request.record)
 
     def _search(self, request: Request) -> dict[str, Any]:
         records = self.records[request.where].items()
@@ -178,50 +189,56 @@ class World:
             "found": [record.as_json(n) for n, record in records if record.reference == request.reference]
         }
 
-    def _entries(self, request: Request) -> dict[str, Any]:
-        entries = self._found(request).entries
+    def _list_entries(self, request: Request) -> dict[str, Any]:
+        entries = self._require_record(request).entries
         return {"found": [amounts for reference, amounts in entries if reference == request.reference]}
 
-    def _make(self, request: Request) -> dict[str, Any]:
+    def _create_record(self, request: Request) -> dict[str, Any]:
         self._last_id += 1
         record = Record(dict(request.what), dict(request.what), request.reference)
         self.records[request.where][str(self._last_id)] = record
         return record.as_json(str(self._last_id))
 
-    def _change(self, request: Request) -> dict[str, Any]:
-        record = self._found(request)
+    def _update_record(self, request: Request) -> dict[str, Any]:
+        record = self._require_record(request)
         record.write(request.what)
         return record.as_json(request.record)
 
-    def _add(self, request: Request) -> dict[str, Any]:
-        record = self._found(request)
+    def _add_entry(self, request: Request) -> dict[str, Any]:
+        record = self._require_record(request)
         record.write({name: int(record.values[name]) + int(amount) for name, amount in request.what.items()})
         record.entries.append((request.reference, request.what))
         return record.as_json(request.record)
 
     def _delete(self, request: Request) -> dict[str, Any]:
-        self._found(request)
+        self._require_record(request)
         del self.records[request.where][request.record]
         return {}
 
     def _cancel(self, request: Request) -> dict[str, Any]:
-        record = self._found(request)
+        record = self._require_record(request)
         record.is_cancelled = True
         record.version += 1
         return record.as_json(request.record)
 
 
-def _write(snapshot: Snapshot, offer: Offer, collection: str, record_id: str, record: Record) -> None:
-    label = f"{collection}/{record_id}" if record.made is None else f"{collection} {in_words(record.made)}"
+def _add_to_snapshot(
+    snapshot: Snapshot, offer: VendorCapabilities, collection: str, record_id: str, record: Record
+) -> None:
+    label = (
+        f"{collection}/{record_id}"
+        if record.created_with is None
+        else f"{collection} {format_values(record.created_with)}"
+    )
     if offer.search and record.entries:
-        snapshot.traces[label, "entries"] += len(record.entries)
+        snapshot.residue[label, "entries"] += len(record.entries)
     if record.is_cancelled:
-        snapshot.traces[label, "kept as cancelled"] += 1
+        snapshot.residue[label, "kept as cancelled"] += 1
         return
-    if record.made is not None:
+    if record.created_with is not None:
         snapshot.amounts[label, "active"] += 1
     for name, value in record.values.items():
         if offer.offers == "add" and isinstance(value, int):
             snapshot.amounts[label, name] = value
-        elif (record.made or {}).get(name) != value:
+        elif (record.created_with or {}).get(name) != value:
             snapshot.values[label, name] = value

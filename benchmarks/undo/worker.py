@@ -7,16 +7,16 @@ import sys
 from threading import Thread
 
 from benchmarks.undo.contestant import Servers
-from benchmarks.undo.runner import contestant
+from benchmarks.undo.runner import load_contestant
 
 
-def end_with_input() -> None:
+def exit_on_stdin_close() -> None:
     """Exit when the benchmark process does."""
     sys.stdin.read()
     os._exit(1)
 
 
 if __name__ == "__main__":
-    Thread(target=end_with_input, daemon=True).start()
+    Thread(target=exit_on_stdin_close, daemon=True).start()
     module, servers = sys.argv[1:]
-    asyncio.run(contestant(module)(Servers(**json.loads(servers))).work())
+    asyncio.run(load_contestant(module)(Servers(**json.loads(servers))).work())

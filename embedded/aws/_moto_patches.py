@@ -17,7 +17,7 @@ from moto.s3.models import s3_backends
 
 from embedded.environment import REGION
 
-NO_TOKEN = "ABCDE"  # noqa: S105 - moto's default client token, not a password
+MOTO_DEFAULT_CLIENT_TOKEN = "ABCDE"  # noqa: S105 - moto's default client token, not a password
 
 
 def tag_new_bucket(environ: dict[str, Any], body: bytes) -> None:
@@ -31,7 +31,7 @@ def tag_new_bucket(environ: dict[str, Any], body: bytes) -> None:
         s3_backends[DEFAULT_ACCOUNT_ID]["aws"].put_bucket_tagging(name[1], tag_values)
 
 
-def prepare_s3() -> None:
+def patch_s3() -> None:
     """Delete a bucket's tags with the bucket. Moto passes them to the next bucket of that name."""
     backend: Any = s3_backends[DEFAULT_ACCOUNT_ID]["aws"]
     delete = backend.delete_bucket
@@ -44,7 +44,7 @@ def prepare_s3() -> None:
     backend.delete_bucket = delete_bucket
 
 
-def prepare_ecs() -> None:
+def patch_ecs() -> None:
     """Create the `default` cluster, in which a new service's task runs immediately."""
     os.environ["MOTO_ECS_SERVICE_RUNNING"] = "1"  # moto reports no running tasks by default
     backend: Any = ecs_backends[DEFAULT_ACCOUNT_ID][REGION]
@@ -60,12 +60,12 @@ def prepare_ecs() -> None:
             if (tags := args[2] if len(args) > 2 else None) and existing.tags == tags:
                 return existing
             raise InvalidParameterException("Creation of service was not idempotent.")
-        refuse_retired(backend, revision)
+        require_active_task_definition(backend, revision)
         return create(cluster, name, count, revision, *args, **kwargs)
 
     def update_service(properties: dict[str, Any]) -> Any:
         revision_arn = properties.get("task_definition")
-        refuse_retired(backend, revision_arn)
+        require_active_task_definition(backend, revision_arn)
         existing = backend.services.get(
             f"{properties.get('cluster', 'default').rsplit('/', 1)[-1]}:{properties['service']}"
         )
@@ -79,13 +79,13 @@ def prepare_ecs() -> None:
     backend.create_service, backend.update_service = create_service, update_service
 
 
-def refuse_retired(backend: Any, task_definition: str | None) -> None:
+def require_active_task_definition(backend: Any, task_definition: str | None) -> None:
     """Raise if the task definition is deregistered."""
     if task_definition and backend.describe_task_definition(task_definition).status == "INACTIVE":
         raise EcsClientException("TaskDefinition is inactive")
 
 
-def prepare_ec2() -> None:
+def patch_ec2() -> None:
     """Make EC2 deduplicate and filter by client token, and validate image IDs.
 
     Volumes outlive their instance, as moto's images specify. Terminated instances cannot be modified.
@@ -99,7 +99,7 @@ def prepare_ec2() -> None:
     def run_instances(self: Any, image_id: str, *args: Any, **kwargs: Any) -> Any:
         for reservation in self.reservations.values():
             first = reservation.instances[0] if reservation.instances else None
-            if first and first.client_token == kwargs.get("client_token") != NO_TOKEN:
+            if first and first.client_token == kwargs.get("client_token") != MOTO_DEFAULT_CLIENT_TOKEN:
                 if first.state == "terminated":
                     raise EC2ClientError(
                         "IdempotentInstanceTerminated", "The client token's instance is terminated."

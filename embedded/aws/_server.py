@@ -25,13 +25,13 @@ from werkzeug.serving import run_simple
 from werkzeug.test import run_wsgi_app
 from werkzeug.wsgi import get_input_stream
 
-from embedded.aws._moto_patches import prepare_ec2, prepare_ecs, prepare_s3, tag_new_bucket
-from embedded.aws._stale_reads import Lag
+from embedded.aws._moto_patches import patch_ec2, patch_ecs, patch_s3, tag_new_bucket
+from embedded.aws._stale_reads import StaleReadCache
 
 Environ = dict[str, Any]
 StartResponse = Callable[..., Any]
 LOG = logging.getLogger(__name__)
-READS = ("Describe", "List", "Get")
+READ_ACTION_PREFIXES = ("Describe", "List", "Get")
 
 
 class Remembering:
@@ -42,10 +42,10 @@ class Remembering:
         self.lock = threading.Lock()
         self.moto = DomainDispatcherApplication(create_backend_app)
         self.changes = 0
-        self.lag = Lag()
-        prepare_s3()
-        prepare_ecs()
-        prepare_ec2()
+        self.lag = StaleReadCache()
+        patch_s3()
+        patch_ecs()
+        patch_ec2()
         self.replay()
 
     def replay(self) -> None:
@@ -70,9 +70,11 @@ class Remembering:
         body = get_input_stream(environ).read()
         with self.lock:
             seed = self.changes + 1
-            content, status, headers = self.lag.earlier(environ, body) or self.answer(environ, body, seed)
-            self.lag.keep(environ, body, (content, status, headers))
-            if changes_something(environ, body) and status < "4":
+            content, status, headers = self.lag.get_response(environ, body) or self.answer(
+                environ, body, seed
+            )
+            self.lag.store_response(environ, body, (content, status, headers))
+            if is_write_request(environ, body) and status < "4":
                 self.keep(environ, body, seed)
                 self.changes = seed
         start_response(status, headers)
@@ -100,13 +102,13 @@ class Remembering:
             os.fsync(file.fileno())
 
 
-def changes_something(environ: Environ, body: bytes) -> bool:
+def is_write_request(environ: Environ, body: bytes) -> bool:
     """Return True unless the request is known to be read-only."""
     action = str(environ.get("HTTP_X_AMZ_TARGET", "")).rpartition(".")[2]
     if not action and environ.get("CONTENT_TYPE", "").startswith("application/x-www-form-urlencoded"):
         action = parse_qs(body.decode(errors="replace")).get("Action", [""])[0]
     if action:
-        return not action.startswith(READS)
+        return not action.startswith(READ_ACTION_PREFIXES)
     return environ["REQUEST_METHOD"] not in ("GET", "HEAD", "OPTIONS")
 
 

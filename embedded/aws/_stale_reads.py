@@ -4,39 +4,43 @@ import re
 import time
 from typing import Any, TypeAlias
 
-Answer: TypeAlias = tuple[bytes, str, list[tuple[str, str]]]
+WsgiResponse: TypeAlias = tuple[bytes, str, list[tuple[str, str]]]
 
-_LATE = re.compile(
+_EVENTUALLY_CONSISTENT_READS = re.compile(
     r"HEAD /[^/ ]+/? \0|GET /(\?\S*)? \0"
     r"|POST / \S*(DescribeServices|ListTaskDefinitions|Action=DescribeInstances\S*InstanceId)"
 )
 """Eventually consistent reads of S3 buckets (never objects), ECS and single EC2 instances."""
 
-_RECKONS_WITH = re.compile(r"\blate/([0-9.]+)")
+_CONSISTENCY_WINDOW_PATTERN = re.compile(r"\blate/([0-9.]+)")
 """A User-Agent marker: the seconds of staleness a client tolerates. Only such clients get stale reads."""
 
 
-class Lag:
+class StaleReadCache:
     """Caches responses for half of the client's consistency window."""
 
     def __init__(self) -> None:
-        self._given: dict[str, tuple[float, Answer]] = {}
+        self._responses: dict[str, tuple[float, WsgiResponse]] = {}
 
-    def earlier(self, environ: dict[str, Any], body: bytes) -> Answer | None:
+    def get_response(self, environ: dict[str, Any], body: bytes) -> WsgiResponse | None:
         """Return the unexpired response to the same request from the same client, if any."""
         now = time.monotonic()
-        self._given = {key: cached for key, cached in self._given.items() if now < cached[0]}
-        cached = self._given.get(_line(environ, body))
+        self._responses = {key: cached for key, cached in self._responses.items() if now < cached[0]}
+        cached = self._responses.get(_build_cache_key(environ, body))
         return cached[1] if cached else None
 
-    def keep(self, environ: dict[str, Any], body: bytes, response: Answer) -> None:
+    def store_response(self, environ: dict[str, Any], body: bytes, response: WsgiResponse) -> None:
         """Cache an eventually consistent read unless it is already cached."""
-        window = _RECKONS_WITH.search(environ.get("HTTP_USER_AGENT", ""))
-        if window and float(window[1]) and _LATE.match(key := _line(environ, body)):
-            self._given.setdefault(key, (time.monotonic() + float(window[1]) / 2, response))
+        window = _CONSISTENCY_WINDOW_PATTERN.search(environ.get("HTTP_USER_AGENT", ""))
+        if (
+            window
+            and float(window[1])
+            and _EVENTUALLY_CONSISTENT_READS.match(key := _build_cache_key(environ, body))
+        ):
+            self._responses.setdefault(key, (time.monotonic() + float(window[1]) / 2, response))
 
 
-def _line(environ: dict[str, Any], body: bytes) -> str:
+def _build_cache_key(environ: dict[str, Any], body: bytes) -> str:
     query = environ.get("QUERY_STRING")
     target = environ.get("PATH_INFO", "") + (f"?{query}" if query else "")
     fields = (

@@ -54,13 +54,13 @@ def said(*statuses: int) -> dict[int | str, dict[str, object]]:
     }
 
 
-def _storage(request: Request) -> Storage:
+def _get_storage(request: Request) -> Storage:
     return cast("Storage", request.app.state.storage)
 
 
-def _plans(request: Request) -> Plans:
+def _get_fault_plans(request: Request) -> Plans:
     return cast("Plans", request.app.state.plans)
 
 
-Stored = Annotated[Storage, Depends(_storage)]
-Planned = Annotated[Plans, Depends(_plans)]
+Stored = Annotated[Storage, Depends(_get_storage)]
+Planned = Annotated[Plans, Depends(_get_fault_plans)]

@@ -85,7 +85,7 @@ class Supplier(Generic[B]):
                 previous := await answered(connection, self.system, key, digest_of(wish.body))
             ):
                 return self.booking.model_validate(previous), True
-            await self._take(connection, wish)
+            await self._reserve_stock(connection, wish)
             booking = make("".join(secrets.choice(LETTERS) for _ in range(8)))
             state = booking.model_dump(mode="json")
             stored = {**state, "_stock": wish.stock, "_quantity": wish.quantity}
@@ -99,7 +99,7 @@ class Supplier(Generic[B]):
             record = await locked(connection, self.system, reference)
             if record is None:
                 raise self.unknown(reference)
-            return await self._cancel(connection, record)
+            return await self._cancel_booking(connection, record)
 
     async def cancel_by_key(self, storage: Storage, key: str) -> B | Fence:
         """Cancel the key's booking. If there is none, fence the key so that it cannot be used."""
@@ -116,7 +116,7 @@ class Supplier(Generic[B]):
             )
             row = await cursor.fetchone()
             record = await locked(connection, self.system, row["id"]) if row else None
-            return await self._cancel(connection, record) if record else Fence()
+            return await self._cancel_booking(connection, record) if record else Fence()
 
     async def find(
         self, storage: Storage, *, reference: str | None = None, key: str | None = None
@@ -137,7 +137,7 @@ class Supplier(Generic[B]):
         """Build the 404 error for a missing booking."""
         return refused(404, "unknown_booking", f"There is no booking {name}.")
 
-    async def _take(self, connection: Connection, request: Wish) -> None:
+    async def _reserve_stock(self, connection: Connection, request: Wish) -> None:
         cursor = await connection.execute(
             "update stock set left_over = left_over - %(n)s where (system, name) = (%(system)s, %(name)s) "
             "and left_over >= %(n)s returning true",
@@ -151,7 +151,7 @@ class Supplier(Generic[B]):
         if await cursor.fetchone() is not None:
             raise refused(409, "sold_out", f"{request.stock} is sold out. Nothing was booked.")
 
-    async def _cancel(self, connection: Connection, record: DictRow) -> B:
+    async def _cancel_booking(self, connection: Connection, record: DictRow) -> B:
         state = record["state"]
         booking = self.booking.model_validate(state)
         if booking.status is State.CANCELLED:

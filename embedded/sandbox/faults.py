@@ -49,10 +49,10 @@ class Fault(StrEnum):
     @property
     def acts(self) -> bool:
         """Whether a call with this fault eventually takes effect."""
-        return self not in _HARMLESS
+        return self not in _NO_EFFECT_FAULTS
 
 
-_HARMLESS = frozenset(
+_NO_EFFECT_FAULTS = frozenset(
     {
         *(
             Fault.REFUSE,

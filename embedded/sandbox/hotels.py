@@ -39,7 +39,7 @@ HOTELS = Supplier("hotels", RoomBooking, fee_percent=20)
 BLIND = Supplier("blind", RoomBooking, fee_percent=20)
 
 
-def _making(request: BookRoom, reference: str) -> RoomBooking:
+def _build_room_booking(request: BookRoom, reference: str) -> RoomBooking:
     price = NIGHT * request.nights * request.rooms
     return RoomBooking(reference=reference, price=price, **request.model_dump())
 
@@ -48,7 +48,9 @@ def _making(request: BookRoom, reference: str) -> RoomBooking:
 async def book_room(wish: BookRoom, key: Key, storage: Stored, response: Response) -> RoomBooking:
     """Book rooms. A repeated key returns the first response, with Idempotent-Replayed."""
     request = Wish(wish.hotel, wish.rooms, wish)
-    booking, replayed = await HOTELS.book(storage, request, lambda reference: _making(wish, reference), key)
+    booking, replayed = await HOTELS.book(
+        storage, request, lambda reference: _build_room_booking(wish, reference), key
+    )
     if replayed:
         response.headers["Idempotent-Replayed"] = "true"
     return booking
@@ -88,7 +90,10 @@ async def cancel_room(reference: str, storage: Stored) -> RoomBooking:
 async def book_blind(wish: BookRoom, storage: Stored) -> RoomBooking:
     """Create a booking on every call. This supplier has no idempotency keys and no lookup."""
     booking, _ = await BLIND.book(
-        storage, Wish(wish.hotel, wish.rooms, wish), lambda reference: _making(wish, reference), None
+        storage,
+        Wish(wish.hotel, wish.rooms, wish),
+        lambda reference: _build_room_booking(wish, reference),
+        None,
     )
     return booking
 

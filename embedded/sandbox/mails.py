@@ -32,12 +32,12 @@ async def list_mails(storage: Stored, message_id: str | None = None) -> list[Mai
     rows = await storage.rows(
         "select number, extract(epoch from at)::float as at, sender, recipients, content from mail order by number"
     )
-    mails = [_mail(**row | {"recipients": tuple(row["recipients"])}) for row in rows]
+    mails = [_parse_mail(**row | {"recipients": tuple(row["recipients"])}) for row in rows]
     return [mail for mail in mails if message_id in (None, mail.message_id)]
 
 
 @functools.lru_cache(maxsize=10_000)  # clients poll the whole list
-def _mail(number: int, at: float, sender: str, recipients: tuple[str, ...], content: bytes) -> Mail:
+def _parse_mail(number: int, at: float, sender: str, recipients: tuple[str, ...], content: bytes) -> Mail:
     message = email.message_from_bytes(content, policy=email.policy.default)
     body = message.get_body(("plain", "html"))
     return Mail(

@@ -101,13 +101,15 @@ class Misbehaving:
     ) -> None:
         self._inner = inner
         self._plans = plans
-        self._named = named
+        self._resolve_operation = named
         self._problem = problem
         self._keys = keys
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a call, passing it through unchanged if no fault applies."""
-        operation = self._named(scope["method"], scope["path"]) if scope["type"] == "http" else None
+        operation = (
+            self._resolve_operation(scope["method"], scope["path"]) if scope["type"] == "http" else None
+        )
         if operation is None:
             await self._inner(scope, receive, send)
             return
@@ -117,46 +119,48 @@ class Misbehaving:
         if len(body) > MOST:
             await problem(413, "too_large", f"A body has at most {MOST} bytes. Nothing was done.").give(send)
             return
-        call = _Call(self._inner, scope, receive, send, body)
+        call = _BufferedCall(self._inner, scope, receive, send, body)
         try:
-            header_fault = call.told()
+            header_fault = call.parse_fault_header()
         except ValueError as error:
             await problem(400, "unknown_fault", f"The header Sandbox-Fault: {error}. Nothing was done.").give(
                 send
             )
             return
         line = f"{scope['method']} {scope['path']}"
-        number, injected = await self._plans.arrive(operation, call.key(), line, body, header_fault)
+        number, injected = await self._plans.arrive(
+            operation, call.get_idempotency_key(), line, body, header_fault
+        )
         try:
-            await self._act(call, injected)
+            await self._execute_call(call, injected)
         finally:  # log first, so that the entry is complete when the client gets the response
-            acted = not call.reads and 0 < call.true.status < 400
-            await self._plans.leave(number, call.true.status or None, acted=acted)
+            acted = not call.is_read and 0 < call.actual_response.status < 400
+            await self._plans.leave(number, call.actual_response.status or None, acted=acted)
         if injected is None:
-            await call.true.give(call.send)
+            await call.actual_response.give(call.send)
         else:
-            await self._answer(call, injected)
+            await self._send_fault_response(call, injected)
 
-    async def _act(self, call: "_Call", injected: Meeting | None) -> None:
+    async def _execute_call(self, call: "_BufferedCall", injected: Meeting | None) -> None:
         """Do everything that precedes the response. The call has no further effect afterwards."""
         if injected is None:
-            await call.act()
+            await call.call_provider()
             return
         if injected.fault.acts or injected.fault is Fault.STALE:
             if injected.fault is Fault.LATE:
-                await call.gone()
+                await call.wait_for_disconnect()
                 await asyncio.sleep(injected.seconds)
-            async with seen_as_of(injected.seconds if injected.fault is Fault.STALE and call.reads else 0):
-                await call.act()
+            async with seen_as_of(injected.seconds if injected.fault is Fault.STALE and call.is_read else 0):
+                await call.call_provider()
         if injected.fault in (Fault.HANG, Fault.HANG_AFTER):
-            await call.gone()
+            await call.wait_for_disconnect()
         if injected.fault is Fault.SLOW:
             await asyncio.sleep(injected.seconds)
-        await self._lose(call, injected)
+        await self._apply_key_fault(call, injected)
 
-    async def _lose(self, call: "_Call", injected: Meeting) -> None:
-        key = call.key()
-        if self._keys is None or key is None or call.reads:
+    async def _apply_key_fault(self, call: "_BufferedCall", injected: Meeting) -> None:
+        key = call.get_idempotency_key()
+        if self._keys is None or key is None or call.is_read:
             return
         if injected.fault is Fault.FORGET:
             await self._keys.forget(key)
@@ -164,10 +168,10 @@ class Misbehaving:
             problem = self._problem(injected.fault, injected.seconds)
             await self._keys.keep(call.scope["method"], call.scope["path"], call.body, key, problem)
 
-    async def _answer(self, call: "_Call", injected: Meeting) -> None:
+    async def _send_fault_response(self, call: "_BufferedCall", injected: Meeting) -> None:
         match injected.fault:
             case Fault.STALE | Fault.SLOW:
-                await call.true.give(call.send)
+                await call.actual_response.give(call.send)
             case Fault.REFUSE | Fault.UNAVAILABLE | Fault.THROTTLED | Fault.ERROR_BEFORE | Fault.ERROR_AFTER:
                 await self._problem(injected.fault, injected.seconds).give(call.send)
             case Fault.DROP_BEFORE | Fault.DROP_AFTER | Fault.FORGET | Fault.LATE:
@@ -179,11 +183,11 @@ class Misbehaving:
             case Fault.NO_HTTP:
                 wire.speak_no_http(call.scope)
             case Fault.HUGE:
-                await huge(call.true).give(call.send)
+                await huge(call.actual_response).give(call.send)
 
 
 @dataclass
-class _Call:
+class _BufferedCall:
     """A buffered request and the provider's actual response."""
 
     inner: ASGIApp
@@ -191,29 +195,29 @@ class _Call:
     receive: Receive
     send: Send
     body: bytes
-    true: Answer = field(default_factory=Answer)
+    actual_response: Answer = field(default_factory=Answer)
 
     @property
-    def reads(self) -> bool:
+    def is_read(self) -> bool:
         """Whether the call is read-only. AWS's query API puts the action in the body."""
         return self.scope["method"] in ("GET", "HEAD") or self.body.startswith(b"Action=Describe")
 
-    def header(self, name: str) -> str | None:
+    def get_header(self, name: str) -> str | None:
         """Return a header's value, or None if it is missing."""
         values = [value for key, value in self.scope["headers"] if key == name.encode()]
         return values[0].decode("latin-1") if values else None
 
-    def key(self) -> str | None:
+    def get_idempotency_key(self) -> str | None:
         """Return the idempotency key from a lookup's path, or else from the header."""
         _, by_key, key = self.scope["path"].partition("/by-key/")
-        return key if by_key else self.header("idempotency-key")
+        return key if by_key else self.get_header("idempotency-key")
 
-    def told(self) -> Meeting | None:
+    def parse_fault_header(self) -> Meeting | None:
         """Return the fault requested by the header. Raise ValueError if it is invalid."""
-        value = self.header(HEADER)
+        value = self.get_header(HEADER)
         return None if value is None else told(value)
 
-    async def act(self) -> None:
+    async def call_provider(self) -> None:
         """Run the provider and buffer its response."""
         sent = False
 
@@ -224,9 +228,9 @@ class _Call:
             sent = True
             return {"type": "http.request", "body": self.body, "more_body": False}
 
-        await self.inner(self.scope, replay_body, self.true.collect)
+        await self.inner(self.scope, replay_body, self.actual_response.collect)
 
-    async def gone(self) -> None:
+    async def wait_for_disconnect(self) -> None:
         """Wait until the client disconnects."""
         while (await self.receive())["type"] != "http.disconnect":
             pass

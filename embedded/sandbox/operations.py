@@ -2,7 +2,7 @@
 
 import re
 
-_HTTP = {
+_PROVIDER_ROUTES = {
     "crm.create": ("POST", r"/crm/orders"),
     "crm.list": ("GET", r"/crm/orders"),
     "crm.get": ("GET", r"/crm/orders/[^/]+"),
@@ -54,21 +54,21 @@ OTHERS = {"aws.get", "aws.put", "aws.delete", "aws.ask", "engine.create", "engin
 MAIL = {"mail.ehlo", "mail.from", "mail.rcpt", "mail.data", "mail.end"}
 """EHLO, MAIL FROM, RCPT TO, DATA and the terminating dot, at which the message is stored."""
 
-OPERATIONS = _HTTP.keys() | STRIPE.keys() | MAIL | OTHERS | {"stripe.other"}
+OPERATIONS = _PROVIDER_ROUTES.keys() | STRIPE.keys() | MAIL | OTHERS | {"stripe.other"}
 SYSTEMS = frozenset(name.partition(".")[0] for name in OPERATIONS)
 
 
 def sandbox_operation(method: str, path: str) -> str | None:
     """Return the operation name of a request to the fake providers."""
-    return _named(_HTTP, method, path)
+    return _match_operation(_PROVIDER_ROUTES, method, path)
 
 
 def stripe_operation(method: str, path: str) -> str | None:
     """Return the operation name of a Stripe request."""
-    return _named(STRIPE, method, path) or ("stripe.other" if path.startswith("/v1/") else None)
+    return _match_operation(STRIPE, method, path) or ("stripe.other" if path.startswith("/v1/") else None)
 
 
-def _named(operations: dict[str, tuple[str, str]], method: str, path: str) -> str | None:
+def _match_operation(operations: dict[str, tuple[str, str]], method: str, path: str) -> str | None:
     verb = "GET" if method == "HEAD" else method
     matches = (
         name

@@ -37,7 +37,7 @@ async def make_transfer(new: NewTransfer, key: Key, storage: Stored) -> Transfer
     async with storage.transaction() as connection:
         if previous := await answered(connection, SYSTEM, key, digest_of(new)):
             return Transfer.model_validate(previous)
-        await _take(connection, new)
+        await _debit_account(connection, new)
         transfer = Transfer(id=f"tr_{secrets.token_hex(8)}", **new.model_dump())
         await put(connection, SYSTEM, transfer.id, transfer.model_dump(mode="json"), key)
         await keep_answer(connection, SYSTEM, key, transfer.model_dump(mode="json"))
@@ -72,7 +72,7 @@ async def confirm_funds(account: str, amount: int, storage: Stored) -> Funds:
     return Funds(available=all(row["left_over"] >= amount for row in rows))
 
 
-async def _take(connection: Connection, new: NewTransfer) -> None:
+async def _debit_account(connection: Connection, new: NewTransfer) -> None:
     """Debit the source account if it has a balance set."""
     cursor = await connection.execute(
         "select left_over from stock where (system, name) = (%s, %s) for update", (SYSTEM, new.source)

@@ -64,7 +64,7 @@ class Storage:
         )
 
     async def __aenter__(self) -> Self:
-        await self._install()
+        await self._install_schema()
         await self._pool.open()
         return self
 
@@ -83,7 +83,7 @@ class Storage:
             cursor = await connection.execute(query, values)
             return await cursor.fetchall() if cursor.description else []
 
-    async def _install(self) -> None:
+    async def _install_schema(self) -> None:
         deadline = asyncio.get_running_loop().time() + PATIENCE
         while True:
             try:

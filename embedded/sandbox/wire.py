@@ -10,18 +10,20 @@ import uvicorn
 from starlette.types import ASGIApp, Scope
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-_Ends: TypeAlias = tuple[tuple[str, int], tuple[str, int]]
-_connections: dict[_Ends, asyncio.Transport] = {}
+_Endpoints: TypeAlias = tuple[tuple[str, int], tuple[str, int]]
+_connections: dict[_Endpoints, asyncio.Transport] = {}
 NOT_HTTP = b"\x00\xff<<this is no answer>>\r\n\r\n"
 GRACE = 1  # seconds that shutdown waits for deliberately hanging calls
 NOT_SERVED = 3  # uvicorn's exit code for a startup failure
 
 
-class _Known(H11Protocol):
+class _TrackedProtocol(H11Protocol):
     """A uvicorn protocol that registers each connection by its endpoints."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # matches uvicorn
-        self._ends = _ends(transport.get_extra_info("peername"), transport.get_extra_info("sockname"))
+        self._ends = _parse_endpoints(
+            transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        )
         _connections[self._ends] = transport
         super().connection_made(transport)
 
@@ -40,20 +42,22 @@ class _Server(uvicorn.Server):
 
 def cut(scope: Scope) -> None:
     """Abort the call's connection if it is still open."""
-    if transport := _connections.get(_ends(scope["client"], scope["server"])):
+    if transport := _connections.get(_parse_endpoints(scope["client"], scope["server"])):
         transport.abort()
 
 
 def speak_no_http(scope: Scope) -> None:
     """Send invalid HTTP and close the connection."""
-    if transport := _connections.get(_ends(scope["client"], scope["server"])):
+    if transport := _connections.get(_parse_endpoints(scope["client"], scope["server"])):
         transport.write(NOT_HTTP)
         transport.close()
 
 
 async def serve(applications: Mapping[int, ASGIApp], host: str, stopped: asyncio.Event) -> None:
     """Serve each application on its port until `stopped` is set. Exit the process if one fails to start."""
-    servers = [_Server(_config(application, host, port)) for port, application in applications.items()]
+    servers = [
+        _Server(_build_uvicorn_config(application, host, port)) for port, application in applications.items()
+    ]
     running = [asyncio.create_task(server.serve()) for server in servers]
     stop_requested = asyncio.create_task(stopped.wait())
     await asyncio.wait([stop_requested, *running], return_when=asyncio.FIRST_COMPLETED)
@@ -65,12 +69,12 @@ async def serve(applications: Mapping[int, ASGIApp], host: str, stopped: asyncio
         sys.exit(NOT_SERVED)
 
 
-def _config(application: ASGIApp, host: str, port: int) -> uvicorn.Config:
+def _build_uvicorn_config(application: ASGIApp, host: str, port: int) -> uvicorn.Config:
     return uvicorn.Config(
         application,
         host=host,
         port=port,
-        http=_Known,
+        http=_TrackedProtocol,
         ws="none",
         log_level="warning",
         lifespan="on",
@@ -80,11 +84,11 @@ def _config(application: ASGIApp, host: str, port: int) -> uvicorn.Config:
     )
 
 
-def _ends(client: object, server: object) -> _Ends:
-    return _address(client), _address(server)
+def _parse_endpoints(client: object, server: object) -> _Endpoints:
+    return _parse_address(client), _parse_address(server)
 
 
-def _address(end: object) -> tuple[str, int]:
+def _parse_address(end: object) -> tuple[str, int]:
     host, port, *_ = cast("tuple[str, int]", end)
     return str(host), int(port)
 

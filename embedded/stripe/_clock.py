@@ -3,7 +3,7 @@
 import random
 
 
-class Clock:
+class RequestClock:
     """Replaces the `time` module in localstripe."""
 
     def __init__(self) -> None:
@@ -14,16 +14,16 @@ class Clock:
         return self.at
 
 
-CLOCK = Clock()
-DICE = random.Random()  # noqa: S311 - only generates fake IDs
+CLOCK = RequestClock()
+ID_RANDOM = random.Random()  # noqa: S311 - only generates fake IDs
 
 
-def now() -> int:
+def get_request_time() -> int:
     """Return the Unix time of the current request in whole seconds."""
     return int(CLOCK.at)
 
 
-def set_for(number: int, at: float) -> None:
+def set_request_context(number: int, at: float) -> None:
     """Set the clock and the random seed for a request."""
     CLOCK.at = at
-    DICE.seed(number)
+    ID_RANDOM.seed(number)

@@ -7,30 +7,40 @@ from typing import Any
 
 from localstripe.resources import Charge, Customer, PaymentIntent, Refund, StripeObject, store
 
-from embedded.stripe._clock import now
-from embedded.stripe._invoices import Bill, bill, listed, no_more, notes, refuse, whole
+from embedded.stripe._clock import get_request_time
+from embedded.stripe._invoices import (
+    Bill,
+    build_list_page,
+    build_request_error,
+    find_credit_notes,
+    get_invoice,
+    parse_non_negative_int,
+    reject_unknown_params,
+)
 
 
 def create_refund(
     charge: str | None = None, payment_intent: str | None = None, amount: object = None, **params: Any
 ) -> Any:
     """Refund all or part of a payment, up to the unrefunded amount."""
-    paid = Charge._api_retrieve(charge) if charge else charge_of(str(payment_intent))
-    refund_amount = paid.amount - paid.amount_refunded if amount is None else whole(amount, "amount")
-    refuse_beyond(paid, refund_amount)
+    paid = Charge._api_retrieve(charge) if charge else get_latest_charge(str(payment_intent))
+    refund_amount = (
+        paid.amount - paid.amount_refunded if amount is None else parse_non_negative_int(amount, "amount")
+    )
+    validate_refund_amount(paid, refund_amount)
     return Refund(charge=charge, payment_intent=payment_intent, amount=refund_amount, **params)
 
 
-def charge_of(payment_intent: str) -> Any:
+def get_latest_charge(payment_intent: str) -> Any:
     """Return the latest charge of a payment intent."""
     return PaymentIntent._api_retrieve(payment_intent).latest_charge
 
 
-def refuse_beyond(charge: Any, amount: int) -> None:
+def validate_refund_amount(charge: Any, amount: int) -> None:
     """Raise if `amount` exceeds the unrefunded amount of the charge."""
     remaining = charge.amount - charge.amount_refunded
     if amount > remaining:
-        raise refuse(
+        raise build_request_error(
             f"Refund amount ({amount}) is greater than unrefunded amount on charge ({remaining})",
             "charge_already_refunded" if not remaining else None,
             "amount",
@@ -48,7 +58,7 @@ class CreditNote(StripeObject):  # type: ignore[misc] # untyped
         paid = invoice.status == "paid"
         self.invoice, self.customer, self.currency = invoice.id, invoice.customer, invoice.currency
         self.amount = self.total = self.subtotal = amount
-        self.number = f"{invoice.number}-CN-{len(notes(invoice.id)):02}"
+        self.number = f"{invoice.number}-CN-{len(find_credit_notes(invoice.id)):02}"
         self.type = "post_payment" if paid else "pre_payment"
         self.status = "issued"
         self.voided_at: int | None = None
@@ -63,27 +73,33 @@ class CreditNote(StripeObject):  # type: ignore[misc] # untyped
 
 def create_credit_note(invoice: str = "", amount: object = None, **params: Any) -> CreditNote:
     """Credit an invoice. For a paid invoice, the refund, credit and out-of-band amounts must sum to `amount`."""
-    target = bill(invoice)
+    target = get_invoice(invoice)
     if target.status not in ("open", "paid"):
-        raise refuse(f"A credit note is for an open or paid invoice; this one is {target.status}.")
+        raise build_request_error(
+            f"A credit note is for an open or paid invoice; this one is {target.status}."
+        )
     shares = {
-        name: whole(params.pop(name, 0), name)
+        name: parse_non_negative_int(params.pop(name, 0), name)
         for name in ("refund_amount", "credit_amount", "out_of_band_amount")
     }
     known = {name: params.pop(name, None) for name in ("reason", "memo", "metadata")}
-    no_more(params)
-    total = sum(shares.values()) if amount is None else whole(amount, "amount")
-    credited = sum(note.amount for note in notes(invoice) if not note.voided_at)
+    reject_unknown_params(params)
+    total = sum(shares.values()) if amount is None else parse_non_negative_int(amount, "amount")
+    credited = sum(note.amount for note in find_credit_notes(invoice) if not note.voided_at)
     if not 0 < total <= target.total - credited:
-        raise refuse(
+        raise build_request_error(
             f"The sum of credit notes must be within 1 and {target.total - credited}.", param="amount"
         )
     if sum(shares.values()) != (total if target.status == "paid" else 0):
-        raise refuse("refund, credit and out_of_band amounts must add up to the amount returned.")
+        raise build_request_error(
+            "refund, credit and out_of_band amounts must add up to the amount returned."
+        )
     if shares["refund_amount"] and not target.payment_intent:
-        raise refuse("This invoice has no payment that could be refunded.", param="refund_amount")
+        raise build_request_error(
+            "This invoice has no payment that could be refunded.", param="refund_amount"
+        )
     if shares["refund_amount"]:
-        refuse_beyond(charge_of(target.payment_intent), shares["refund_amount"])
+        validate_refund_amount(get_latest_charge(target.payment_intent), shares["refund_amount"])
     if shares["credit_amount"]:
         Customer._api_retrieve(target.customer).account_balance += shares["credit_amount"]
     return CreditNote(target, total, shares, known)
@@ -91,7 +107,7 @@ def create_credit_note(invoice: str = "", amount: object = None, **params: Any) 
 
 def retrieve_credit_note(id: str, **rest: Any) -> Any:  # noqa: A002
     """Return a credit note."""
-    no_more(rest)
+    reject_unknown_params(rest)
     return CreditNote._api_retrieve(id)
 
 
@@ -101,14 +117,14 @@ def list_credit_notes(invoice: str | None = None, customer: str | None = None, *
     matches = [
         note for note in all_notes if invoice in (None, note.invoice) and customer in (None, note.customer)
     ]
-    return listed("/v1/credit_notes", matches, params)
+    return build_list_page("/v1/credit_notes", matches, params)
 
 
 def void_credit_note(id: str, **rest: Any) -> Any:  # noqa: A002
     """Void a credit note that was issued before payment."""
-    no_more(rest)
+    reject_unknown_params(rest)
     note = CreditNote._api_retrieve(id)
     if note.type != "pre_payment" or note.voided_at:
-        raise refuse("You can only void issued credit notes of open invoices.")
-    note.status, note.voided_at = "void", now()
+        raise build_request_error("You can only void issued credit notes of open invoices.")
+    note.status, note.voided_at = "void", get_request_time()
     return note

@@ -16,9 +16,9 @@ from localstripe.resources import (
     store,
 )
 
-from embedded.stripe._clock import now
+from embedded.stripe._clock import get_request_time
 
-DAY = 86_400
+SECONDS_PER_DAY = 86_400
 
 
 class Bill(Invoice):  # type: ignore[misc] # untyped
@@ -44,13 +44,15 @@ class Bill(Invoice):  # type: ignore[misc] # untyped
     def pre_payment_credit_notes_amount(self) -> int:
         """The amount credited before payment."""
         return sum(
-            note.amount for note in notes(self.id) if note.type == "pre_payment" and not note.voided_at
+            note.amount
+            for note in find_credit_notes(self.id)
+            if note.type == "pre_payment" and not note.voided_at
         )
 
     @property
     def post_payment_credit_notes_amount(self) -> int:
         """The amount credited after payment."""
-        return sum(note.amount for note in notes(self.id) if note.type == "post_payment")
+        return sum(note.amount for note in find_credit_notes(self.id) if note.type == "post_payment")
 
     @property
     def amount_due(self) -> int:
@@ -63,35 +65,37 @@ class Bill(Invoice):  # type: ignore[misc] # untyped
         return self.amount_due - int(self.amount_paid)
 
 
-def refuse(message: str, code: str | None = None, param: str | None = None) -> UserError:
+def build_request_error(message: str, code: str | None = None, param: str | None = None) -> UserError:
     """Build a 400 error in Stripe's format."""
     contents = {name: value for name, value in (("code", code), ("param", param)) if value}
     return UserError(400, message, contents)
 
 
-def whole(value: object, param: str) -> int:
+def parse_non_negative_int(value: object, param: str) -> int:
     """Parse a non-negative integer parameter."""
     try:
         number = int(str(value))
     except ValueError:
-        raise refuse(f"Invalid integer: {value}", "parameter_invalid_integer", param) from None
+        raise build_request_error(f"Invalid integer: {value}", "parameter_invalid_integer", param) from None
     if number < 0:
-        raise refuse("This value must be greater than or equal to 0.", "parameter_invalid_integer", param)
+        raise build_request_error(
+            "This value must be greater than or equal to 0.", "parameter_invalid_integer", param
+        )
     return number
 
 
-def no_more(rest: dict[str, Any]) -> None:
+def reject_unknown_params(rest: dict[str, Any]) -> None:
     """Reject unknown parameters, as Stripe does."""
     if rest:
         name = next(iter(rest))
-        raise refuse(f"Received unknown parameter: {name}", "parameter_unknown", name)
+        raise build_request_error(f"Received unknown parameter: {name}", "parameter_unknown", name)
 
 
-def bill(invoice: str) -> Bill:
+def get_invoice(invoice: str) -> Bill:
     """Return an invoice. Raise if it is one of localstripe's subscription invoices."""
     stored = Invoice._api_retrieve(invoice)
     if not isinstance(stored, Bill):
-        raise refuse("The fake Stripe API does not support subscription invoices.")
+        raise build_request_error("The fake Stripe API does not support subscription invoices.")
     return stored
 
 
@@ -107,15 +111,17 @@ def create_invoice(  # noqa: PLR0917 - Stripe's parameters
     **rest: Any,
 ) -> Bill:
     """Create a draft, including the customer's pending items only on request."""
-    no_more(rest)
+    reject_unknown_params(rest)
     if not customer:
-        raise refuse("Missing required param: customer.", "parameter_missing", "customer")
+        raise build_request_error("Missing required param: customer.", "parameter_missing", "customer")
     if collection_method not in ("charge_automatically", "send_invoice"):
-        raise refuse("Invalid collection_method.", param="collection_method")
-    days = None if days_until_due is None else whole(days_until_due, "days_until_due")
+        raise build_request_error("Invalid collection_method.", param="collection_method")
+    days = None if days_until_due is None else parse_non_negative_int(days_until_due, "days_until_due")
     if (days is None) == (collection_method == "send_invoice"):
-        raise refuse("days_until_due goes with collection_method=send_invoice.", param="days_until_due")
-    pending = [entry for entry in items(customer) if entry.invoice is None]
+        raise build_request_error(
+            "days_until_due goes with collection_method=send_invoice.", param="days_until_due"
+        )
+    pending = [entry for entry in find_invoice_items(customer) if entry.invoice is None]
     excluded = pending if pending_invoice_items_behavior == "exclude" else []
     for entry in excluded:
         entry.invoice = "in_another"
@@ -126,26 +132,26 @@ def create_invoice(  # noqa: PLR0917 - Stripe's parameters
             entry.invoice = None
     created.collection_method = collection_method
     created.auto_advance = str(auto_advance).lower() == "true"
-    created.due_date = None if days is None else now() + days * DAY
+    created.due_date = None if days is None else get_request_time() + days * SECONDS_PER_DAY
     if currency and not created.lines._list:
         created.currency = currency.lower()
     return created
 
 
-def invoices(customer: str | None) -> list[Any]:
+def find_invoices(customer: str | None) -> list[Any]:
     """Return the invoices of one customer or of all, oldest first."""
     all_invoices = [entry for key, entry in store.items() if key.startswith("invoice:")]
     return [entry for entry in all_invoices if customer in (None, entry.customer)]
 
 
-def notes(invoice: str) -> list[Any]:
+def find_credit_notes(invoice: str) -> list[Any]:
     """Return an invoice's credit notes, oldest first."""
     return [
         entry for key, entry in store.items() if key.startswith("credit_note:") and entry.invoice == invoice
     ]
 
 
-def items(customer: str) -> list[Any]:
+def find_invoice_items(customer: str) -> list[Any]:
     """Return a customer's invoice items."""
     return [
         entry for key, entry in store.items() if key.startswith("invoiceitem:") and entry.customer == customer
@@ -154,15 +160,15 @@ def items(customer: str) -> list[Any]:
 
 def create_item(invoice: str | None = None, **params: Any) -> Any:
     """Add an item to a draft, or leave it pending for the customer's next invoice."""
-    target = bill(invoice) if invoice else None
+    target = get_invoice(invoice) if invoice else None
     if target and target.status != "draft":
-        raise refuse(
+        raise build_request_error(
             "The invoice is no longer a draft, so it can't be changed.", "invoice_not_editable", "invoice"
         )
     if target and target.customer != params.get("customer"):
-        raise refuse("The invoice belongs to another customer.", param="invoice")
+        raise build_request_error("The invoice belongs to another customer.", param="invoice")
     if target and target.lines._list and target.currency != params.get("currency"):
-        raise refuse("The invoice is in another currency.", param="currency")
+        raise build_request_error("The invoice is in another currency.", param="currency")
     created = InvoiceItem(invoice=invoice, **params)
     if target:
         target.lines._list.append(InvoiceLineItem(created))
@@ -170,70 +176,74 @@ def create_item(invoice: str | None = None, **params: Any) -> Any:
     return created
 
 
-def finalize(id: str, auto_advance: object = None, **rest: Any) -> Bill:  # noqa: A002 - Stripe's name
+def finalize_invoice(id: str, auto_advance: object = None, **rest: Any) -> Bill:  # noqa: A002 - Stripe's name
     """Finalize a draft. It becomes open, or paid if nothing is due."""
-    no_more(rest)
-    invoice = bill(id)
+    reject_unknown_params(rest)
+    invoice = get_invoice(id)
     if invoice.status != "draft":
-        raise refuse("This invoice is already finalized, you can't re-finalize a non-draft invoice.")
+        raise build_request_error(
+            "This invoice is already finalized, you can't re-finalize a non-draft invoice."
+        )
     invoice._finalize()
-    count = sum(1 for entry in invoices(invoice.customer) if getattr(entry, "number", None))
+    count = sum(1 for entry in find_invoices(invoice.customer) if getattr(entry, "number", None))
     invoice.number = f"{invoice.customer[-8:].upper()}-{count + 1:04}"
     if auto_advance is not None:
         invoice.auto_advance = str(auto_advance).lower() == "true"
     return invoice
 
 
-def pay(id: str, paid_out_of_band: object = "false", **rest: Any) -> Bill:  # noqa: A002
+def pay_invoice(id: str, paid_out_of_band: object = "false", **rest: Any) -> Bill:  # noqa: A002
     """Charge the default payment method, or mark the invoice as paid out of band."""
-    no_more(rest)
-    invoice = bill(id)
+    reject_unknown_params(rest)
+    invoice = get_invoice(id)
     out_of_band = str(paid_out_of_band).lower() == "true"
     method = Customer._api_retrieve(invoice.customer)._get_default_payment_method_or_source()
     if not out_of_band and invoice.total > 0 and method is None:
-        raise refuse("This customer has no default payment method.")
+        raise build_request_error("This customer has no default payment method.")
     if invoice.status == "draft":
-        finalize(id)
+        finalize_invoice(id)
     if invoice.status != "open":
-        raise refuse(f"Invoice is already {invoice.status}.", "invoice_not_open")
+        raise build_request_error(f"Invoice is already {invoice.status}.", "invoice_not_open")
     if out_of_band:
         invoice._out_of_band = True
-        invoice.status_transitions["paid_at"] = now()
+        invoice.status_transitions["paid_at"] = get_request_time()
     else:
         invoice.attempted, invoice.attempt_count = True, invoice.attempt_count + 1
         Invoice._api_pay_invoice(id)
     return invoice
 
 
-def void(id: str, **rest: Any) -> Bill:  # noqa: A002
+def void_invoice(id: str, **rest: Any) -> Bill:  # noqa: A002
     """Void an open invoice permanently. Its number is not reused."""
-    no_more(rest)
-    invoice = bill(id)
+    reject_unknown_params(rest)
+    invoice = get_invoice(id)
     if invoice.status != "open":
-        raise refuse(f"You can only void open invoices; this one is {invoice.status}.", "invoice_not_open")
+        raise build_request_error(
+            f"You can only void open invoices; this one is {invoice.status}.", "invoice_not_open"
+        )
     if invoice.payment_intent:
         PaymentIntent._api_cancel(invoice.payment_intent)
     invoice._voided = True
-    invoice.status_transitions["voided_at"] = now()
+    invoice.status_transitions["voided_at"] = get_request_time()
     return invoice
 
 
-def delete(id: str, **rest: Any) -> Any:  # noqa: A002
+def delete_invoice(id: str, **rest: Any) -> Any:  # noqa: A002
     """Delete a draft and its items. Raise for any other status."""
-    no_more(rest)
+    reject_unknown_params(rest)
     invoice = Invoice._api_retrieve(id)
     if invoice.status != "draft":
-        raise refuse("You can only delete draft invoices.", "invoice_not_editable")
-    for entry in items(invoice.customer):
+        raise build_request_error("You can only delete draft invoices.", "invoice_not_editable")
+    for entry in find_invoice_items(invoice.customer):
         if entry.invoice == id:
             del store[f"invoiceitem:{entry.id}"]
     return Invoice._api_delete(id)
 
 
-def listed(url: str, entries: list[Any], params: dict[str, Any]) -> Any:
+def build_list_page(url: str, entries: list[Any], params: dict[str, Any]) -> Any:
     """Return a page of a list, newest first."""
     page = List(url, limit=params.pop("limit", None), starting_after=params.pop("starting_after", None))
-    no_more(params)
+    reject_unknown_params(params)
     page._list = entries[::-1]  # stored in creation order
     return page
 
@@ -242,5 +252,5 @@ def list_invoices(customer: str | None = None, status: str | None = None, **para
     """List invoices, newest first, with read-after-write consistency."""
     if customer:
         Customer._api_retrieve(customer)
-    matches = [entry for entry in invoices(customer) if status in (None, entry.status)]
-    return listed("/v1/invoices", matches, params)
+    matches = [entry for entry in find_invoices(customer) if status in (None, entry.status)]
+    return build_list_page("/v1/invoices", matches, params)

@@ -19,11 +19,11 @@ from aiohttp import web
 from localstripe import resources
 
 from embedded.stripe import _clock
-from embedded.stripe._routes import with_ours
+from embedded.stripe._routes import merge_routes
 
 
 @dataclass(frozen=True)
-class Change:
+class JournaledWrite:
     """A write request with its sequence number and Unix timestamp."""
 
     number: int
@@ -41,17 +41,17 @@ class Localstripe:
         self._client = client
         self._store: Any = resources.store
 
-    async def ask(
+    async def send_request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> tuple[int, bytes]:
         """Return the status and body of the response."""
         response = await self._client.request(method, target, headers=headers, content=body)
         return response.status_code, response.content
 
-    async def change(self, change: "Change") -> tuple[int, bytes]:
+    async def apply_write(self, change: "JournaledWrite") -> tuple[int, bytes]:
         """Send a write request with deterministic IDs and timestamps."""
-        _clock.set_for(change.number, change.at)
-        return await self.ask(change.method, change.target, change.headers, change.body)
+        _clock.set_request_context(change.number, change.at)
+        return await self.send_request(change.method, change.target, change.headers, change.body)
 
     def dump(self) -> bytes:
         """Return the pickled store."""
@@ -65,9 +65,9 @@ class Localstripe:
 
 
 @asynccontextmanager
-async def localstripe() -> AsyncGenerator[Localstripe]:
+async def run_localstripe() -> AsyncGenerator[Localstripe]:
     """Run an empty localstripe inside the block. Only one can run per process."""
-    prepare()
+    patch_localstripe()
     application: web.Application = import_module("localstripe.server").app
     runner = web.AppRunner(application, access_log=None)
     with tempfile.TemporaryDirectory(prefix="ls-") as folder:
@@ -84,15 +84,19 @@ async def localstripe() -> AsyncGenerator[Localstripe]:
             await runner.cleanup()
 
 
-def prepare() -> None:
+def patch_localstripe() -> None:
     """Patch localstripe's routes, clock, randomness and persistence. Call before importing its server."""
     routes: list[tuple[str, str, Any]] = resources.extra_apis
-    routes[:] = with_ours(routes)
-    for name, value in {"time": _clock.CLOCK, "random": _clock.DICE, "schedule_webhook": nothing}.items():
+    routes[:] = merge_routes(routes)
+    for name, value in {
+        "time": _clock.CLOCK,
+        "random": _clock.ID_RANDOM,
+        "schedule_webhook": do_nothing,
+    }.items():
         setattr(resources, name, value)
     store: Any = resources.Store
-    store.dump_to_disk = nothing
+    store.dump_to_disk = do_nothing
 
 
-def nothing(*_: object) -> None:
+def do_nothing(*_: object) -> None:
     """Replace localstripe's disk dumps and webhooks."""

@@ -10,15 +10,23 @@ from embedded.stripe._credit_notes import (
     retrieve_credit_note,
     void_credit_note,
 )
-from embedded.stripe._invoices import create_invoice, create_item, delete, finalize, list_invoices, pay, void
+from embedded.stripe._invoices import (
+    create_invoice,
+    create_item,
+    delete_invoice,
+    finalize_invoice,
+    list_invoices,
+    pay_invoice,
+    void_invoice,
+)
 
-OURS: list[tuple[str, str, Callable[..., Any]]] = [
+ROUTE_OVERRIDES: list[tuple[str, str, Callable[..., Any]]] = [
     ("POST", "/v1/invoices", create_invoice),
     ("GET", "/v1/invoices", list_invoices),
-    ("DELETE", "/v1/invoices/{id}", delete),
-    ("POST", "/v1/invoices/{id}/finalize", finalize),
-    ("POST", "/v1/invoices/{id}/pay", pay),
-    ("POST", "/v1/invoices/{id}/void", void),
+    ("DELETE", "/v1/invoices/{id}", delete_invoice),
+    ("POST", "/v1/invoices/{id}/finalize", finalize_invoice),
+    ("POST", "/v1/invoices/{id}/pay", pay_invoice),
+    ("POST", "/v1/invoices/{id}/void", void_invoice),
     ("POST", "/v1/invoiceitems", create_item),
     ("POST", "/v1/refunds", create_refund),
     ("POST", "/v1/credit_notes", create_credit_note),
@@ -28,7 +36,7 @@ OURS: list[tuple[str, str, Callable[..., Any]]] = [
 ]
 
 
-def with_ours(defaults: list[tuple[str, str, Any]]) -> list[tuple[str, str, Any]]:
+def merge_routes(defaults: list[tuple[str, str, Any]]) -> list[tuple[str, str, Any]]:
     """Return the overrides, followed by the default routes that they do not replace."""
-    overridden = {(method, url) for method, url, _ in OURS}
-    return [*OURS, *(route for route in defaults if route[:2] not in overridden)]
+    overridden = {(method, url) for method, url, _ in ROUTE_OVERRIDES}
+    return [*ROUTE_OVERRIDES, *(route for route in defaults if route[:2] not in overridden)]

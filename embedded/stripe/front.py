@@ -22,7 +22,7 @@ from embedded.sandbox.misbehave import Answer, Misbehaving
 from embedded.sandbox.operations import stripe_operation
 from embedded.sandbox.plans import Plans
 from embedded.sandbox.storage import Connection, Storage, find, find_all, is_stale, put
-from embedded.stripe._localstripe import Change, Localstripe, localstripe
+from embedded.stripe._localstripe import JournaledWrite, Localstripe, run_localstripe
 
 SYSTEM = "stripe"
 KEPT_HOURS = 24  # docs.stripe.com/api/idempotent_requests: keys can be removed after they are 24 hours old
@@ -52,13 +52,13 @@ class Front:
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
-        self._changing = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._stripe: Localstripe | None = None
 
     @asynccontextmanager
     async def open(self) -> AsyncGenerator[None]:
         """Run localstripe with its restored state inside the block."""
-        async with localstripe() as self._stripe:
+        async with run_localstripe() as self._stripe:
             await self._restore()
             yield
 
@@ -67,23 +67,23 @@ class Front:
         headers = {name: value for name, value in request.headers.items() if name in PASSED_ON}
         target = request.url.path + (f"?{request.url.query}" if request.url.query else "")
         if request.method == "GET":
-            return await self._read(target, headers)
+            return await self._handle_read(target, headers)
         key = request.headers.get("idempotency-key") if request.method == "POST" else None
         write = Asked(request.method, target, headers, await request.body(), key)
-        async with self._changing:
+        async with self._write_lock:
             try:
                 async with self._storage.transaction() as connection:
-                    return await self._change(connection, write)
+                    return await self._handle_write(connection, write)
             except BaseException:
                 await asyncio.shield(
                     self._restore()
                 )  # localstripe may have applied a write that was not committed
                 raise
 
-    async def _read(self, target: str, headers: dict[str, str]) -> Response:
-        if is_stale() and (stale := await self._as_it_was(target)):
+    async def _handle_read(self, target: str, headers: dict[str, str]) -> Response:
+        if is_stale() and (stale := await self._read_stale(target)):
             return stale
-        return response(*await self._local.ask("GET", target, headers, b""))
+        return response(*await self._backend.send_request("GET", target, headers, b""))
 
     async def keep(self, method: str, target: str, body: bytes, key: str, answer: Answer) -> None:
         """Store an error under the key, as Stripe's API v1 does once execution has begun."""
@@ -99,14 +99,16 @@ class Front:
         """Expire the key, as Stripe does after a day."""
         await self._storage.rows("delete from idempotency where (system, key) = (%s, %s)", SYSTEM, key)
 
-    async def _change(self, connection: Connection, write: Asked) -> Response:
-        if write.key and (previous := await self._before(connection, write.key, write.digest())):
+    async def _handle_write(self, connection: Connection, write: Asked) -> Response:
+        if write.key and (
+            previous := await self._find_stored_response(connection, write.key, write.digest())
+        ):
             return previous
         cursor = await connection.execute("select nextval('stripe_journal_number_seq') as number")
         row = await cursor.fetchone()
         number, at = int(row["number"]) if row else 0, time.time()
-        change = Change(number, at, write.method, write.target, write.headers, write.body)
-        status, body = await self._local.change(change)
+        change = JournaledWrite(number, at, write.method, write.target, write.headers, write.body)
+        status, body = await self._backend.apply_write(change)
         if status != 401:
             await connection.execute(
                 "insert into stripe_journal (number, at, method, target, headers, body) "
@@ -114,7 +116,7 @@ class Front:
                 (number, at, write.method, write.target, Jsonb(write.headers), write.body),
             )
         if status not in NEVER_EXECUTED:
-            await self._keep_version(connection, write, body)
+            await self._store_invoice_version(connection, write, body)
             if write.key:
                 await connection.execute(
                     "insert into idempotency (system, key, digest, answer) values (%s, %s, %s, %s)",
@@ -124,7 +126,7 @@ class Front:
             await self._dump(connection, number)
         return response(status, body)
 
-    async def _before(self, connection: Connection, key: str, digest: str) -> Response | None:
+    async def _find_stored_response(self, connection: Connection, key: str, digest: str) -> Response | None:
         """Return the key's response from the last 24 hours, or an error if the request differs."""
         await connection.execute(
             "delete from idempotency where system = %s and at < clock_timestamp() - make_interval(hours => %s)",
@@ -149,7 +151,7 @@ class Front:
         previous.headers["Idempotent-Replayed"] = "true"
         return previous
 
-    async def _keep_version(self, connection: Connection, write: Asked, body: bytes) -> None:
+    async def _store_invoice_version(self, connection: Connection, write: Asked, body: bytes) -> None:
         """Store the current version of the changed invoice, for stale reads."""
         payload = json.loads(body)
         invoice_id = payload.get("id", "") if payload.get("object") == "invoice" else payload.get("invoice")
@@ -158,11 +160,11 @@ class Front:
         if payload.get("deleted"):
             state = {"deleted": True}
         else:
-            _, now = await self._local.ask("GET", f"/v1/invoices/{invoice_id}", write.headers, b"")
+            _, now = await self._backend.send_request("GET", f"/v1/invoices/{invoice_id}", write.headers, b"")
             state = json.loads(now)
         await put(connection, SYSTEM, invoice_id, state)
 
-    async def _as_it_was(self, target: str) -> Response | None:
+    async def _read_stale(self, target: str) -> Response | None:
         """Return a stale invoice or invoice list, or None for other targets."""
         parts = urlsplit(target)
         if parts.path == "/v1/invoices":
@@ -185,21 +187,21 @@ class Front:
         """Rebuild localstripe's state from the last dump and the journal."""
         dumps = await self._storage.rows("select number, content from stripe_dump")
         number, content = (dumps[0]["number"], bytes(dumps[0]["content"])) if dumps else (0, None)
-        self._local.load(content)
+        self._backend.load(content)
         changes = await self._storage.rows(
             "select number, at, method, target, headers, body from stripe_journal where number > %s order by number",
             number,
         )
         for row in changes:
-            await self._local.change(change_of(row))
+            await self._backend.apply_write(change_of(row))
 
     async def _dump(self, connection: Connection, number: int) -> None:
         await connection.execute("delete from stripe_dump")
-        await connection.execute("insert into stripe_dump values (%s, %s)", (number, self._local.dump()))
+        await connection.execute("insert into stripe_dump values (%s, %s)", (number, self._backend.dump()))
         await connection.execute("delete from stripe_journal where number <= %s", (number,))
 
     @property
-    def _local(self) -> Localstripe:
+    def _backend(self) -> Localstripe:
         assert self._stripe is not None  # noqa: S101 - requests come only while it is open
         return self._stripe
 
@@ -224,10 +226,10 @@ def application(dsn: str) -> ASGIApp:
     )
 
 
-def change_of(row: DictRow) -> Change:
+def change_of(row: DictRow) -> JournaledWrite:
     """Parse a journal row."""
     fields = (row["number"], row["at"], row["method"], row["target"], row["headers"])
-    return Change(*fields, body=bytes(row["body"]))
+    return JournaledWrite(*fields, body=bytes(row["body"]))
 
 
 def response(status: int, body: bytes) -> Response:

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from mypy_boto3_s3 import S3Client
     from mypy_boto3_s3.type_defs import TagTypeDef
 
-QUICK = Config(connect_timeout=5, read_timeout=20, retries={"total_max_attempts": 2}, proxies={})
+CLIENT_CONFIG = Config(connect_timeout=5, read_timeout=20, retries={"total_max_attempts": 2}, proxies={})
 
 
-class Object(BaseModel):
+class S3Object(BaseModel):
     """An S3 object's content hash and metadata."""
 
     model_config = ConfigDict(frozen=True)
@@ -36,7 +36,7 @@ class Bucket(BaseModel):
     model_config = ConfigDict(frozen=True)
     versioning: str
     tags: dict[str, str]
-    objects: dict[str, Object]
+    objects: dict[str, S3Object]
 
 
 class EcsService(BaseModel):
@@ -58,7 +58,7 @@ class EcsCluster(BaseModel):
     services: dict[str, EcsService]
 
 
-class Machine(BaseModel):
+class Ec2Instance(BaseModel):
     """One virtual machine that is not terminated."""
 
     model_config = ConfigDict(frozen=True)
@@ -68,48 +68,48 @@ class Machine(BaseModel):
     tags: dict[str, str]
 
 
-def buckets(environment: Mapping[str, str]) -> dict[str, Bucket]:
+def read_buckets(environment: Mapping[str, str]) -> dict[str, Bucket]:
     """Return all buckets by name."""
     s3 = s3_client(environment["RESCIND_S3_ENDPOINT"])
     names = [entry.get("Name", "") for entry in s3.list_buckets()["Buckets"]]
-    return {name: bucket(s3, name) for name in names}
+    return {name: read_bucket(s3, name) for name in names}
 
 
-def bucket(s3: "S3Client", name: str) -> Bucket:
+def read_bucket(s3: "S3Client", name: str) -> Bucket:
     """Read a bucket and all its objects."""
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket=name)
     keys = [entry.get("Key", "") for page in pages for entry in page.get("Contents", [])]
     return Bucket(
         versioning=s3.get_bucket_versioning(Bucket=name).get("Status", ""),
-        tags=bucket_tags(s3, name),
-        objects={key: stored(s3, name, key) for key in keys},
+        tags=read_bucket_tags(s3, name),
+        objects={key: read_object(s3, name, key) for key in keys},
     )
 
 
-def bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
+def read_bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
     """Return the bucket's tags. S3 reports an empty tag set as an error."""
     try:
-        return as_dict(s3.get_bucket_tagging(Bucket=name)["TagSet"])
+        return tags_to_dict(s3.get_bucket_tagging(Bucket=name)["TagSet"])
     except ClientError as error:
         if error.response.get("Error", {}).get("Code") == "NoSuchTagSet":
             return {}
         raise
 
 
-def stored(s3: "S3Client", name: str, key: str) -> Object:
+def read_object(s3: "S3Client", name: str, key: str) -> S3Object:
     """Read an object and hash its content."""
     response = s3.get_object(Bucket=name, Key=key)
     content = response["Body"].read()
-    return Object(
+    return S3Object(
         size=len(content),
         sha256=hashlib.sha256(content).hexdigest(),
         content_type=response.get("ContentType", ""),
         metadata=response["Metadata"],
-        tags=as_dict(s3.get_object_tagging(Bucket=name, Key=key)["TagSet"]),
+        tags=tags_to_dict(s3.get_object_tagging(Bucket=name, Key=key)["TagSet"]),
     )
 
 
-def as_dict(tags: "list[TagTypeDef]") -> dict[str, str]:
+def tags_to_dict(tags: "list[TagTypeDef]") -> dict[str, str]:
     """Convert an S3 tag list to a dict."""
     return {tag["Key"]: tag["Value"] for tag in tags}
 
@@ -117,22 +117,22 @@ def as_dict(tags: "list[TagTypeDef]") -> dict[str, str]:
 @cache  # creating a client is slower than using it
 def s3_client(endpoint: str) -> "S3Client":
     """Return a client for fake S3."""
-    return boto3.Session().client("s3", endpoint_url=endpoint, config=QUICK)
+    return boto3.Session().client("s3", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
 
 @cache
 def ecs_client(endpoint: str) -> "ECSClient":
     """Return a client for fake ECS."""
-    return boto3.Session().client("ecs", endpoint_url=endpoint, config=QUICK)
+    return boto3.Session().client("ecs", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
 
 @cache
 def ec2_client(endpoint: str) -> "EC2Client":
     """Return a client for fake EC2."""
-    return boto3.Session().client("ec2", endpoint_url=endpoint, config=QUICK)
+    return boto3.Session().client("ec2", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
 
-def machines(environment: Mapping[str, str]) -> dict[str, Machine]:
+def read_instances(environment: Mapping[str, str]) -> dict[str, Ec2Instance]:
     """Return instances by ID, except those shutting down or terminated."""
     endpoint = environment.get("RESCIND_EC2_ENDPOINT")
     if not endpoint:
@@ -145,7 +145,7 @@ def machines(environment: Mapping[str, str]) -> dict[str, Machine]:
         for instance in reservation.get("Instances", [])
     ]
     return {
-        instance.get("InstanceId", ""): Machine(
+        instance.get("InstanceId", ""): Ec2Instance(
             image=instance.get("ImageId", ""),
             type=str(instance.get("InstanceType")),
             state=str(instance.get("State", {}).get("Name")),
@@ -156,7 +156,7 @@ def machines(environment: Mapping[str, str]) -> dict[str, Machine]:
     }
 
 
-def clusters(environment: Mapping[str, str]) -> dict[str, EcsCluster]:
+def read_clusters(environment: Mapping[str, str]) -> dict[str, EcsCluster]:
     """Return the active clusters by name, with their services."""
     ecs = ecs_client(environment["RESCIND_ECS_ENDPOINT"])
     arns = [arn for page in ecs.get_paginator("list_clusters").paginate() for arn in page["clusterArns"]]
@@ -167,14 +167,14 @@ def clusters(environment: Mapping[str, str]) -> dict[str, EcsCluster]:
         entry.get("clusterName", ""): EcsCluster(
             status=entry.get("status", ""),
             tags={tag.get("key", ""): tag.get("value", "") for tag in entry.get("tags", [])},
-            services=services(ecs, entry.get("clusterArn", "")),
+            services=read_services(ecs, entry.get("clusterArn", "")),
         )
         for entry in described
         if entry.get("status") != "INACTIVE"
     }
 
 
-def services(ecs: "ECSClient", cluster: str) -> dict[str, EcsService]:
+def read_services(ecs: "ECSClient", cluster: str) -> dict[str, EcsService]:
     """Return a cluster's active services by name."""
     pages = ecs.get_paginator("list_services").paginate(cluster=cluster)
     arns = [arn for page in pages for arn in page["serviceArns"]]
@@ -192,7 +192,7 @@ def services(ecs: "ECSClient", cluster: str) -> dict[str, EcsService]:
     return by_name
 
 
-def task_definitions(environment: Mapping[str, str]) -> dict[str, dict[str, str]]:
+def read_task_definitions(environment: Mapping[str, str]) -> dict[str, dict[str, str]]:
     """Map each active `family:revision` to its images by container name."""
     ecs = ecs_client(environment["RESCIND_ECS_ENDPOINT"])
     pages = ecs.get_paginator("list_task_definitions").paginate(status="ACTIVE")

@@ -5,24 +5,24 @@ from typing import Any, cast
 
 from embedded.world._snapshot import World
 
-Path = tuple[str, ...]
-EMPTY = ("= {}", "= []", "= ''")  # reported only if nothing else under the same parent differs
+ValuePath = tuple[str, ...]
+EMPTY_VALUE_SUFFIXES = ("= {}", "= []", "= ''")  # reported only if nothing else under the same parent differs
 
 
 def difference(before: World, after: World) -> list[str]:
     """Return a line per added, removed or changed value. The list is empty only if the snapshots are equal."""
-    old, new = dict(leaves(before.model_dump(), ())), dict(leaves(after.model_dump(), ()))
+    old, new = dict(iter_leaves(before.model_dump(), ())), dict(iter_leaves(after.model_dump(), ()))
     lines = {
-        path: line(path, old, new)
+        path: format_change(path, old, new)
         for path in sorted(old.keys() | new.keys())
         if old.get(path) != new.get(path)
     }
-    non_empty = {path for path, entry in lines.items() if not entry.endswith(EMPTY)}
+    non_empty = {path for path, entry in lines.items() if not entry.endswith(EMPTY_VALUE_SUFFIXES)}
     ancestors = {path[:length] for path in non_empty for length in range(len(path))}
     return [entry for path, entry in lines.items() if path in non_empty or path[:-1] not in ancestors]
 
 
-def line(path: Path, old: dict[Path, Any], new: dict[Path, Any]) -> str:
+def format_change(path: ValuePath, old: dict[ValuePath, Any], new: dict[ValuePath, Any]) -> str:
     """Describe the change at one path."""
     name = " / ".join(path)
     if path not in new:
@@ -32,7 +32,7 @@ def line(path: Path, old: dict[Path, Any], new: dict[Path, Any]) -> str:
     return f"changed: {name}: {old[path]!r} became {new[path]!r}"
 
 
-def leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
+def iter_leaves(value: Any, path: ValuePath) -> Iterator[tuple[ValuePath, Any]]:
     """Yield each leaf value with its path. Empty dicts and lists count as leaves."""
     children: dict[str, object]
     match value:
@@ -45,4 +45,4 @@ def leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
     if not children:
         yield path, value
     for name, inner in children.items():
-        yield from leaves(inner, (*path, name))
+        yield from iter_leaves(inner, (*path, name))

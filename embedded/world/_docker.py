@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict
 from embedded.demo_image import IMAGE
 from embedded.environment import SOCKET_VARIABLE
 
-OURS = "rescind"
+LABEL_PREFIX = "rescind"
 
 
 class Container(BaseModel):
@@ -21,7 +21,7 @@ class Container(BaseModel):
     labels: dict[str, str]
 
 
-def containers(environment: Mapping[str, str]) -> dict[str, Container]:
+def read_containers(environment: Mapping[str, str]) -> dict[str, Container]:
     """Return the containers with a Rescind label or the demo image. Empty if Docker is not in use."""
     socket = environment.get(SOCKET_VARIABLE)
     if not socket:
@@ -32,7 +32,9 @@ def containers(environment: Mapping[str, str]) -> dict[str, Container]:
         entries = cast("list[dict[str, Any]]", client.api.containers(all=True))
         for entry in entries:
             labels: dict[str, str] = entry.get("Labels") or {}
-            if entry["Image"].startswith(f"{IMAGE}:") or any(label.startswith(OURS) for label in labels):
+            if entry["Image"].startswith(f"{IMAGE}:") or any(
+                label.startswith(LABEL_PREFIX) for label in labels
+            ):
                 name = str(entry["Names"][0]).removeprefix("/")
                 by_name[name] = Container(image=entry["Image"], state=entry["State"], labels=labels)
         return by_name

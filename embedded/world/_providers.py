@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict
 from rescind_dev.errors import StandInError
 from rescind_dev.http import ask
 
-STANDING = "booked"
+ACTIVE_BOOKING_STATUS = "booked"
 
 
 class Order(BaseModel):
@@ -55,7 +55,7 @@ class Mail(BaseModel):
     text: str
 
 
-class Sent(BaseModel):
+class SentItem(BaseModel):
     """An irreversible effect: a text message, a transfer or a webhook event."""
 
     model_config = ConfigDict(frozen=True)
@@ -64,15 +64,15 @@ class Sent(BaseModel):
     what: str
 
 
-def orders(environment: Mapping[str, str]) -> dict[str, Order]:
+def read_orders(environment: Mapping[str, str]) -> dict[str, Order]:
     """Return all orders by ID."""
     return {
         record["id"]: Order.model_validate(record)
-        for record in listed(environment, "RESCIND_CRM_URL", "/orders")
+        for record in fetch_records(environment, "RESCIND_CRM_URL", "/orders")
     }
 
 
-def bookings(environment: Mapping[str, str]) -> dict[str, Booking]:
+def read_bookings(environment: Mapping[str, str]) -> dict[str, Booking]:
     """Return the active bookings by `supplier/reference`."""
     records: dict[str, Booking] = {}
     for supplier, (variable, path) in {
@@ -80,13 +80,13 @@ def bookings(environment: Mapping[str, str]) -> dict[str, Booking]:
         "hotels": ("RESCIND_HOTELS_URL", "/bookings"),
         "blind": ("RESCIND_SANDBOX_ADMIN_URL", "/blind/bookings"),
     }.items():
-        for record in listed(environment, variable, path):
-            if record["status"] == STANDING:
-                records[f"{supplier}/{record['reference']}"] = booking(record)
+        for record in fetch_records(environment, variable, path):
+            if record["status"] == ACTIVE_BOOKING_STATUS:
+                records[f"{supplier}/{record['reference']}"] = parse_booking(record)
     return records
 
 
-def booking(record: Mapping[str, Any]) -> Booking:
+def parse_booking(record: Mapping[str, Any]) -> Booking:
     """Convert a flight or hotel booking to the common model."""
     flight = record.get("flight")
     description = (
@@ -97,34 +97,35 @@ def booking(record: Mapping[str, Any]) -> Booking:
     return Booking(what=description, who=record.get("passenger") or record["guest"], price=record["price"])
 
 
-def mails(environment: Mapping[str, str]) -> list[Mail]:
+def read_mails(environment: Mapping[str, str]) -> list[Mail]:
     """Return all email, oldest first."""
     return [
-        Mail.model_validate(record) for record in listed(environment, "RESCIND_SANDBOX_ADMIN_URL", "/mails")
+        Mail.model_validate(record)
+        for record in fetch_records(environment, "RESCIND_SANDBOX_ADMIN_URL", "/mails")
     ]
 
 
-def sent(environment: Mapping[str, str]) -> list[Sent]:
+def read_sent_items(environment: Mapping[str, str]) -> list[SentItem]:
     """Return all text messages, transfers and webhook events."""
-    texts = listed(environment, "RESCIND_SMS_URL", "/messages")
-    transfers = listed(environment, "RESCIND_PAYMENTS_URL", "/transfers")
+    texts = fetch_records(environment, "RESCIND_SMS_URL", "/messages")
+    transfers = fetch_records(environment, "RESCIND_PAYMENTS_URL", "/transfers")
     hook = next(iter(json.loads(environment.get("RESCIND_WEBHOOKS") or "{}").values()), "")
-    events = listed({"hook": hook.rpartition("/")[0]}, "hook", "/events")
+    events = fetch_records({"hook": hook.rpartition("/")[0]}, "hook", "/events")
     return [
-        *(Sent(kind="text message", to=record["to"], what=record["text"]) for record in texts),
+        *(SentItem(kind="text message", to=record["to"], what=record["text"]) for record in texts),
         *(
-            Sent(
+            SentItem(
                 kind="transfer",
                 to=record["target"],
                 what=f"{record['amount']} {record['currency']}: {record['purpose']}",
             )
             for record in transfers
         ),
-        *(Sent(kind="event", to=record["hook"], what=json.dumps(record["body"])) for record in events),
+        *(SentItem(kind="event", to=record["hook"], what=json.dumps(record["body"])) for record in events),
     ]
 
 
-def invoices(environment: Mapping[str, str]) -> dict[str, Invoice]:
+def read_invoices(environment: Mapping[str, str]) -> dict[str, Invoice]:
     """Return the non-void invoices by ID."""
     import stripe  # noqa: PLC0415 - takes a second to import, and this package is imported by many
 
@@ -133,16 +134,16 @@ def invoices(environment: Mapping[str, str]) -> dict[str, Invoice]:
         return {}
     client = stripe.StripeClient(key, base_addresses={"api": base}, max_network_retries=2)
     records = client.v1.invoices.list({"limit": 100}).auto_paging_iter()
-    return {str(record.id): invoice(record.to_dict()) for record in records if record.status != "void"}
+    return {str(record.id): parse_invoice(record.to_dict()) for record in records if record.status != "void"}
 
 
-def invoice(record: Mapping[str, Any]) -> Invoice:
+def parse_invoice(record: Mapping[str, Any]) -> Invoice:
     """Extract the invoice fields that a saga can change."""
     credited = record["pre_payment_credit_notes_amount"] + record["post_payment_credit_notes_amount"]
     return Invoice.model_validate({**record, "credited": credited})
 
 
-def listed(environment: Mapping[str, str], variable: str, path: str) -> list[dict[str, Any]]:
+def fetch_records(environment: Mapping[str, str], variable: str, path: str) -> list[dict[str, Any]]:
     """Return a provider's records, or an empty list if it is not configured."""
     base = environment.get(variable)
     if not base:

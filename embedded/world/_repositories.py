@@ -12,7 +12,7 @@ from rescind_dev.errors import StandInError
 from rescind_dev.http import ask
 
 
-class Message(BaseModel):
+class ChatMessage(BaseModel):
     """A received chat message."""
 
     model_config = ConfigDict(frozen=True)
@@ -25,7 +25,7 @@ class Message(BaseModel):
         return str(self.body.get("text", self.body))
 
 
-def references(remote: str, environment: Mapping[str, str]) -> dict[str, str]:
+def read_git_refs(remote: str, environment: Mapping[str, str]) -> dict[str, str]:
     """Map each ref of the remote to its object ID, and HEAD to its symbolic target."""
     program = shutil.which("git", path=environment.get("PATH"))
     if program is None:
@@ -44,16 +44,16 @@ def references(remote: str, environment: Mapping[str, str]) -> dict[str, str]:
     return refs
 
 
-def messages(environment: Mapping[str, str]) -> list[Message]:
+def read_chat_messages(environment: Mapping[str, str]) -> list[ChatMessage]:
     """Return all chat messages, oldest first. Raise `StandInError` if a server does not respond."""
     hooks: dict[str, str] = json.loads(environment["RESCIND_CHAT_WEBHOOKS"])
     servers = sorted({address.rpartition("/hook/")[0] for address in hooks.values()})
-    received: list[Message] = []
+    received: list[ChatMessage] = []
     for server in servers:
         records = ask(f"{server}/messages")
         if records is None:
             raise StandInError(
                 f"Cannot list the chat messages at {server}. Check that it is the fake service."
             )
-        received += [Message(hook=record["hook"], body=record["body"]) for record in records]
+        received += [ChatMessage(hook=record["hook"], body=record["body"]) for record in records]
     return received

@@ -7,26 +7,34 @@ from collections.abc import Collection, Mapping
 from pydantic import BaseModel, ConfigDict
 
 from embedded.environment import only, require_stand_ins
-from embedded.world._aws import Bucket, EcsCluster, Machine, buckets, clusters, machines, task_definitions
-from embedded.world._database import Database, database
-from embedded.world._docker import Container, containers
-from embedded.world._files import files
+from embedded.world._aws import (
+    Bucket,
+    Ec2Instance,
+    EcsCluster,
+    read_buckets,
+    read_clusters,
+    read_instances,
+    read_task_definitions,
+)
+from embedded.world._database import Database, snapshot_database
+from embedded.world._docker import Container, read_containers
+from embedded.world._files import read_files
 from embedded.world._providers import (
     Booking,
     Invoice,
     Mail,
     Order,
-    Sent,
-    bookings,
-    invoices,
-    mails,
-    orders,
-    sent,
+    SentItem,
+    read_bookings,
+    read_invoices,
+    read_mails,
+    read_orders,
+    read_sent_items,
 )
-from embedded.world._repositories import Message, messages, references
+from embedded.world._repositories import ChatMessage, read_chat_messages, read_git_refs
 
 # A snapshot replaces the process-wide environment, so snapshots must not overlap.
-ONE_AT_A_TIME = threading.Lock()
+ENVIRONMENT_LOCK = threading.Lock()
 
 
 class World(BaseModel):
@@ -39,13 +47,13 @@ class World(BaseModel):
     containers: dict[str, Container]
     clusters: dict[str, EcsCluster]
     task_definitions: dict[str, dict[str, str]]
-    messages: list[Message]
+    messages: list[ChatMessage]
     orders: dict[str, Order]
     bookings: dict[str, Booking]
     invoices: dict[str, Invoice]
     mails: list[Mail]
-    machines: dict[str, Machine]
-    sent: list[Sent]
+    machines: dict[str, Ec2Instance]
+    sent: list[SentItem]
     files: dict[str, str]
 
 
@@ -59,20 +67,20 @@ def snapshot(environment: Mapping[str, str], *, without_schemas: Collection[str]
     require_stand_ins(environment)
     databases: dict[str, str] = json.loads(environment["RESCIND_DATABASES"])
     remotes: dict[str, str] = json.loads(environment["RESCIND_GIT_REMOTES"])
-    with ONE_AT_A_TIME, only(environment):
+    with ENVIRONMENT_LOCK, only(environment):
         return World(
-            git={alias: references(remote, environment) for alias, remote in remotes.items()},
-            buckets=buckets(environment),
-            databases={alias: database(dsn, without_schemas) for alias, dsn in databases.items()},
-            containers=containers(environment),
-            clusters=clusters(environment),
-            task_definitions=task_definitions(environment),
-            messages=messages(environment),
-            orders=orders(environment),
-            bookings=bookings(environment),
-            invoices=invoices(environment),
-            mails=mails(environment),
-            machines=machines(environment),
-            sent=sent(environment),
-            files=files(environment),
+            git={alias: read_git_refs(remote, environment) for alias, remote in remotes.items()},
+            buckets=read_buckets(environment),
+            databases={alias: snapshot_database(dsn, without_schemas) for alias, dsn in databases.items()},
+            containers=read_containers(environment),
+            clusters=read_clusters(environment),
+            task_definitions=read_task_definitions(environment),
+            messages=read_chat_messages(environment),
+            orders=read_orders(environment),
+            bookings=read_bookings(environment),
+            invoices=read_invoices(environment),
+            mails=read_mails(environment),
+            machines=read_instances(environment),
+            sent=read_sent_items(environment),
+            files=read_files(environment),
         )

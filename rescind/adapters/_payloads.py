@@ -13,11 +13,11 @@ from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadConverter, value_to_type
 
-_OTHER = "rescind.payload"
+_PAYLOAD_WRAPPER_KEY = "rescind.payload"
 """Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
 
 
-def written(value: Any, converter: PayloadConverter) -> JsonValue:
+def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
     """Encode a value as JSON for the ledger and for reports."""
     payload = converter.to_payload(value)
     match payload.metadata["encoding"]:
@@ -28,14 +28,14 @@ def written(value: Any, converter: PayloadConverter) -> JsonValue:
             return None
         case _:
             pass
-    return {_OTHER: b64encode(payload.SerializeToString(deterministic=True)).decode()}
+    return {_PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
 
 
-def read(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
+def decode_value(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
     """Decode a value into what the activity would receive without a saga."""
     if value is None:
         return None
-    wrapped = _carried(value)
+    wrapped = _get_wrapped_payload(value)
     if wrapped is None:
         payload = Payload(metadata={"encoding": b"json/plain"}, data=to_json(value))
     else:
@@ -43,17 +43,17 @@ def read(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
     return converter.from_payload(payload, hint)
 
 
-def _carried(value: object) -> str | None:
+def _get_wrapped_payload(value: object) -> str | None:
     fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
-    return str(fields[_OTHER]) if fields.keys() == {_OTHER} else None
+    return str(fields[_PAYLOAD_WRAPPER_KEY]) if fields.keys() == {_PAYLOAD_WRAPPER_KEY} else None
 
 
-def converter_here() -> PayloadConverter:
+def get_payload_converter() -> PayloadConverter:
     """Return the worker's payload converter, or the default one outside an activity."""
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
-class Typed:
+class EncodedValueSchema:
     """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
 
     def __init__(self, hint: Any) -> None:
@@ -61,7 +61,7 @@ class Typed:
 
     def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
         """Reject plan arguments that the activity could not decode."""
-        return no_info_plain_validator_function(self._fitting)
+        return no_info_plain_validator_function(self._validate_value)
 
     def __get_pydantic_json_schema__(self, _: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
         """Return the JSON schema shown to planners."""
@@ -70,8 +70,8 @@ class Typed:
         except Exception:  # noqa: BLE001  (a type without a schema accepts any value)
             return {}
 
-    def _fitting(self, value: object) -> object:
-        if value is None or self._hint is Any or _carried(value) is not None:
+    def _validate_value(self, value: object) -> object:
+        if value is None or self._hint is Any or _get_wrapped_payload(value) is not None:
             return value
         try:
             value_to_type(self._hint, value)

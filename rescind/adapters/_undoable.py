@@ -22,7 +22,7 @@ from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
 from rescind._temporal_compat import get_activity_name, get_workflow_name
-from rescind.adapters._payloads import Typed, converter_here, read, written
+from rescind.adapters._payloads import EncodedValueSchema, decode_value, encode_value, get_payload_converter
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import (
     Absent,
@@ -38,10 +38,10 @@ from rescind.contract._models import (
 from rescind.contract._tool import Risk, Tool, ToolOptions
 from rescind.evidence import Evidence
 
-Function = Callable[..., Any]
+AnyFunction = Callable[..., Any]
 T = TypeVar("T")
 
-_key: ContextVar[str | None] = ContextVar("rescind_idempotency_key", default=None)
+_current_idempotency_key: ContextVar[str | None] = ContextVar("rescind_idempotency_key", default=None)
 
 
 def idempotency_key() -> str:
@@ -50,16 +50,16 @@ def idempotency_key() -> str:
     Works inside and outside a saga. A compensation gets a different key from the call that it undoes.
     """
     info = activity.info()
-    return _key.get() or f"{info.workflow_run_id}-{info.activity_id}"
+    return _current_idempotency_key.get() or f"{info.workflow_run_id}-{info.activity_id}"
 
 
 def undoable(
-    do: Function,
+    do: AnyFunction,
     *,
-    undo: Function | str,
+    undo: AnyFunction | str,
     undo_args: Callable[[Any, Any], Sequence[Any]] | None = None,
     undo_if_unsure: bool = False,
-    lookup: Function | None = None,
+    lookup: AnyFunction | None = None,
     idempotent: bool = True,
     refused: Collection[str | type[BaseException]] = (),
     name: str | None = None,
@@ -97,8 +97,8 @@ def undoable(
     Raises:
         ToolRefused: The arguments of `undo` cannot be derived, or the activity is already declared undoable.
     """
-    activity_name = name_of(do)
-    existing = UNDOABLE.get(activity_name)
+    activity_name = require_activity_name(do)
+    existing = UNDOABLE_ACTIVITIES.get(activity_name)
     if existing and unsafe.in_sandbox():  # the sandbox re-imports the module for each workflow
         return existing.tool
     if existing and existing.do == do:
@@ -108,50 +108,53 @@ def undoable(
     if "quick" in options:
         raise ToolRefused(activity_name, ["quick is not supported, because each call keeps its own options"])
     undone_by = undo if isinstance(undo, str) else undo.__name__
-    declared = _Declaration(
+    declared = _UndoableDeclaration(
         name=activity_name,
         do=do,
         undo=undo,
         lookup=lookup,
-        parameters=parameters(do, activity_name),
+        parameters=read_activity_parameters(do, activity_name),
         undo_args=undo_args,
         undo_if_unsure=undo_if_unsure,
         idempotent=idempotent,
         refused=frozenset(error if isinstance(error, str) else error.__name__ for error in refused),
-        tool_name=name or _tool_name(activity_name),
-        description=f"{(description or _first_words(do)).rstrip('.')}. Undone by {undone_by}.",
+        tool_name=name or _derive_tool_name(activity_name),
+        description=f"{(description or _get_docstring_summary(do)).rstrip('.')}. Undone by {undone_by}.",
         risk=risk,
         options=options,
     )
-    UNDOABLE[activity_name] = Undoable(activity_name, do, declared.tool({}), declared)
-    return UNDOABLE[activity_name].tool
+    UNDOABLE_ACTIVITIES[activity_name] = UndoableActivity(
+        activity_name, do, declared.build_tool({}), declared
+    )
+    return UNDOABLE_ACTIVITIES[activity_name].tool
 
 
 @dataclass(frozen=True)
-class Undoable:
+class UndoableActivity:
     """An existing activity, under its registered name, with the tool built from its declaration."""
 
     name: str
-    do: Function
+    do: AnyFunction
     tool: Tool[Any, Any]
-    declared: _Declaration
+    declared: _UndoableDeclaration
 
-    def request(self, args: Sequence[Any], converter: PayloadConverter) -> Request | None:
+    def build_request(self, args: Sequence[Any], converter: PayloadConverter) -> Request | None:
         """Build the tool request for a call, or return None if it has too many arguments."""
         if len(args) > len(self.declared.parameters):
             return None
         fields = {
-            name: written(arg, converter) for name, arg in zip(self.declared.parameters, args, strict=False)
+            name: encode_value(arg, converter)
+            for name, arg in zip(self.declared.parameters, args, strict=False)
         }
         request: Request = self.tool.request_type.model_construct(set(fields), **fields)
         return request
 
 
-UNDOABLE: dict[str, Undoable] = {}
+UNDOABLE_ACTIVITIES: dict[str, UndoableActivity] = {}
 """The activities declared with `undoable`, by activity type."""
 
 
-PARTS: set[str] = set()
+CHILD_SAGA_WORKFLOWS: set[str] = set()
 """The workflow types declared with `saga_part`."""
 
 
@@ -164,37 +167,41 @@ def saga_part(definition: type[T]) -> type[T]:
     Returns:
         The class, so that this function also works as a decorator.
     """
-    PARTS.add(get_workflow_name(definition))
+    CHILD_SAGA_WORKFLOWS.add(get_workflow_name(definition))
     return definition
 
 
-def among(activities: Iterable[Function]) -> list[Tool[Any, Any]]:
+def build_undoable_tools(activities: Iterable[AnyFunction]) -> list[Tool[Any, Any]]:
     """Build tools for a worker's undoable activities, using the worker's bound methods.
 
     Raises:
         ToolRefused: An activity is registered without its compensation.
     """
     bound = {name: function for function in activities if (name := get_activity_name(function))}
-    return [UNDOABLE[name].declared.tool(bound) for name in bound if name in UNDOABLE]
+    return [
+        UNDOABLE_ACTIVITIES[name].declared.build_tool(bound) for name in bound if name in UNDOABLE_ACTIVITIES
+    ]
 
 
-def lacks(tool: Tool[Any, Any]) -> list[str]:
+def get_declaration_warnings(tool: Tool[Any, Any]) -> list[str]:
     """Return a warning for each optional safeguard, such as a lookup, that the tool lacks."""
     if tool.read_only:
         return []
-    declared = next((entry.declared for entry in UNDOABLE.values() if entry.tool.name == tool.name), None)
+    declared = next(
+        (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool.name), None
+    )
     if declared is not None:
-        return declared.lacks()
-    return [] if tool.lookup else [_NO_LOOKUP.format("must be resolved by an operator")]
+        return declared.get_warnings()
+    return [] if tool.lookup else [_NO_LOOKUP_WARNING.format("must be resolved by an operator")]
 
 
-def are_unchanged_calls(tools: Collection[str]) -> bool:
+def are_all_undoable_activities(tools: Collection[str]) -> bool:
     """Return whether `tools` is non-empty and names only tools declared with `undoable`."""
-    return bool(tools) and {*tools} <= {entry.tool.name for entry in UNDOABLE.values()}
+    return bool(tools) and {*tools} <= {entry.tool.name for entry in UNDOABLE_ACTIVITIES.values()}
 
 
 @dataclass(frozen=True)
-class Parameter:
+class ActivityParameter:
     """A parameter of an activity: its type, and its default or `inspect.Parameter.empty`."""
 
     kind: Any
@@ -202,12 +209,12 @@ class Parameter:
 
 
 @dataclass(frozen=True)
-class _Declaration:
+class _UndoableDeclaration:
     name: str
-    do: Function
-    undo: Function | str
-    lookup: Function | None
-    parameters: Mapping[str, Parameter]
+    do: AnyFunction
+    undo: AnyFunction | str
+    lookup: AnyFunction | None
+    parameters: Mapping[str, ActivityParameter]
     undo_args: Callable[[Any, Any], Sequence[Any]] | None
     undo_if_unsure: bool
     idempotent: bool
@@ -217,58 +224,64 @@ class _Declaration:
     risk: Risk
     options: ToolOptions
 
-    def tool(self, bound: Mapping[str, Function]) -> Tool[Any, Any]:
+    def build_tool(self, bound: Mapping[str, AnyFunction]) -> Tool[Any, Any]:
         """Build the tool, preferring the worker's functions in `bound` to the declared ones."""
-        do, undo = bound.get(self.name, self.do), self._undo(bound)
+        do, undo = bound.get(self.name, self.do), self._resolve_undo(bound)
         lookup = self.lookup and bound.get(get_activity_name(self.lookup) or "", self.lookup)
-        undo_parameters = () if self.undo_args or isinstance(undo, str) else self._wanted(undo)
-        input_type, result_type = self._models()
+        undo_parameters = () if self.undo_args or isinstance(undo, str) else self._match_undo_parameters(undo)
+        input_type, result_type = self._create_models()
         call, applied, receipt = (
-            _of(Call, input_type),
-            _of(Applied, result_type),
-            _of(Receipt, input_type, result_type),
+            _parameterize_generic(Call, input_type),
+            _parameterize_generic(Applied, result_type),
+            _parameterize_generic(Receipt, input_type, result_type),
         )
 
         def undo_arguments(receipt: Any) -> Sequence[Any]:
-            args = self._arguments(receipt.call)
+            args = self._decode_arguments(receipt.call)
             if self.undo_args:
-                return self.undo_args(SimpleNamespace(**args), self._result(receipt.result))
+                return self.undo_args(SimpleNamespace(**args), self._decode_result(receipt.result))
             return [args[parameter] for parameter in undo_parameters]
 
         def forward_arguments(call: Any) -> Sequence[Any]:
             return [
                 value
-                for name, value in self._arguments(call).items()
+                for name, value in self._decode_arguments(call).items()
                 if name in call.request.model_fields_set
             ]
 
         def to_result(value: Any) -> Any:
-            return result_type(value=_plain(value))
+            return result_type(value=_encode_result(value))
 
         def to_lookup_result(value: Any) -> Any:
             return Absent() if value is None else applied(result=to_result(value))
 
-        def define_activity(role: str, function: Function, input_type: Any, return_type: Any) -> Function:
+        def define_activity(
+            role: str, function: AnyFunction, input_type: Any, return_type: Any
+        ) -> AnyFunction:
             function.__annotations__ = {
                 next(iter(inspect.signature(function).parameters)): input_type,
                 "return": return_type,
             }
             return activity.defn(name=f"{self.name}.{role}", no_thread_cancel_exception=True)(function)
 
-        adapted_lookup = _calling(lookup, forward_arguments, to_lookup_result) if lookup else None
+        adapted_lookup = _adapt_activity(lookup, forward_arguments, to_lookup_result) if lookup else None
         repeat = Repeat.LOOKED_UP if lookup else Repeat.DEDUPLICATED if self.idempotent else Repeat.NEVER
         compensate = (
-            _calling(undo, undo_arguments, _restored) if not isinstance(undo, str) else _not_here(undo)
+            _adapt_activity(undo, undo_arguments, _to_restoration)
+            if not isinstance(undo, str)
+            else _make_missing_undo(undo)
         )
         if adapted_lookup:
-            compensate = _compared(compensate, adapted_lookup)
-        options: ToolOptions = {"repeat": repeat, "undo_timeout": _ONE_MINUTE, **self.options}
+            compensate = _add_undo_verification(compensate, adapted_lookup)
+        options: ToolOptions = {"repeat": repeat, "undo_timeout": _DEFAULT_UNDO_TIMEOUT, **self.options}
         if "classify_error" not in options:
-            options.setdefault("proves", self._proves)
+            options.setdefault("proves", self._classify_error)
         tool: Tool[Any, Any] = Tool(
             name=self.tool_name,
             description=self.description,
-            forward=define_activity("step", _calling(do, forward_arguments, to_result), call, result_type),
+            forward=define_activity(
+                "step", _adapt_activity(do, forward_arguments, to_result), call, result_type
+            ),
             compensate=define_activity("undo", compensate, receipt, Restoration),
             lookup=define_activity("lookup", adapted_lookup, call, applied | Absent | Unknown)
             if adapted_lookup
@@ -280,12 +293,12 @@ class _Declaration:
         )
         return tool
 
-    def lacks(self) -> list[str]:
+    def get_warnings(self) -> list[str]:
         """Describe the missing safeguards and their consequences."""
         if self.lookup:
             return []
         warnings = [
-            _NO_LOOKUP.format(
+            _NO_LOOKUP_WARNING.format(
                 "is undone to be safe" if self.undo_if_unsure else "must be resolved by an operator"
             )
         ]
@@ -293,7 +306,7 @@ class _Declaration:
             warnings.append("no comparison: its undo is unverified")
         return warnings
 
-    def _undo(self, bound: Mapping[str, Function]) -> Function | str:
+    def _resolve_undo(self, bound: Mapping[str, AnyFunction]) -> AnyFunction | str:
         """Return the undo registered with this worker, which may be a test's mock."""
         name = self.undo if isinstance(self.undo, str) else get_activity_name(self.undo) or ""
         if name in bound:
@@ -303,17 +316,17 @@ class _Declaration:
             raise ToolRefused(self.name, [message])
         return self.undo
 
-    def _wanted(self, undo: Function) -> Sequence[str]:
+    def _match_undo_parameters(self, undo: AnyFunction) -> Sequence[str]:
         """Return the names of the forward arguments that the undo receives by default."""
-        undo_parameters = parameters(undo, self.name)
+        undo_parameters = read_activity_parameters(undo, self.name)
         names = [
             name
             for name, parameter in undo_parameters.items()
-            if name in self.parameters or parameter.default is _NONE
+            if name in self.parameters or parameter.default is _NO_DEFAULT
         ]
         for name in names:
             source = self.parameters.get(name)
-            if source is None or not _is_alike(source.kind, undo_parameters[name].kind):
+            if source is None or not _are_types_compatible(source.kind, undo_parameters[name].kind):
                 problem = (
                     "which has another type in the activity" if source else "which the activity does not take"
                 )
@@ -324,39 +337,42 @@ class _Declaration:
                 raise ToolRefused(self.name, [message])
         return names
 
-    def _models(self) -> tuple[Any, Any]:
+    def _create_models(self) -> tuple[Any, Any]:
         fields: dict[str, Any] = {
             name: (
-                Annotated[Any, Typed(parameter.kind)],
-                ... if parameter.default is _NONE else _shown(parameter.default),
+                Annotated[Any, EncodedValueSchema(parameter.kind)],
+                ... if parameter.default is _NO_DEFAULT else _encode_default(parameter.default),
             )
             for name, parameter in self.parameters.items()
         }
         request_type = create_model(
-            self.name, __base__=_Arguments, __doc__=f"The arguments of {self.name}.", **fields
+            self.name, __base__=_ActivityArguments, __doc__=f"The arguments of {self.name}.", **fields
         )
-        value: Any = (Annotated[Any, Typed(self._returns())], None)
+        value: Any = (Annotated[Any, EncodedValueSchema(self._get_return_type())], None)
         return request_type, create_model(
-            f"{self.name}_result", __base__=_Answer, __doc__=f"The result of {self.name}.", value=value
+            f"{self.name}_result",
+            __base__=_ActivityResult,
+            __doc__=f"The result of {self.name}.",
+            value=value,
         )
 
-    def _returns(self) -> Any:
+    def _get_return_type(self) -> Any:
         return typing.get_type_hints(self.do).get("return", Any)
 
-    def _arguments(self, call: Any) -> dict[str, Any]:
+    def _decode_arguments(self, call: Any) -> dict[str, Any]:
         """Decode a call's arguments, filling in defaults."""
-        request, converter = call.request, converter_here()
+        request, converter = call.request, get_payload_converter()
         return {
-            name: read(getattr(request, name), parameter.kind, converter)
+            name: decode_value(getattr(request, name), parameter.kind, converter)
             if name in request.model_fields_set
             else parameter.default
             for name, parameter in self.parameters.items()
         }
 
-    def _result(self, result: Any) -> Any:
-        return read(result.value, self._returns(), converter_here())
+    def _decode_result(self, result: Any) -> Any:
+        return decode_value(result.value, self._get_return_type(), get_payload_converter())
 
-    def _proves(self, error: BaseException) -> Evidence | None:
+    def _classify_error(self, error: BaseException) -> Evidence | None:
         """Treat only the `refused` errors as having no effect. The call's retry policy limits the attempts."""
         failure = error if isinstance(error, ApplicationError) else None
         names = {base.__name__ for base in type(error).__mro__}
@@ -370,41 +386,41 @@ class _Declaration:
         )
 
 
-_NO_LOOKUP = "no lookup: a call whose reply is lost {}"
-_NONE: Any = inspect.Parameter.empty
-_ONE_MINUTE = timedelta(minutes=1)
+_NO_LOOKUP_WARNING = "no lookup: a call whose reply is lost {}"
+_NO_DEFAULT: Any = inspect.Parameter.empty
+_DEFAULT_UNDO_TIMEOUT = timedelta(minutes=1)
 """Generous, because no call site sets a timeout for the undo."""
 
 
-class _Arguments(Request):
+class _ActivityArguments(Request):
     @model_serializer(mode="wrap")
-    def _given(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _omit_unset(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
         return {name: value for name, value in handler(self).items() if name in self.model_fields_set}
 
 
-class _Answer(Result):
+class _ActivityResult(Result):
     @model_validator(mode="before")
     @classmethod
-    def _bare(cls, value: object) -> object:
+    def _wrap_bare_value(cls, value: object) -> object:
         """Let an operator supply the activity's return value without the wrapper."""
-        return value if isinstance(value, cls) or _has_fields(value) else {"value": value}
+        return value if isinstance(value, cls) or _is_serialized_result(value) else {"value": value}
 
 
-def _has_fields(value: object) -> bool:
+def _is_serialized_result(value: object) -> bool:
     return isinstance(value, dict) and cast("dict[str, object]", value).keys() <= {"changed", "value"}
 
 
-def _of(generic: Any, *models: Any) -> Any:
+def _parameterize_generic(generic: Any, *models: Any) -> Any:
     """Subscript a generic model with types that are known only at run time."""
     return generic[models]
 
 
-def _tool_name(activity_name: str) -> str:
+def _derive_tool_name(activity_name: str) -> str:
     snake_case = re.sub(r"[^A-Za-z0-9]+|(?<=[a-z0-9])(?=[A-Z])", "_", activity_name)
     return f"activity.{snake_case.strip('_').lower()}"
 
 
-def name_of(function: Function) -> str:
+def require_activity_name(function: AnyFunction) -> str:
     """Return the activity's registered name, or raise `ToolRefused` if it has none."""
     name = get_activity_name(function)
     if name is None:
@@ -413,7 +429,7 @@ def name_of(function: Function) -> str:
     return name
 
 
-def parameters(function: Function, activity_name: str) -> dict[str, Parameter]:
+def read_activity_parameters(function: AnyFunction, activity_name: str) -> dict[str, ActivityParameter]:
     """Return an activity's parameters, without `self`. Raise `ToolRefused` unless all are named and positional."""
     function = getattr(function, "__func__", function)
     declared = list(inspect.signature(function).parameters.values())
@@ -425,54 +441,56 @@ def parameters(function: Function, activity_name: str) -> dict[str, Parameter]:
         message = f"{function.__name__} has variadic or keyword-only parameters; the ledger needs named positional ones"
         raise ToolRefused(activity_name, [message])
     return {
-        parameter.name: Parameter(hints.get(parameter.name, Any), parameter.default)
-        for parameter in declared[_is_of_a_class(function) :]
+        parameter.name: ActivityParameter(hints.get(parameter.name, Any), parameter.default)
+        for parameter in declared[_is_unbound_method(function) :]
     }
 
 
-def _shown(default: Any) -> JsonValue:
+def _encode_default(default: Any) -> JsonValue:
     """Encode a default for the planner's schema only; calls that omit the argument use the real default."""
     with suppress(Exception):
-        return written(default, PayloadConverter.default)
+        return encode_value(default, PayloadConverter.default)
     return None
 
 
-def _is_of_a_class(function: Function) -> bool:
+def _is_unbound_method(function: AnyFunction) -> bool:
     if inspect.ismethod(function):
         return False
     names = list(inspect.signature(function).parameters)
     return bool(names) and names[0] == "self"
 
 
-def _is_alike(first: Any, second: Any) -> bool:
+def _are_types_compatible(first: Any, second: Any) -> bool:
     return Any in (first, second) or first == second
 
 
-def _plain(value: Any) -> Any:
-    return written(value, converter_here())
+def _encode_result(value: Any) -> Any:
+    return encode_value(value, get_payload_converter())
 
 
-def _restored(value: Any) -> Restoration:
+def _to_restoration(value: Any) -> Restoration:
     if isinstance(value, Restoration):
         return value
     return Restoration.unverified("the undo succeeded, but the resulting state was not checked")
 
 
-def _calling(function: Function, arguments: Function, convert_result: Function) -> Function:
+def _adapt_activity(
+    function: AnyFunction, arguments: AnyFunction, convert_result: AnyFunction
+) -> AnyFunction:
     """Wrap a function in the tool signature, keeping it async or synchronous."""
 
     async def run(call: Any) -> Any:
-        with _keyed(call):
+        with _use_idempotency_key(call):
             return convert_result(await function(*arguments(call)))
 
     def run_in_thread(call: Any) -> Any:
-        with _keyed(call):
+        with _use_idempotency_key(call):
             return convert_result(function(*arguments(call)))
 
     return run if inspect.iscoroutinefunction(function) else run_in_thread
 
 
-def _compared(undo: Function, lookup: Function) -> Function:
+def _add_undo_verification(undo: AnyFunction, lookup: AnyFunction) -> AnyFunction:
     """Wrap an undo so that it fails if the lookup still finds the effect afterwards."""
 
     def verify(restoration: Restoration, lookup_result: Any) -> Restoration:
@@ -500,7 +518,7 @@ def _compared(undo: Function, lookup: Function) -> Function:
     return run if inspect.iscoroutinefunction(undo) else run_in_thread
 
 
-def _not_here(name: str) -> Function:
+def _make_missing_undo(name: str) -> AnyFunction:
     async def undo(_: Any) -> Restoration:
         raise LookupError(f"the undo activity {name!r} is not registered with this worker")
 
@@ -508,13 +526,17 @@ def _not_here(name: str) -> Function:
 
 
 @contextmanager
-def _keyed(call: Any) -> Generator[None]:
-    token = _key.set(call.key if isinstance(call, Call) else call.call.undo_key)
+def _use_idempotency_key(call: Any) -> Generator[None]:
+    token = _current_idempotency_key.set(call.key if isinstance(call, Call) else call.call.undo_key)
     try:
         yield
     finally:
-        _key.reset(token)
+        _current_idempotency_key.reset(token)
 
 
-def _first_words(do: Function) -> str:
-    return (inspect.getdoc(do) or f"The activity {name_of(do)}").split("\n\n")[0].replace("\n", " ")
+def _get_docstring_summary(do: AnyFunction) -> str:
+    return (
+        (inspect.getdoc(do) or f"The activity {require_activity_name(do)}")
+        .split("\n\n")[0]
+        .replace("\n", " ")
+    )

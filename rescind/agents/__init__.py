@@ -1,8 +1,11 @@
 """LLM agents whose tool calls are saga steps: a built-in agent loop, and one optional module per framework."""
 
-from rescind.agents._messages import AgentDone, AgentOrder, Function
+from rescind.agents._messages import AgentDone, Function, RunAgentInput
 from rescind.agents._tool_calls import AgentCalls, CallFailed, GivenUp, Limits
 from rescind.agents._workflow import RunAgent
+
+# Names of earlier releases.
+AgentOrder = RunAgentInput
 
 __all__ = [
     "AgentCalls",
@@ -13,4 +16,5 @@ __all__ = [
     "GivenUp",
     "Limits",
     "RunAgent",
+    "RunAgentInput",
 ]

@@ -8,21 +8,21 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.agents._messages import WITHOUT_SECRETS, Said
-from rescind.plans._messages import cut, told_error
-from rescind.plans._redaction import without_secrets
+from rescind.agents._messages import REDACT_ACTIVITY, RedactInput
+from rescind.plans._messages import truncate_error, truncate_result
+from rescind.plans._redaction import redact_secrets
 
 
 def agent_activities() -> list[Callable[..., Any]]:
     """Return the activities that agent workflows need."""
 
-    @activity.defn(name=WITHOUT_SECRETS)
-    async def redact(params: Said) -> JsonValue:
-        redacted = without_secrets(params.said)  # before truncating, which could leave half of a secret
+    @activity.defn(name=REDACT_ACTIVITY)
+    async def redact(params: RedactInput) -> JsonValue:
+        redacted = redact_secrets(params.said)  # before truncating, which could leave half of a secret
         return (
-            told_error(redacted, params.longest)
+            truncate_error(redacted, params.longest)
             if isinstance(redacted, str)
-            else cut(redacted, params.longest)
+            else truncate_result(redacted, params.longest)
         )
 
     return [redact]

@@ -9,45 +9,45 @@ from pydantic import BaseModel, ConfigDict, Field, JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
-WITHOUT_SECRETS = "rescind.without_secrets"
-THINK = "rescind.think"
-RUN_AGENT = "rescind.RunAgent"
+REDACT_ACTIVITY = "rescind.without_secrets"
+MODEL_TURN_ACTIVITY = "rescind.think"
+RUN_AGENT_WORKFLOW = "rescind.RunAgent"
 AGENT_REFUSED = "AgentRefused"
 
 
-def refused(reason: str, remedy: str) -> ApplicationError:
+def agent_config_error(reason: str, remedy: str) -> ApplicationError:
     """Return the error for a misconfigured agent."""
     return ApplicationError(
         f"{reason}. No step was started. {remedy}", type=AGENT_REFUSED, non_retryable=True
     )
 
 
-class _Told(BaseModel):
+class _FrozenModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class Said(_Told):
+class RedactInput(_FrozenModel):
     """Tool output (`said`) and the maximum size in bytes to send to the model (`longest`)."""
 
     said: JsonValue
     longest: int
 
 
-async def cleaned(output: JsonValue, max_bytes: int) -> JsonValue:
+async def redact_tool_output(output: JsonValue, max_bytes: int) -> JsonValue:
     """Redact and truncate tool output before it is sent to the model provider.
 
     Only the worker knows its secrets, so this uses a local activity, which costs one history event.
     """
     redacted: JsonValue = await workflow.execute_local_activity(
-        WITHOUT_SECRETS,
-        Said(said=output, longest=max_bytes),
+        REDACT_ACTIVITY,
+        RedactInput(said=output, longest=max_bytes),
         start_to_close_timeout=timedelta(seconds=10),
         summary="redact secrets from model input",
     )
     return redacted
 
 
-class AgentOrder(_Told):
+class RunAgentInput(_FrozenModel):
     """The input of `RunAgent`.
 
     Attributes:
@@ -75,7 +75,7 @@ class AgentOrder(_Told):
     patience: float = Field(default=120.0, gt=0, le=3_600)
 
 
-class AgentDone(_Told):
+class AgentDone(_FrozenModel):
     """The result of `RunAgent`: the model reported success and the saga was committed.
 
     Attributes:
@@ -87,7 +87,7 @@ class AgentDone(_Told):
     requests: int
 
 
-class Function(_Told):
+class Function(_FrozenModel):
     """A function definition that is sent to the model.
 
     Attributes:
@@ -105,7 +105,7 @@ class Function(_Told):
     alone: bool
 
 
-class Called(_Told):
+class ModelToolCall(_FrozenModel):
     """A tool call as the model wrote it: its ID (`call`), function name and raw JSON arguments."""
 
     call: str
@@ -113,7 +113,7 @@ class Called(_Told):
     arguments: str
 
 
-class Heard(_Told):
+class ToolCallResult(_FrozenModel):
     """The output (`words`) of a tool call. If `call` is empty, it is sent as a user message."""
 
     call: str = ""
@@ -121,26 +121,26 @@ class Heard(_Told):
     words: str
 
 
-class Turn(_Told):
+class ConversationTurn(_FrozenModel):
     """A serialized model response (`said`) and the results of its tool calls (`heard`)."""
 
     said: JsonValue
-    heard: list[Heard]
+    heard: list[ToolCallResult]
 
 
-class Thinking(_Told):
+class ModelTurnInput(_FrozenModel):
     """The conversation so far. `patience` is the response timeout in seconds."""
 
     goal: str
     model: str
     functions: list[Function]
-    turns: list[Turn]
+    turns: list[ConversationTurn]
     patience: float
 
 
-class Thought(_Told):
+class ModelTurnResult(_FrozenModel):
     """A serialized model response (`said`), with its text (`words`) and tool calls extracted."""
 
     said: JsonValue
     words: str
-    calls: list[Called]
+    calls: list[ModelToolCall]

@@ -12,56 +12,65 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 from rescind.agents._messages import (
-    RUN_AGENT,
-    THINK,
+    MODEL_TURN_ACTIVITY,
+    RUN_AGENT_WORKFLOW,
     AgentDone,
-    AgentOrder,
-    Called,
-    Heard,
-    Thinking,
-    Thought,
-    Turn,
-    refused,
+    ConversationTurn,
+    ModelToolCall,
+    ModelTurnInput,
+    ModelTurnResult,
+    RunAgentInput,
+    ToolCallResult,
+    agent_config_error,
 )
-from rescind.agents._tool_calls import AgentCalls, CallFailed, GivenUp, Limits, as_data, own_function
+from rescind.agents._tool_calls import (
+    AgentCalls,
+    CallFailed,
+    GivenUp,
+    Limits,
+    define_builtin_function,
+    parse_call_arguments,
+)
 from rescind.contract._catalogue import AnyTool
-from rescind.protocol._activity_spec import heartbeat_timeout, short
-from rescind.protocol._formatting import in_markdown, visible
-from rescind.saga._interceptor import catalogue_here
+from rescind.protocol._activity_spec import choose_heartbeat_timeout, truncate_summary
+from rescind.protocol._formatting import escape_control_characters, escape_markdown
+from rescind.saga._interceptor import get_worker_catalogue
 from rescind.saga._saga import Saga
 
-_LONGEST = 400_000
+_MAX_CONVERSATION_BYTES = 400_000
 """Every request carries the whole conversation, and a workflow history is limited to 50 MB."""
 
 
-_SILENT = 3
+_MAX_IDLE_TURNS = 3
 """Consecutive responses without a tool call."""
 
 
-_TAKEN_UP = timedelta(seconds=20)
+_SCHEDULE_TO_START_TIMEOUT = timedelta(seconds=20)
 """Applies to a separate task queue, whose worker has the API key and may have exited."""
 
 
-_RETRIES = RetryPolicy(initial_interval=timedelta(seconds=1), maximum_attempts=5)
+_MODEL_RETRY_POLICY = RetryPolicy(initial_interval=timedelta(seconds=1), maximum_attempts=5)
 """Covers brief outages and rate limits."""
 
 
-_FINISH = own_function(
+_FINISH_FUNCTION = define_builtin_function(
     "finish",
     "Commit all of your steps and stop. Call this on its own, once results confirm that the goal is reached.",
     summary="What was done, in one or two sentences.",
 )
 
 
-_NOT_FINISHED = "You have not finished: review the other calls' results, then call `finish` on its own."
+_NOT_FINISHED_MESSAGE = (
+    "You have not finished: review the other calls' results, then call `finish` on its own."
+)
 
 
-@workflow.defn(name=RUN_AGENT, failure_exception_types=[ValidationError])
+@workflow.defn(name=RUN_AGENT_WORKFLOW, failure_exception_types=[ValidationError])
 class RunAgent:
     """A workflow that runs an LLM agent in a saga, and commits only if the model calls `finish`."""
 
     @workflow.run
-    async def run(self, order: AgentOrder) -> AgentDone:
+    async def run(self, order: RunAgentInput) -> AgentDone:
         """Run the agent until it finishes or gives up.
 
         Raises:
@@ -69,103 +78,113 @@ class RunAgent:
             SagaUndone: The model gave up, was unavailable or reached a limit, and every step was undone.
             UndoIncomplete: Some effects may remain. The report lists them.
         """
-        tools = _tools(order)
+        tools = _resolve_tools(order)
         async with Saga(
             approved=order.pre_approved, approval_within=order.approval_within, reference=order.goal
         ) as saga:
             limits = Limits(calls=order.calls, max_rollbacks=order.returns)
-            result = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).end()
+            result = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).run_until_finished()
             await saga.commit()
         return result
 
 
-def _tools(params: AgentOrder) -> list[AnyTool]:
-    known = {tool.name: tool for tool in catalogue_here()}
+def _resolve_tools(params: RunAgentInput) -> list[AnyTool]:
+    known = {tool.name: tool for tool in get_worker_catalogue()}
     if missing := sorted({*params.tools, *params.pre_approved} - known.keys()):
-        raise refused(f"this worker has no tool {', '.join(missing)}", "Use tools from its catalogue")
+        raise agent_config_error(
+            f"this worker has no tool {', '.join(missing)}", "Use tools from its catalogue"
+        )
     return [known[name] for name in dict.fromkeys(params.tools)]
 
 
 class _Conversation:
-    def __init__(self, params: AgentOrder, calls: AgentCalls) -> None:
-        self._order, self._calls = params, calls
-        self._functions = [*calls.functions, _FINISH]
-        self._turns: list[Turn] = []
-        self._size = self._silent = 0
+    def __init__(self, params: RunAgentInput, calls: AgentCalls) -> None:
+        self._params, self._calls = params, calls
+        self._functions = [*calls.functions, _FINISH_FUNCTION]
+        self._turns: list[ConversationTurn] = []
+        self._size = self._idle_turns = 0
 
-    async def end(self) -> AgentDone:
+    async def run_until_finished(self) -> AgentDone:
         """Alternate model requests and tool calls until the model finishes."""
-        for number in range(1, self._order.requests + 1):
-            response = await self._think(number)
-            self._show(number, response)
-            if (summary := _finished(response.calls)) is not None:
+        for number in range(1, self._params.requests + 1):
+            response = await self._request_turn(number)
+            self._update_ui_details(number, response)
+            if (summary := _get_finish_summary(response.calls)) is not None:
                 return AgentDone(words=summary, requests=number)
-            self._keep(Turn(said=response.said, heard=await self._answers(response.calls)))
-        raise GivenUp(f"it did not finish within {self._order.requests} model requests")
+            self._append_turn(
+                ConversationTurn(said=response.said, heard=await self._run_tool_calls(response.calls))
+            )
+        raise GivenUp(f"it did not finish within {self._params.requests} model requests")
 
-    async def _think(self, number: int) -> Thought:
-        params = self._order
+    async def _request_turn(self, number: int) -> ModelTurnResult:
+        params = self._params
         timeout = timedelta(seconds=params.patience + 10)
-        response: Thought = await workflow.execute_activity(
-            THINK,
-            Thinking(
+        response: ModelTurnResult = await workflow.execute_activity(
+            MODEL_TURN_ACTIVITY,
+            ModelTurnInput(
                 goal=params.goal,
                 model=params.model,
                 functions=self._functions,
                 turns=self._turns,
                 patience=params.patience,
             ),
-            result_type=Thought,
+            result_type=ModelTurnResult,
             activity_id=f"think-{number}",
             task_queue=params.task_queue,
-            summary=short(f"request the next action from {params.model}, turn {number}"),
+            summary=truncate_summary(f"request the next action from {params.model}, turn {number}"),
             start_to_close_timeout=timeout,
-            schedule_to_start_timeout=_TAKEN_UP if params.task_queue else None,
-            heartbeat_timeout=heartbeat_timeout(timeout),
-            retry_policy=_RETRIES,
+            schedule_to_start_timeout=_SCHEDULE_TO_START_TIMEOUT if params.task_queue else None,
+            heartbeat_timeout=choose_heartbeat_timeout(timeout),
+            retry_policy=_MODEL_RETRY_POLICY,
         )
         return response
 
-    async def _answers(self, calls: Sequence[Called]) -> list[Heard]:
+    async def _run_tool_calls(self, calls: Sequence[ModelToolCall]) -> list[ToolCallResult]:
         if not calls:
-            self._silent += 1
-            if self._silent == _SILENT:
-                raise GivenUp(f"it made no tool call in {_SILENT} consecutive responses")
-            return [Heard(words="Nothing was called. Call `finish` if the goal is reached, or `give_up`.")]
-        self._silent = 0
-        tool_calls = ((call.function, call.arguments) for call in calls if call.function != _FINISH.name)
+            self._idle_turns += 1
+            if self._idle_turns == _MAX_IDLE_TURNS:
+                raise GivenUp(f"it made no tool call in {_MAX_IDLE_TURNS} consecutive responses")
+            return [
+                ToolCallResult(
+                    words="Nothing was called. Call `finish` if the goal is reached, or `give_up`."
+                )
+            ]
+        self._idle_turns = 0
+        tool_calls = (
+            (call.function, call.arguments) for call in calls if call.function != _FINISH_FUNCTION.name
+        )
         outputs = iter(await self._calls.call_all(tool_calls))
         return [
-            Heard(
+            ToolCallResult(
                 call=call.call,
                 function=call.function,
-                words=_NOT_FINISHED if call.function == _FINISH.name else next(outputs),
+                words=_NOT_FINISHED_MESSAGE if call.function == _FINISH_FUNCTION.name else next(outputs),
             )
             for call in calls
         ]
 
-    def _keep(self, turn: Turn) -> None:
+    def _append_turn(self, turn: ConversationTurn) -> None:
         self._turns.append(turn)
         self._size += len(to_json(turn))
-        if self._size > _LONGEST:
-            raise GivenUp(f"the conversation has more than {_LONGEST} bytes")
+        if self._size > _MAX_CONVERSATION_BYTES:
+            raise GivenUp(f"the conversation has more than {_MAX_CONVERSATION_BYTES} bytes")
 
-    def _show(self, number: int, response: Thought) -> None:
+    def _update_ui_details(self, number: int, response: ModelTurnResult) -> None:
         """Show the current turn in the Web UI, above the step table."""
         names = ", ".join(call.function for call in response.calls[:10]) or "nothing"
         lines = [
-            f"Goal: {in_markdown(self._order.goal)}",
-            f"Turn {number} calls {in_markdown(visible(names))}.",
+            f"Goal: {escape_markdown(self._params.goal)}",
+            f"Turn {number} calls {escape_markdown(escape_control_characters(names))}.",
         ]
         if response.words:
-            lines.append(f"Model message: {in_markdown(visible(response.words[:500]))}")
+            lines.append(f"Model message: {escape_markdown(escape_control_characters(response.words[:500]))}")
         workflow.set_current_details("\n\n".join(lines))
 
 
-def _finished(calls: Sequence[Called]) -> str | None:
+def _get_finish_summary(calls: Sequence[ModelToolCall]) -> str | None:
     """Return the model's summary if `finish` is its only call, otherwise None."""
-    if len(calls) != 1 or calls[0].function != _FINISH.name:
+    if len(calls) != 1 or calls[0].function != _FINISH_FUNCTION.name:
         return None
     with suppress(CallFailed):
-        return str(as_data(calls[0].arguments).get("summary") or "It is done.")
+        return str(parse_call_arguments(calls[0].arguments).get("summary") or "It is done.")
     return "It is done."

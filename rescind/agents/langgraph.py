@@ -15,8 +15,8 @@ from langgraph.pregel import Pregel
 from temporalio import workflow
 from temporalio.langgraph import graph as registered
 
-from rescind.agents._messages import Function, refused
-from rescind.agents._tool_calls import AgentCalls, GivenUp, Limits, functions_of
+from rescind.agents._messages import Function, agent_config_error
+from rescind.agents._tool_calls import AgentCalls, GivenUp, Limits, build_function_definitions
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 from rescind.saga._saga import saga_of_this_workflow
@@ -36,7 +36,7 @@ def functions(tools: Iterable[AnyTool]) -> list[dict[str, Any]]:
                 "strict": function.strict,
             },
         }
-        for function in functions_of(tools)
+        for function in build_function_definitions(tools)
     ]
 
 
@@ -66,22 +66,22 @@ def add_tools(
     async def node(state: Any) -> dict[str, list[AnyMessage]]:
         saga = saga_of_this_workflow()
         if saga is None:
-            raise refused(
+            raise agent_config_error(
                 "the node `tools` has run outside of a saga", "Run the graph in `async with Saga()`"
             )
         if saga not in calls_by_saga:
             calls_by_saga[saga] = AgentCalls(saga, catalogue, limits=limits)
-        response = _last(state)
-        tool_calls = _asked(response)
+        response = _get_last_message(state)
+        tool_calls = _get_tool_calls(response)
         outputs = await calls_by_saga[saga].call_all((call["name"], call["args"]) for call in tool_calls)
         results = [
             ToolMessage(output, tool_call_id=call["id"], id=_new_id())
             for call, output in zip(tool_calls, outputs, strict=True)
         ]
-        return {"messages": [*_made_readable(response, tool_calls), *results]}
+        return {"messages": [*_repair_malformed_calls(response, tool_calls), *results]}
 
     async def calls_tools(state: Any) -> str:
-        return "tools" if _asked(_last(state)) else then
+        return "tools" if _get_tool_calls(_get_last_message(state)) else then
 
     graph.add_node("tools", node, metadata={"execute_in": "workflow"})
     graph.add_conditional_edges(model, calls_tools, ["tools", then])
@@ -97,7 +97,7 @@ def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = 
         limits: Limits on calls, rollbacks and output size.
     """
     calls = AgentCalls(saga, tools, limits=limits)
-    return [_tool(calls, function) for function in calls.functions]
+    return [_to_langchain_tool(calls, function) for function in calls.functions]
 
 
 async def run_graph(
@@ -114,20 +114,20 @@ async def run_graph(
         ApplicationError: With type `AgentRefused` if the graph cannot run in a workflow. No step was started.
         GivenUp: The graph was interrupted or left a tool call unhandled. The saga undoes all steps.
     """
-    compiled = _compiled(graph) if isinstance(graph, str) else graph
-    final_state = cast("dict[str, Any]", await compiled.ainvoke(_with_ids(state), config))
+    compiled = _compile_graph(graph) if isinstance(graph, str) else graph
+    final_state = cast("dict[str, Any]", await compiled.ainvoke(_assign_message_ids(state), config))
     if "__interrupt__" in final_state:
         raise GivenUp(
             "its graph stopped at `interrupt()`, which is not supported. Remove it: steps that require approval "
             "wait automatically"
         )
     last = final_state["messages"][-1] if final_state.get("messages") else None
-    if isinstance(last, AIMessage) and _asked(last):
+    if isinstance(last, AIMessage) and _get_tool_calls(last):
         raise GivenUp("its last tool call was malformed or not handled")
     return final_state
 
 
-class _Forgetful(dict[str, Any]):
+class _NullCache(dict[str, Any]):
     """Disables the integration's cache, which would skip a node that receives the same input twice."""
 
     def __bool__(self) -> bool:
@@ -137,12 +137,12 @@ class _Forgetful(dict[str, Any]):
         pass
 
 
-def _compiled(name: str) -> Pregel[Any, Any, Any, Any]:
-    graph = registered(name, cache=_Forgetful())
+def _compile_graph(name: str) -> Pregel[Any, Any, Any, Any]:
+    graph = registered(name, cache=_NullCache())
     for node, branches in graph.branches.items():
         for path, branch in branches.items():
             if getattr(branch.path, "func", None):  # set only for synchronous conditions
-                raise refused(
+                raise agent_config_error(
                     f"the condition {path} after the node {node} is a `def`, which LangGraph runs in a thread, but "
                     "workflows cannot use threads",
                     "Make it an `async def`",
@@ -150,7 +150,7 @@ def _compiled(name: str) -> Pregel[Any, Any, Any, Any]:
     return cast("Pregel[Any, Any, Any, Any]", graph.compile())
 
 
-def _with_ids(state: str | _State) -> _State:
+def _assign_message_ids(state: str | _State) -> _State:
     """Give each message a deterministic ID. LangGraph's random IDs would differ on replay."""
     if isinstance(state, str):
         return {"messages": [HumanMessage(state, id=_new_id())]}
@@ -158,10 +158,10 @@ def _with_ids(state: str | _State) -> _State:
         return state
     value: list[Any] | str | BaseMessage = state["messages"]
     messages = value if isinstance(value, list) else [value]
-    return {**state, "messages": [_with_id(message) for message in convert_to_messages(messages)]}
+    return {**state, "messages": [_ensure_message_id(message) for message in convert_to_messages(messages)]}
 
 
-def _with_id(message: BaseMessage) -> BaseMessage:
+def _ensure_message_id(message: BaseMessage) -> BaseMessage:
     return message if message.id else message.model_copy(update={"id": _new_id()})
 
 
@@ -169,7 +169,7 @@ def _new_id() -> str:
     return str(workflow.uuid4())
 
 
-class _Asked(TypedDict):
+class _RawToolCall(TypedDict):
     """A tool call from a model message. `args` is a string if it could not be parsed."""
 
     id: str
@@ -177,12 +177,12 @@ class _Asked(TypedDict):
     args: dict[str, Any] | str
 
 
-def _last(state: Any) -> Any:
+def _get_last_message(state: Any) -> Any:
     messages: Any = cast("_State", state)["messages"] if isinstance(state, Mapping) else state.messages
     return messages[-1]
 
 
-def _asked(message: BaseMessage) -> list[_Asked]:
+def _get_tool_calls(message: BaseMessage) -> list[_RawToolCall]:
     """Return all of a message's tool calls. Activity serialization moves invalid ones to `additional_kwargs`."""
     if not isinstance(message, AIMessage):
         return []
@@ -191,10 +191,12 @@ def _asked(message: BaseMessage) -> list[_Asked]:
         *message.invalid_tool_calls,
         *message.additional_kwargs.get("invalid_tool_calls", ()),
     ]
-    return [_Asked(id=call["id"] or "", name=call["name"] or "", args=call["args"] or {}) for call in calls]
+    return [
+        _RawToolCall(id=call["id"] or "", name=call["name"] or "", args=call["args"] or {}) for call in calls
+    ]
 
 
-def _made_readable(response: AIMessage, tool_calls: Sequence[_Asked]) -> list[AnyMessage]:
+def _repair_malformed_calls(response: AIMessage, tool_calls: Sequence[_RawToolCall]) -> list[AnyMessage]:
     """Return a replacement message if a call is malformed. Providers reject tool results that match no call."""
     if all(isinstance(call["args"], dict) for call in tool_calls):
         return []
@@ -209,7 +211,7 @@ def _made_readable(response: AIMessage, tool_calls: Sequence[_Asked]) -> list[An
     return [AIMessage(response.content, id=response.id, tool_calls=calls)]
 
 
-def _tool(calls: AgentCalls, function: Function) -> BaseTool:
+def _to_langchain_tool(calls: AgentCalls, function: Function) -> BaseTool:
     async def call(**arguments: Any) -> str:
         return await calls.call_or_error_text(function.name, arguments)
 

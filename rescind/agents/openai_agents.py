@@ -31,10 +31,10 @@ def saga_tools(saga: Saga, tools: Iterable[AnyTool], *, limits: Limits | None = 
         limits: Limits on calls, rollbacks and output size.
     """
     calls = AgentCalls(saga, tools, limits=limits)
-    return [_tool(calls, function) for function in calls.functions]
+    return [_to_function_tool(calls, function) for function in calls.functions]
 
 
-def _tool(calls: AgentCalls, function: Function) -> FunctionTool:
+def _to_function_tool(calls: AgentCalls, function: Function) -> FunctionTool:
     async def invoke(context: ToolContext[object], arguments: str) -> str:
         del context
         return await calls.call_or_error_text(function.name, arguments)

@@ -17,17 +17,17 @@ from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
 
 # Import these early: pydantic-ai would import them inside the workflow sandbox, which breaks the client libraries.
-_CLIENTS = (
+_PRELOADED_MODULES = (
     "pydantic_ai.mcp",
     "pydantic_ai.models.openai",
     "openai.resources.chat",
     "openai.resources.responses",
 )
-for _module in _CLIENTS:
+for _module in _PRELOADED_MODULES:
     with suppress(ImportError):
         import_module(_module)
 
-_OBJECT = SchemaValidator(core_schema.dict_schema(core_schema.str_schema()))
+_JSON_OBJECT_VALIDATOR = SchemaValidator(core_schema.dict_schema(core_schema.str_schema()))
 
 
 class SagaToolset(AbstractToolset[Any]):
@@ -69,7 +69,7 @@ class SagaToolset(AbstractToolset[Any]):
                     sequential=function.alone,
                 ),
                 max_retries=3,
-                args_validator=_OBJECT,
+                args_validator=_JSON_OBJECT_VALIDATOR,
             )
             for function in self._calls.functions
         }

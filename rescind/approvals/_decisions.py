@@ -10,8 +10,8 @@ from temporalio.exceptions import ApplicationError
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import StepFailed
 from rescind.contract._tool import Risk
-from rescind.protocol._operator_input import Note, StepName, Who, word_of
-from rescind.protocol._step_record import Waiting
+from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
+from rescind.protocol._step_record import PendingApproval
 
 NOT_APPROVED = "NotApproved"
 """The failure type of a step whose approval was rejected or has expired."""
@@ -24,7 +24,7 @@ class Verdict(StrEnum):
     REJECT = "reject"
 
 
-class Opinion(BaseModel):
+class ApprovalDecision(BaseModel):
     """The argument of the `approve` and `reject` Updates.
 
     Either `step` or `digest` is required, so that a decision cannot apply to the wrong step.
@@ -40,8 +40,8 @@ class Opinion(BaseModel):
 
     step: StepName | None = None
     digest: str | None = Field(default=None, min_length=8, max_length=64)
-    who: Who
-    note: Note | None = None
+    who: OperatorName
+    note: OperatorNote | None = None
 
 
 def approvals_for(tool: AnyTool, request: object = None) -> int:
@@ -57,22 +57,22 @@ def is_denied(failed: StepFailed) -> bool:
     return isinstance(cause, ApplicationError) and cause.type == NOT_APPROVED
 
 
-def not_taken(reason: str) -> ApplicationError:
+def make_invalid_decision_error(reason: str) -> ApplicationError:
     """Build the error for a decision that is not accepted."""
     return ApplicationError(f"{reason}. Nothing was changed", type="NotTaken", non_retryable=True)
 
 
-def heard(verdict: Verdict, argument: object) -> Opinion:
+def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecision:
     """Parse the Update's argument, or raise an `ApplicationError` that lists its problems."""
-    decision = word_of(Opinion, verdict, argument, not_taken)
+    decision = parse_update_input(ApprovalDecision, verdict, argument, make_invalid_decision_error)
     if decision.step is None and decision.digest is None:
-        raise not_taken(f"{verdict} needs a step or a digest")
+        raise make_invalid_decision_error(f"{verdict} needs a step or a digest")
     if verdict is Verdict.REJECT and decision.note is None:
-        raise not_taken("reject needs a note that gives the reason")
+        raise make_invalid_decision_error("reject needs a note that gives the reason")
     return decision
 
 
-def waited_for(decision: Opinion, waiting: dict[str, Waiting]) -> str:
+def find_pending_step(decision: ApprovalDecision, waiting: dict[str, PendingApproval]) -> str:
     """Return the pending step that matches the decision's step and digest, or raise `ApplicationError`."""
     names = ", ".join(waiting) or "nothing"
     matches = [
@@ -83,8 +83,10 @@ def waited_for(decision: Opinion, waiting: dict[str, Waiting]) -> str:
     if len(matches) == 1:
         return matches[0]
     if decision.step in waiting:
-        raise not_taken(f"the digest does not match the request of {decision.step}; review the request again")
+        raise make_invalid_decision_error(
+            f"the digest does not match the request of {decision.step}; review the request again"
+        )
     subject = f"the step {decision.step!r}" if decision.step else "the request with this digest"
-    raise not_taken(
+    raise make_invalid_decision_error(
         f"{subject} is not waiting for approval: it has not been reached or is already decided. Waiting: {names}"
     )

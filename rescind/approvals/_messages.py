@@ -6,17 +6,17 @@ from pydantic import BaseModel, ConfigDict, JsonValue
 from temporalio.common import SearchAttributeKey
 
 from rescind.approvals._decisions import Verdict
-from rescind.protocol._activity_spec import Errand
-from rescind.protocol._messages import EffectOrder
+from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._messages import StepRef
 from rescind.protocol._states import GateState
 
-WAITS_FOR = SearchAttributeKey.for_keyword("RescindWaitsFor")
+WAITS_FOR_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindWaitsFor")
 """Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
-APPROVAL = "approval"
+WAITS_FOR_APPROVAL = "approval"
 
 
-class AskOrder(EffectOrder):
+class RequestApprovalInput(StepRef):
     """Requests approval of a step by `people` distinct approvers within `seconds`."""
 
     request: JsonValue
@@ -24,7 +24,7 @@ class AskOrder(EffectOrder):
     seconds: float
 
 
-class DecideOrder(EffectOrder):
+class RecordDecisionInput(StepRef):
     """An approver's decision. `word` is its deduplication ID."""
 
     digest: str
@@ -34,7 +34,7 @@ class DecideOrder(EffectOrder):
     word: str
 
 
-class Standing(BaseModel):
+class ApprovalStatus(BaseModel):
     """The status of an approval request.
 
     Attributes:
@@ -58,6 +58,6 @@ class Standing(BaseModel):
     shown: bool = False
 
 
-ASK = Errand("rescind.ask_for_approval", AskOrder, Standing)
-LOOK = Errand("rescind.look_at_approval", AskOrder, Standing)
-DECIDE = Errand("rescind.take_approval", DecideOrder, Standing)
+REQUEST_APPROVAL_ACTIVITY = ActivitySpec("rescind.ask_for_approval", RequestApprovalInput, ApprovalStatus)
+POLL_APPROVAL_ACTIVITY = ActivitySpec("rescind.look_at_approval", RequestApprovalInput, ApprovalStatus)
+RECORD_DECISION_ACTIVITY = ActivitySpec("rescind.take_approval", RecordDecisionInput, ApprovalStatus)

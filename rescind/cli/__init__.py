@@ -1,27 +1,35 @@
 """Building blocks for an application's command line: run workers, and start, watch and manage sagas."""
 
 from rescind.cli._agent import agent_command
-from rescind.cli._connection import Server, connect, place, profile
+from rescind.cli._connection import Server, connect, format_server_address, profile
 from rescind.cli._exit import ExitCode, Stopped, leave, run
 from rescind.cli._input import checked, read_input, refuse_beside_file, short_name
 from rescind.cli._ledger import recorded
-from rescind.cli._operator_app import operators
+from rescind.cli._operator_app import create_operator_app
 from rescind.cli._plan import plan_command
 from rescind.cli._rerun import Again
 from rescind.cli._run_worker import serve
-from rescind.cli._start import Order, require_worker, start
+from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._tools import tools_command
 from rescind.protocol._formatting import table_row
+
+# Names of earlier releases.
+Order = StartOptions
+operators = create_operator_app
+place = format_server_address
 
 __all__ = [
     "Again",
     "ExitCode",
     "Order",
     "Server",
+    "StartOptions",
     "Stopped",
     "agent_command",
     "checked",
     "connect",
+    "create_operator_app",
+    "format_server_address",
     "leave",
     "operators",
     "place",

@@ -19,40 +19,42 @@ import typer
 from rich.console import Console
 from temporalio.service import RPCError
 
-from rescind.cli._agent_loop import run_steps
+from rescind.cli._agent_loop import run_agent_loop
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._options import Connect, HelpPanel
-from rescind.cli._plan import as_markdown, picture
-from rescind.cli._start import Order, require_worker, start
-from rescind.cli._terminal import Text, command_line
-from rescind.cli._tools import Tools, chosen
+from rescind.cli._options import HelpPanel, ServerConnector
+from rescind.cli._plan import format_plan_markdown, render_plan_preview
+from rescind.cli._start import StartOptions, require_worker, start
+from rescind.cli._terminal import Text, format_command
+from rescind.cli._tools import ToolLoader, select_tools
 from rescind.contract._catalogue import AnyTool
 from rescind.plans import (
-    Ask,
     Checked,
-    Continuing,
     ExecutePlan,
+    ExecutePlanInput,
     GradeOf,
     Plan,
-    PlanOrder,
+    PlanRequest,
     Proposal,
+    ReplanOptions,
     check,
     entries,
     preview,
     unverified,
 )
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
-NO_MODEL = """\
+_NO_MODEL_MESSAGE = """\
 No model is configured. Nothing was started. Pass --model, or set:
   RESCIND_MODEL=provider:name, such as anthropic:claude-sonnet-4-5 or openai:gpt-5.2
   and the provider's API key, such as ANTHROPIC_API_KEY or OPENAI_API_KEY.
 For any OpenAI-compatible endpoint: RESCIND_MODEL=openai-chat:NAME, OPENAI_BASE_URL=http://host/v1, OPENAI_API_KEY."""
-_NO_PLANNER = "The planner is not installed. Nothing was started. Install Rescind with the `planner` extra."
+_NO_PLANNER_MESSAGE = (
+    "The planner is not installed. Nothing was started. Install Rescind with the `planner` extra."
+)
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _AgentOptions:
     yes: bool
     dry_run: bool
     save: Path | None
@@ -63,7 +65,12 @@ class _Wanted:
 
 
 def agent_command(
-    app: typer.Typer, connect: Connect, tools: Tools, *, command: str, grade_of: GradeOf = unverified
+    app: typer.Typer,
+    connect: ServerConnector,
+    tools: ToolLoader,
+    *,
+    command: str,
+    grade_of: GradeOf = unverified,
 ) -> None:
     """Add the `agent` command to an application's command line.
 
@@ -125,9 +132,9 @@ def agent_command(
                 "was started. Remove those options, or remove --steps to review a plan first.",
                 ExitCode.BAD_INPUT,
             )
-        _refuse(model, yes=yes or steps, dry_run=dry_run, save=save)
+        _validate_agent_options(model, yes=yes or steps, dry_run=dry_run, save=save)
         catalogue = list(tools())
-        request = asked_for(
+        request = _build_plan_request(
             goal,
             model=model,
             catalogue=catalogue,
@@ -136,43 +143,47 @@ def agent_command(
             timeout=patience,
         )
         workflow_id = workflow_id or f"agent-{uuid.uuid4().hex[:8]}"
-        options = _Wanted(yes, dry_run, save, continuations, workflow_id, task_queue, command)
+        options = _AgentOptions(yes, dry_run, save, continuations, workflow_id, task_queue, command)
         if steps:
-            agent_run = run_steps(
+            agent_run = run_agent_loop(
                 connect, request, catalogue, workflow_id=workflow_id, task_queue=task_queue, command=command
             )
             raise typer.Exit(asyncio.run(agent_run))
         queue = None if dry_run else task_queue
-        with _interruptible():
+        with _stop_on_interrupt():
             proposed = asyncio.run(
-                proposal(connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue)
+                _request_proposal(
+                    connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue
+                )
             )
-        plan = sound(proposed)
+        plan = _require_proposed_plan(proposed)
         allowed = [tool for tool in catalogue if tool.name in request.tools]
         check_result = check(plan, allowed, pre_approved=request.pre_approved)
-        _show(check_result, plan, allowed, request, grade_of)
-        with _interruptible():
-            agreed = _agreed(plan, options)
+        _print_proposed_plan(check_result, plan, allowed, request, grade_of)
+        with _stop_on_interrupt():
+            agreed = _save_and_confirm_plan(plan, options)
         if agreed:
-            build_start = partial(_order, request, proposed, check_result, options)
-            raise typer.Exit(asyncio.run(_run(connect, build_start, catalogue, request, options)))
+            build_start = partial(_build_start_options, request, proposed, check_result, options)
+            raise typer.Exit(
+                asyncio.run(_run_proposed_plan(connect, build_start, catalogue, request, options))
+            )
 
 
-async def _run(
-    connect: Connect,
-    build_start: Callable[[Continuing | None], Order],
+async def _run_proposed_plan(
+    connect: ServerConnector,
+    build_start: Callable[[ReplanOptions | None], StartOptions],
     catalogue: Sequence[AnyTool],
-    request: Ask,
-    options: _Wanted,
+    request: PlanRequest,
+    options: _AgentOptions,
 ) -> ExitCode:
     """Run and follow the plan, serving its replanning requests for as long as this process runs."""
     server, console = await connect(), Console()
     if not options.continuations:
         return await start(server, build_start(None), console, command=options.command)
-    from rescind.planner import answering  # noqa: PLC0415  (optional extra)
+    from rescind.planner import planner_worker  # noqa: PLC0415  (optional extra)
 
-    async with answering(server.client, catalogue) as queue:
-        continuing = Continuing(
+    async with planner_worker(server.client, catalogue) as queue:
+        continuing = ReplanOptions(
             ask=request, task_queue=queue, times=options.continuations, approved=options.yes
         )
         code = await start(server, build_start(continuing), console, command=options.command)
@@ -181,10 +192,10 @@ async def _run(
     return code
 
 
-def _refuse(model: str, *, yes: bool, dry_run: bool, save: Path | None) -> None:
+def _validate_agent_options(model: str, *, yes: bool, dry_run: bool, save: Path | None) -> None:
     """Reject unusable options before the model is called."""
     if not model:
-        raise Stopped(NO_MODEL, ExitCode.BAD_INPUT)
+        raise Stopped(_NO_MODEL_MESSAGE, ExitCode.BAD_INPUT)
     if not (yes or dry_run or sys.stdin.isatty()):
         raise Stopped(
             "Cannot ask for confirmation: standard input is not a terminal. Nothing was started. Pass --yes to run "
@@ -197,7 +208,7 @@ def _refuse(model: str, *, yes: bool, dry_run: bool, save: Path | None) -> None:
 
 
 @contextmanager
-def _interruptible() -> Generator[None]:
+def _stop_on_interrupt() -> Generator[None]:
     """Convert Ctrl-C, or end of input at the confirmation prompt, to `Stopped`."""
     try:
         yield
@@ -205,28 +216,28 @@ def _interruptible() -> Generator[None]:
         raise Stopped("\nInterrupted. Nothing was run.", ExitCode.INTERRUPTED) from None
 
 
-def _show(
-    check_result: Checked, plan: Plan, allowed: Sequence[AnyTool], request: Ask, grade_of: GradeOf
+def _print_proposed_plan(
+    check_result: Checked, plan: Plan, allowed: Sequence[AnyTool], request: PlanRequest, grade_of: GradeOf
 ) -> None:
     """Print the full plan before its preview, which truncates arguments that the user needs to review."""
     console = Console()
     console.print(Text("Proposed plan:", "bold"))
-    console.print(Text(visible(_as_json(plan))), soft_wrap=True)
+    console.print(Text(escape_control_characters(_format_plan_json(plan))), soft_wrap=True)
     console.print(Text("\nPreview:\n", "bold"))
     steps = preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
-    console.print(picture(plan, steps, check_result.warnings))
+    console.print(render_plan_preview(plan, steps, check_result.warnings))
 
 
-def _as_json(plan: Plan) -> str:
+def _format_plan_json(plan: Plan) -> str:
     return json.dumps(plan.model_dump(mode="json", exclude_defaults=True), indent=2, ensure_ascii=False)
 
 
-def _agreed(plan: Plan, options: _Wanted) -> bool:
+def _save_and_confirm_plan(plan: Plan, options: _AgentOptions) -> bool:
     """Save the plan if requested and return whether to run it. Raise `Stopped` if the user declines."""
     if options.save:
-        options.save.write_text(_as_json(plan) + "\n", encoding="utf-8")
+        options.save.write_text(_format_plan_json(plan) + "\n", encoding="utf-8")
         typer.echo(
-            f"Written to {options.save}; to run it later: {command_line(options.command, 'plan', str(options.save))}"
+            f"Written to {options.save}; to run it later: {format_command(options.command, 'plan', str(options.save))}"
         )
     if options.dry_run:
         typer.echo("\nDry run: nothing was started.")
@@ -236,34 +247,38 @@ def _agreed(plan: Plan, options: _Wanted) -> bool:
     raise Stopped("Plan declined. Nothing was run.", ExitCode.BAD_INPUT)
 
 
-def _order(
-    request: Ask,
+def _build_start_options(
+    request: PlanRequest,
     proposed: Proposal,
     check_result: Checked,
-    options: _Wanted,
-    continuing: Continuing | None,
-) -> Order:
-    plan = sound(proposed)
-    review = f"not reviewed (--yes, by {_user()})" if options.yes else f"confirmed by {_user()}"
+    options: _AgentOptions,
+    continuing: ReplanOptions | None,
+) -> StartOptions:
+    plan = _require_proposed_plan(proposed)
+    review = (
+        f"not reviewed (--yes, by {_describe_current_user()})"
+        if options.yes
+        else f"confirmed by {_describe_current_user()}"
+    )
     origin = f"Proposed by `{request.model}` on attempt {proposed.answers}; {review}."
-    return Order(
+    return StartOptions(
         ExecutePlan.run,
-        PlanOrder(plan=plan, pre_approved=request.pre_approved, continuing=continuing),
+        ExecutePlanInput(plan=plan, pre_approved=request.pre_approved, continuing=continuing),
         options.workflow_id,
         options.task_queue,
         summary=plan.goal[:200],
-        details=f"{origin}\n\n{as_markdown(check_result, plan)}",
+        details=f"{origin}\n\n{format_plan_markdown(check_result, plan)}",
     )
 
 
-def _user() -> str:
+def _describe_current_user() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError):
         return f"user {os.getuid()}"
 
 
-def asked_for(
+def _build_plan_request(
     goal: str,
     *,
     model: str,
@@ -271,27 +286,32 @@ def asked_for(
     only: Sequence[str],
     approved: list[str],
     timeout: float,
-) -> Ask:
+) -> PlanRequest:
     """Build the model request. Raise `Stopped` if the planner, the model, its API key or a tool is missing."""
     try:
         from rescind.planner import NotReady, require_ready  # noqa: PLC0415  (optional extra)
     except ImportError:
-        raise Stopped(_NO_PLANNER, ExitCode.BAD_INPUT) from None
+        raise Stopped(_NO_PLANNER_MESSAGE, ExitCode.BAD_INPUT) from None
     if not goal.strip() or len(goal) > 2_000:
         message = f"The goal must have 1 to 2000 characters, not {len(goal.strip())}. Nothing was started."
         raise Stopped(message, ExitCode.BAD_INPUT)
     names = [name.strip() for option in only for name in option.split(",") if name.strip()]
-    allowed = [entry.name for entry in chosen(entries(catalogue), names)]
-    chosen(entries(catalogue), approved)
+    allowed = [entry.name for entry in select_tools(entries(catalogue), names)]
+    select_tools(entries(catalogue), approved)
     try:
         require_ready(model)
     except NotReady as error:
         raise Stopped(f"{error}\nNothing was started.", ExitCode.BAD_INPUT) from None
-    return Ask(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout)
+    return PlanRequest(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout)
 
 
-async def proposal(
-    connect: Connect, request: Ask, catalogue: Sequence[AnyTool], *, workflow_id: str, task_queue: str | None
+async def _request_proposal(
+    connect: ServerConnector,
+    request: PlanRequest,
+    catalogue: Sequence[AnyTool],
+    *,
+    workflow_id: str,
+    task_queue: str | None,
 ) -> Proposal:
     """Request a plan from the model, or raise `Stopped`.
 
@@ -307,23 +327,29 @@ async def proposal(
     try:
         return await propose(server.client, request, catalogue, workflow_id=name)
     except NotReady as error:
-        raise Stopped(f"{visible(str(error))}.\nNothing was run.", ExitCode.BAD_INPUT) from None
+        raise Stopped(
+            f"{escape_control_characters(str(error))}.\nNothing was run.", ExitCode.BAD_INPUT
+        ) from None
     except ModelFailed as error:
-        message = f"Planning failed: {visible(str(error))}.\nNothing was run. Retry, or use another --model."
+        message = (
+            f"Planning failed: {escape_control_characters(str(error))}.\nNothing was run. Retry, or use another "
+            "--model."
+        )
         raise Stopped(message, ExitCode.UNREACHABLE) from None
     except RPCError as error:
         message = f"The request to Temporal at {server.where} failed: {error.message}. Nothing was run."
         raise Stopped(message, ExitCode.UNREACHABLE) from None
 
 
-def sound(proposal: Proposal) -> Plan:
+def _require_proposed_plan(proposal: Proposal) -> Plan:
     """Return the proposed plan, or raise `Stopped` with the reason that there is none."""
     if proposal.plan is not None:
         return proposal.plan
     if proposal.declined is not None:
-        message = f"The model declined to plan this goal: {visible(proposal.declined)}\nNothing was run."
+        reason = escape_control_characters(proposal.declined)
+        message = f"The model declined to plan this goal: {reason}\nNothing was run."
         raise Stopped(message, ExitCode.BAD_INPUT)
-    problems = "\n".join(f"  - {visible(str(problem))}" for problem in proposal.problems)
+    problems = "\n".join(f"  - {escape_control_characters(str(problem))}" for problem in proposal.problems)
     raise Stopped(
         f"The model produced no valid plan in {proposal.answers} attempts. Problems in the last one:\n{problems}\n"
         "Nothing was run. Make the goal more specific, allow the tools that it needs, or try another --model.",

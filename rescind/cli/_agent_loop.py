@@ -6,19 +6,19 @@ from collections.abc import Sequence
 
 from rich.console import Console
 
-from rescind.agents import AgentDone, AgentOrder, RunAgent
+from rescind.agents import AgentDone, RunAgent, RunAgentInput
 from rescind.cli._exit import ExitCode
-from rescind.cli._options import Connect
-from rescind.cli._start import Order, start
+from rescind.cli._options import ServerConnector
+from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.contract._catalogue import AnyTool
-from rescind.plans import Ask
-from rescind.protocol._formatting import visible
+from rescind.plans import PlanRequest
+from rescind.protocol._formatting import escape_control_characters
 
 
-async def run_steps(
-    connect: Connect,
-    request: Ask,
+async def run_agent_loop(
+    connect: ServerConnector,
+    request: PlanRequest,
     catalogue: Sequence[AnyTool],
     *,
     workflow_id: str,
@@ -26,14 +26,14 @@ async def run_steps(
     command: str,
 ) -> ExitCode:
     """Run the agent workflow, show its steps and return the exit code."""
-    from rescind.planner import answering  # noqa: PLC0415  (optional extra)
+    from rescind.planner import planner_worker  # noqa: PLC0415  (optional extra)
 
     server, console = await connect(), Console()
-    async with answering(server.client, catalogue) as queue:
-        params = AgentOrder(**request.model_dump(), task_queue=queue)
+    async with planner_worker(server.client, catalogue) as queue:
+        params = RunAgentInput(**request.model_dump(), task_queue=queue)
         code = await start(
             server,
-            Order(
+            StartOptions(
                 RunAgent.run,
                 params,
                 workflow_id,
@@ -47,7 +47,9 @@ async def run_steps(
     if code is ExitCode.DONE:
         handle = server.client.get_workflow_handle(workflow_id, result_type=AgentDone)
         result = await handle.result()
-        console.print(Text(f"\n{request.model} says: {visible(result.words)}"), soft_wrap=True)
+        console.print(
+            Text(f"\n{request.model} says: {escape_control_characters(result.words)}"), soft_wrap=True
+        )
     if code is ExitCode.INTERRUPTED:
         message = "Model calls stop with this command, so the agent's steps will be undone in 30 seconds."
         console.print(Text(message), soft_wrap=True)

@@ -14,50 +14,67 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.approvals import Verdict
-from rescind.approvals._decisions import heard
+from rescind.approvals._decisions import parse_approval_decision
 from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import opened
-from rescind.cli._options import AsJson, Connect, HelpPanel, Note, Saga, Who, login
-from rescind.cli._reconciliation import refuse_unsendable
-from rescind.cli._terminal import Text, command_line
-from rescind.contract._errors import deepest
+from rescind.cli._ledger import open_ledger
+from rescind.cli._options import (
+    HelpPanel,
+    JsonOption,
+    NoteOption,
+    SagaArgument,
+    ServerConnector,
+    WhoOption,
+    get_login_name,
+)
+from rescind.cli._reconciliation import require_encodable
+from rescind.cli._terminal import Text, format_command
+from rescind.contract._errors import get_root_message
 from rescind.ledger import OpenGate
-from rescind.ledger._report import inner, workflow_of
-from rescind.protocol._formatting import in_people, in_words, is_short, visible
+from rescind.ledger._report import strip_namespace, workflow_id_from_ledger_id
+from rescind.protocol._formatting import (
+    escape_control_characters,
+    format_approver_count,
+    format_step_summary,
+    is_summary_value,
+)
 
-Step = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
-Reason = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
+StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
+ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
 
-_TAKEN_WITHIN = 20.0
-_MANY = 10_000
+_UPDATE_TIMEOUT_SECONDS = 20.0
+_MAX_APPROVALS_SEARCHED = 10_000
 
 
-def approval_commands(
-    app: typer.Typer, connect: Connect, ledger: Callable[[], str | None], command: str = ""
+def add_approval_commands(
+    app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None], command: str = ""
 ) -> None:
     """Add the `approvals`, `approve` and `reject` commands to `app`."""
 
     def submit(verdict: Verdict, saga: str, step: str | None, who: str | None, note: str | None) -> None:
-        decision: dict[str, JsonValue] = {"who": who or login(), "note": note}
-        asyncio.run(_say(connect, ledger(), verdict, (saga, step), decision))
+        decision: dict[str, JsonValue] = {"who": who or get_login_name(), "note": note}
+        asyncio.run(_submit_approval_decision(connect, ledger(), verdict, (saga, step), decision))
 
     def approvals(
         *,
         limit: Annotated[int, typer.Option(min=1, help="Maximum number of steps, oldest first.")] = 50,
-        as_json: AsJson = False,
+        as_json: JsonOption = False,
     ) -> None:
         """List the steps that are waiting for approval."""
-        asyncio.run(_approvals(ledger(), limit, command, as_json=as_json))
+        asyncio.run(_print_pending_approvals(ledger(), limit, command, as_json=as_json))
 
-    def approve(saga: Saga, *, step: Step = None, note: Note = None, who: Who = None) -> None:
+    def approve(
+        saga: SagaArgument, *, step: StepOption = None, note: NoteOption = None, who: WhoOption = None
+    ) -> None:
         """Approve a pending step.
 
         Exits with 2 if the approval is not accepted.
         """
         submit(Verdict.APPROVE, saga, step, who, note)
 
-    def reject(saga: Saga, *, note: Reason, step: Step = None, who: Who = None) -> None:
+    def reject(
+        saga: SagaArgument, *, note: ReasonOption, step: StepOption = None, who: WhoOption = None
+    ) -> None:
         """Reject a pending step, which rolls back its saga."""
         submit(Verdict.REJECT, saga, step, who, note)
 
@@ -65,60 +82,80 @@ def approval_commands(
         app.command(rich_help_panel=HelpPanel.APPROVE)(handler)
 
 
-async def _approvals(dsn: str | None, limit: int, command: str, *, as_json: bool) -> None:
-    async with opened(dsn) as ledger:
+async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *, as_json: bool) -> None:
+    async with open_ledger(dsn) as ledger:
         pending = await ledger.gates(limit=limit)
     if as_json:
-        typer.echo(json.dumps([_plain(approval) for approval in pending], indent=2))
+        typer.echo(json.dumps([_approval_to_json(approval) for approval in pending], indent=2))
         return
     if not pending:
         typer.echo("No steps are waiting for approval.")
         return
     console = Console()
     for approval in pending:
-        console.print(Text(f"{_workflow(approval)} {_step(approval)}", "bold"), soft_wrap=True)
-        console.print(Text("\n".join(f"  {line}" for line in _lines(approval, command))), soft_wrap=True)
+        console.print(
+            Text(f"{_get_approval_workflow_id(approval)} {_get_approval_step(approval)}", "bold"),
+            soft_wrap=True,
+        )
+        console.print(
+            Text("\n".join(f"  {line}" for line in _format_approval_details(approval, command))),
+            soft_wrap=True,
+        )
 
 
-def waits_for_people(approval: OpenGate, command: str) -> str:
+def format_pending_approval(approval: OpenGate, command: str) -> str:
     """Format a pending approval with its deadline and the commands that approve or reject it."""
     return "\n".join(
-        (f"{_step(approval)} waits for approval:", *(f"  {line}" for line in _lines(approval, command)))
+        (
+            f"{_get_approval_step(approval)} waits for approval:",
+            *(f"  {line}" for line in _format_approval_details(approval, command)),
+        )
     )
 
 
-def _lines(approval: OpenGate, command: str) -> list[str]:
+def _format_approval_details(approval: OpenGate, command: str) -> list[str]:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
     return [
-        in_words(_tool(approval), _shown(approval)["request"]),
-        *_unsaid(_shown(approval)["request"]),
-        f"requested {since}, expires {until}; requires {in_people(approval.people)}; approvals: {approvers or 'none'}",
-        command_line(command, "approve", _workflow(approval), "--step", _step(approval)),
-        command_line(command, "reject", _workflow(approval), "--step", _step(approval), "--note", "REASON"),
+        format_step_summary(_get_approval_tool(approval), _get_approval_details(approval)["request"]),
+        *_format_omitted_fields(_get_approval_details(approval)["request"]),
+        f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
+        f"{approvers or 'none'}",
+        format_command(
+            command, "approve", _get_approval_workflow_id(approval), "--step", _get_approval_step(approval)
+        ),
+        format_command(
+            command,
+            "reject",
+            _get_approval_workflow_id(approval),
+            "--step",
+            _get_approval_step(approval),
+            "--note",
+            "REASON",
+        ),
     ]
 
 
-def _unsaid(request: JsonValue) -> list[str]:
+def _format_omitted_fields(request: JsonValue) -> list[str]:
     """Format the request fields that the step summary omits, so that approvers see the entire request."""
     fields = request if isinstance(request, dict) else {"request": request}
     return [
         line
         for name, value in fields.items()
-        if not is_short(value) or "\n" in str(value)
-        for line in _whole(name, value if isinstance(value, str) else to_json(value).decode())
+        if not is_summary_value(value) or "\n" in str(value)
+        for line in _format_full_field(name, value if isinstance(value, str) else to_json(value).decode())
     ]
 
 
-def _whole(name: str, text: str) -> list[str]:
-    lines = visible(text).splitlines()
+def _format_full_field(name: str, text: str) -> list[str]:
+    lines = escape_control_characters(text).splitlines()
     return [f"{name}: {lines[0]}"] if len(lines) == 1 else [f"{name}:", *(f"    {line}" for line in lines)]
 
 
-def _plain(approval: OpenGate) -> JsonValue:
+def _approval_to_json(approval: OpenGate) -> JsonValue:
     return {
-        "saga": inner(approval.saga),
-        **_shown(approval),
+        "saga": strip_namespace(approval.saga),
+        **_get_approval_details(approval),
         "digest": approval.digest,
         "people": approval.people,
         "approved_by": [
@@ -129,55 +166,71 @@ def _plain(approval: OpenGate) -> JsonValue:
     }
 
 
-async def _say(
-    connect: Connect,
+async def _submit_approval_decision(
+    connect: ServerConnector,
     dsn: str | None,
     verdict: Verdict,
     saga: tuple[str, str | None],
     fields: dict[str, JsonValue],
 ) -> None:
-    refuse_unsendable(fields)
-    async with opened(dsn) as ledger:
-        approval = _one(await ledger.gates(limit=_MANY), *saga)
-    decision: dict[str, JsonValue] = {"step": _step(approval), "digest": approval.digest, **fields}
+    require_encodable(fields)
+    async with open_ledger(dsn) as ledger:
+        approval = _select_approval(await ledger.gates(limit=_MAX_APPROVALS_SEARCHED), *saga)
+    decision: dict[str, JsonValue] = {
+        "step": _get_approval_step(approval),
+        "digest": approval.digest,
+        **fields,
+    }
     try:
-        heard(verdict, decision)
+        parse_approval_decision(verdict, decision)
     except ApplicationError as error:
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
     server = await connect()
     console = Console()
-    console.print(Text(in_words(_tool(approval), _shown(approval)["request"]), "dim"), soft_wrap=True)
-    console.print(Text(await _answered(server, verdict, approval, decision)), soft_wrap=True)
+    console.print(
+        Text(
+            format_step_summary(_get_approval_tool(approval), _get_approval_details(approval)["request"]),
+            "dim",
+        ),
+        soft_wrap=True,
+    )
+    console.print(Text(await _send_approval_update(server, verdict, approval, decision)), soft_wrap=True)
 
 
-def _one(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
+def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
     """Return the only pending approval that matches `saga` and `step`, or raise `Stopped`."""
     in_saga = [
         candidate
         for candidate in pending
-        if saga in (candidate.saga, inner(candidate.saga), workflow_of(candidate.saga), _workflow(candidate))
+        if saga
+        in (
+            candidate.saga,
+            strip_namespace(candidate.saga),
+            workflow_id_from_ledger_id(candidate.saga),
+            _get_approval_workflow_id(candidate),
+        )
     ]
-    matches = [candidate for candidate in in_saga if step in (None, _step(candidate))]
+    matches = [candidate for candidate in in_saga if step in (None, _get_approval_step(candidate))]
     if len(matches) == 1:
         return matches[0]
-    names = ", ".join(_step(candidate) for candidate in in_saga) or "none"
+    names = ", ".join(_get_approval_step(candidate) for candidate in in_saga) or "none"
     problem = "Several steps match; choose with --step" if matches else f"{saga} has no such pending approval"
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
 
 
-async def _answered(
+async def _send_approval_update(
     server: Server, verdict: Verdict, approval: OpenGate, decision: dict[str, JsonValue]
 ) -> str:
-    handle = server.client.get_workflow_handle(_workflow(approval))
+    handle = server.client.get_workflow_handle(_get_approval_workflow_id(approval))
     try:
-        async with asyncio.timeout(_TAKEN_WITHIN):
+        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
             return str(await handle.execute_update(verdict.value, decision, result_type=str))
     except WorkflowUpdateFailedError as error:
-        raise Stopped(f"{deepest(error.cause)}.", ExitCode.BAD_INPUT) from None
+        raise Stopped(f"{get_root_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
         raise Stopped(
-            f"No worker of {handle.id} responded within {_TAKEN_WITHIN:.0f} seconds. The decision may have been "
-            "applied: check with `approvals`.",
+            f"No worker of {handle.id} responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have "
+            "been applied: check with `approvals`.",
             ExitCode.UNREACHABLE,
         ) from None
     except RPCError as error:
@@ -192,17 +245,17 @@ async def _answered(
         ) from None
 
 
-def _shown(approval: OpenGate) -> dict[str, Any]:
+def _get_approval_details(approval: OpenGate) -> dict[str, Any]:
     return cast("dict[str, Any]", approval.shown)
 
 
-def _step(approval: OpenGate) -> str:
-    return str(_shown(approval)["step"])
+def _get_approval_step(approval: OpenGate) -> str:
+    return str(_get_approval_details(approval)["step"])
 
 
-def _tool(approval: OpenGate) -> str:
-    return str(_shown(approval)["tool"])
+def _get_approval_tool(approval: OpenGate) -> str:
+    return str(_get_approval_details(approval)["tool"])
 
 
-def _workflow(approval: OpenGate) -> str:
-    return str(_shown(approval)["workflow"])
+def _get_approval_workflow_id(approval: OpenGate) -> str:
+    return str(_get_approval_details(approval)["workflow"])

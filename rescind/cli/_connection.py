@@ -20,13 +20,13 @@ from temporalio.envconfig import ClientConfigProfile
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.ledger._discovery import servers_here
+from rescind.ledger._discovery import use_local_dev_servers
 
 DEFAULT_ADDRESS = "localhost:7233"
-CONNECT_LIMIT = 8.0  # so that a command reports an unreachable server within ten seconds
-RPC_LIMIT = timedelta(seconds=8)
+CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds
+RPC_TIMEOUT = timedelta(seconds=8)
 # Twice the SDK's 70-second long poll, plus a margin for clock skew.
-SILENCE = timedelta(minutes=3)
+MAX_POLLER_AGE = timedelta(minutes=3)
 # A worker reports that it is running slightly before the server sees its first poll.
 _POLLER_RECHECKS, _POLLER_RECHECK_SECONDS = 4, 0.5
 
@@ -77,37 +77,39 @@ async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
     Raises:
         Stopped: The server does not respond within eight seconds, or the namespace does not exist.
     """
-    servers_here()
+    use_local_dev_servers()
     loaded = profile()
     config = loaded.to_client_connect_config()
     config.setdefault("target_host", DEFAULT_ADDRESS)
     config["plugins"] = plugins
     converter = DataConverter.default if plugins else pydantic_data_converter
-    address = place(loaded)
+    address = format_server_address(loaded)
     try:
-        async with asyncio.timeout(CONNECT_LIMIT):
+        async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
             client = await Client.connect(**config, data_converter=converter)
-            await _ask_for_namespace(client)
+            await _require_namespace(client)
     except TimeoutError:
-        raise unreachable(address, f"no response in {CONNECT_LIMIT:.0f} seconds") from None
+        raise _build_unreachable_error(
+            address, f"no response in {CONNECT_TIMEOUT_SECONDS:.0f} seconds"
+        ) from None
     except (RuntimeError, ValueError, OSError) as error:
-        raise unreachable(address, _plainly(error)) from None
+        raise _build_unreachable_error(address, _extract_error_message(error)) from None
     except RPCError as error:
-        raise unreachable(address, error.message) from None
+        raise _build_unreachable_error(address, error.message) from None
     return client
 
 
-def place(loaded: ClientConfigProfile) -> str:
+def format_server_address(loaded: ClientConfigProfile) -> str:
     """Format a profile's address and namespace for display."""
     return f"{loaded.address or DEFAULT_ADDRESS}, namespace {loaded.namespace or 'default'}"
 
 
-def server_of(client: Client) -> Server:
+def wrap_client(client: Client) -> Server:
     """Wrap a client that `connect` returned in a `Server`."""
-    return Server(client, place(profile()))
+    return Server(client, format_server_address(profile()))
 
 
-def unreachable(address: str, reason: str) -> Stopped:
+def _build_unreachable_error(address: str, reason: str) -> Stopped:
     """Build the error for a failed connection. `doctor` splits it into problem and remedy at the newline."""
     return Stopped(
         f"Cannot reach the Temporal server at {address}: {reason}\nNothing was started. Run `rescind dev`, or "
@@ -116,28 +118,28 @@ def unreachable(address: str, reason: str) -> Stopped:
     )
 
 
-def _plainly(error: Exception) -> str:
+def _extract_error_message(error: Exception) -> str:
     messages = re.findall(r'(?:message|error): "([^"]+)"', str(error))
     return str(messages[-1] if messages else error)
 
 
-async def namespace_id(client: Client) -> str:
+async def fetch_namespace_id(client: Client) -> str:
     """Return the ID of the client's namespace, which prefixes saga IDs in the ledger."""
     request = DescribeNamespaceRequest(namespace=client.namespace)
-    description = await client.workflow_service.describe_namespace(request, timeout=RPC_LIMIT)
+    description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
     return description.namespace_info.id
 
 
-async def queues_left_idle(client: Client, task_queue: str) -> list[str]:
+async def confirm_unpolled_task_types(client: Client, task_queue: str) -> list[str]:
     """Like `find_unpolled_task_types`, but first wait briefly for a worker that has just started."""
     for _ in range(_POLLER_RECHECKS):
-        if not await idle_queues(client, task_queue):
+        if not await find_unpolled_task_types(client, task_queue):
             return []
         await asyncio.sleep(_POLLER_RECHECK_SECONDS)
-    return await idle_queues(client, task_queue)
+    return await find_unpolled_task_types(client, task_queue)
 
 
-async def idle_queues(client: Client, task_queue: str) -> list[str]:
+async def find_unpolled_task_types(client: Client, task_queue: str) -> list[str]:
     """Return the task types (`workflow`, `activity`) that have no recent poller on the queue.
 
     A killed worker still counts as a poller for up to three minutes.
@@ -146,27 +148,29 @@ async def idle_queues(client: Client, task_queue: str) -> list[str]:
         "workflow": TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW,
         "activity": TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
     }
-    responses = await asyncio.gather(*(_describe(client, task_queue, kind) for kind in kinds.values()))
-    return [name for name, response in zip(kinds, responses, strict=True) if not _heard_lately(response)]
+    responses = await asyncio.gather(
+        *(_describe_task_queue(client, task_queue, kind) for kind in kinds.values())
+    )
+    return [name for name, response in zip(kinds, responses, strict=True) if not _has_recent_poller(response)]
 
 
-async def _describe(
+async def _describe_task_queue(
     client: Client, task_queue: str, kind: TaskQueueType.ValueType
 ) -> DescribeTaskQueueResponse:
     request = DescribeTaskQueueRequest(
         namespace=client.namespace, task_queue=TaskQueue(name=task_queue), task_queue_type=kind
     )
-    return await client.workflow_service.describe_task_queue(request, timeout=RPC_LIMIT)
+    return await client.workflow_service.describe_task_queue(request, timeout=RPC_TIMEOUT)
 
 
-def _heard_lately(response: DescribeTaskQueueResponse) -> bool:
+def _has_recent_poller(response: DescribeTaskQueueResponse) -> bool:
     now = datetime.now(UTC)
-    return any(now - poller.last_access_time.ToDatetime(UTC) < SILENCE for poller in response.pollers)
+    return any(now - poller.last_access_time.ToDatetime(UTC) < MAX_POLLER_AGE for poller in response.pollers)
 
 
-async def _ask_for_namespace(client: Client) -> None:
+async def _require_namespace(client: Client) -> None:
     try:
-        await namespace_id(client)
+        await fetch_namespace_id(client)
     except RPCError as error:
         # A client may be allowed to use a namespace but not to describe it.
         if error.status is not RPCStatusCode.PERMISSION_DENIED:

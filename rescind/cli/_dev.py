@@ -44,18 +44,18 @@ def dev(
 
     console = Console()
     try:
-        keep_until_stopped(DevServers(directory, ui_port=ui_port), partial(_started, console))
+        keep_until_stopped(DevServers(directory, ui_port=ui_port), partial(_initialize_servers, console))
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     console.print("Servers stopped. Their data is kept.")
 
 
-def _started(console: Console, servers: Description) -> None:
+def _initialize_servers(console: Console, servers: Description) -> None:
     from rescind_dev.postgres import LEDGER_LOGIN  # noqa: PLC0415 - needs the extra
 
     variables = settings(servers)
     install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-    asyncio.run(_with_attributes(variables["TEMPORAL_ADDRESS"]))
+    asyncio.run(_register_search_attributes(variables["TEMPORAL_ADDRESS"]))
     for line in (
         *servers.notes,
         f"Temporal  {variables['TEMPORAL_ADDRESS']}",
@@ -66,5 +66,5 @@ def _started(console: Console, servers: Description) -> None:
         console.print(Text(line), soft_wrap=True, highlight=False)
 
 
-async def _with_attributes(address: str) -> None:
+async def _register_search_attributes(address: str) -> None:
     await ensure_search_attributes(await Client.connect(address))

@@ -15,31 +15,31 @@ from temporalio.api.workflowservice.v1 import GetSystemInfoRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from rescind.cli._connection import RPC_LIMIT, Server, idle_queues
+from rescind.cli._connection import RPC_TIMEOUT, Server, find_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import opened
+from rescind.cli._ledger import open_ledger
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
 from rescind.ledger import LedgerUnavailable
-from rescind.ledger._diagnostics import Login, login_of
+from rescind.ledger._diagnostics import DatabaseLogin, read_database_login
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind.reconciliation._search_attributes import missing_attributes
+from rescind.reconciliation._search_attributes import find_missing_attributes
 from rescind.recovery import SWEEP_ID
 
-_APART = timedelta(seconds=5)
+_MAX_CLOCK_SKEW = timedelta(seconds=5)
 """Skew only misleads operators who compare timestamps: all decisions use the ledger's clock."""
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class DoctorFinding:
     """The result of one check. `remedy` is None if the check passed."""
 
-    what: str
-    found: str
+    subject: str
+    status: str
     remedy: str | None = None
 
 
-def doctor_command(
+def add_doctor_command(
     app: typer.Typer, connect: Callable[[], Awaitable[Server]], ledger: Callable[[], str | None]
 ) -> None:
     """Add the `doctor` command to `app`."""
@@ -53,23 +53,23 @@ def doctor_command(
 
         Exits with 3 if a check fails.
         """
-        raise typer.Exit(asyncio.run(_examine(connect, ledger, task_queue or [], Console())))
+        raise typer.Exit(asyncio.run(_print_findings(connect, ledger, task_queue or [], Console())))
 
 
-async def _examine(
+async def _print_findings(
     connect: Callable[[], Awaitable[Server]],
     ledger: Callable[[], str | None],
     queues: list[str],
     console: Console,
 ) -> ExitCode:
     code = ExitCode.DONE
-    async for finding in _findings(connect, ledger, queues):
+    async for finding in _run_health_checks(connect, ledger, queues):
         if finding.remedy:
             code = ExitCode.NOT_CLEAN
         console.print(
             Text.assemble(
                 ("FAIL   " if finding.remedy else "ok     ", "bold red" if finding.remedy else "green"),
-                f"{finding.what}: {finding.found}",
+                f"{finding.subject}: {finding.status}",
             ),
             soft_wrap=True,
         )
@@ -78,90 +78,96 @@ async def _examine(
     return code
 
 
-async def _findings(
+async def _run_health_checks(
     connect: Callable[[], Awaitable[Server]], ledger: Callable[[], str | None], queues: list[str]
-) -> AsyncIterator[Finding]:
+) -> AsyncIterator[DoctorFinding]:
     try:
         server = await connect()
     except Stopped as stopped:
         problem, _, remedy = str(stopped).partition("\n")
-        yield Finding("Temporal", problem, remedy or problem)
+        yield DoctorFinding("Temporal", problem, remedy or problem)
     else:
-        async for finding in _of_temporal(server, queues):
+        async for finding in _check_temporal(server, queues):
             yield finding
-    async for finding in _of_ledger(ledger()):
+    async for finding in _check_ledger(ledger()):
         yield finding
 
 
-async def _of_temporal(server: Server, queues: list[str]) -> AsyncIterator[Finding]:
+async def _check_temporal(server: Server, queues: list[str]) -> AsyncIterator[DoctorFinding]:
     client = server.client
-    info = await client.workflow_service.get_system_info(GetSystemInfoRequest(), timeout=RPC_LIMIT)
-    yield Finding("Temporal", f"{server.where}, version {info.server_version or 'unknown'}")
-    yield await _search_attributes(client)
+    info = await client.workflow_service.get_system_info(GetSystemInfoRequest(), timeout=RPC_TIMEOUT)
+    yield DoctorFinding("Temporal", f"{server.where}, version {info.server_version or 'unknown'}")
+    yield await _check_search_attributes(client)
     for queue in (OPERATIONS_QUEUE, *queues):
-        yield await _workers(client, queue)
-    yield await _sweeper(client)
+        yield await _check_workers(client, queue)
+    yield await _check_sweeper(client)
 
 
-async def _search_attributes(client: Client) -> Finding:
+async def _check_search_attributes(client: Client) -> DoctorFinding:
     try:
-        missing, command = await missing_attributes(client)
+        missing, command = await find_missing_attributes(client)
     except RPCError as error:
-        return Finding("search attributes", f"not checked: cannot list them ({error.message})")
+        return DoctorFinding("search attributes", f"not checked: cannot list them ({error.message})")
     if not missing:
-        return Finding("search attributes", "registered")
-    return Finding("search attributes", f"{', '.join(missing)} missing", command)
+        return DoctorFinding("search attributes", "registered")
+    return DoctorFinding("search attributes", f"{', '.join(missing)} missing", command)
 
 
-async def _workers(client: Client, queue: str) -> Finding:
-    idle = await idle_queues(client, queue)
+async def _check_workers(client: Client, queue: str) -> DoctorFinding:
+    idle = await find_unpolled_task_types(client, queue)
     if not idle:
-        return Finding(f"workers on {queue}", "polling")
+        return DoctorFinding(f"workers on {queue}", "polling")
     remedy = "Start a worker whose client has the RescindPlugin."
     if queue == OPERATIONS_QUEUE:
         remedy += " Until then, `undo`, the sweeper and alerts do not run."
-    return Finding(f"workers on {queue}", f"no poller for {' and '.join(idle)} tasks", remedy)
+    return DoctorFinding(f"workers on {queue}", f"no poller for {' and '.join(idle)} tasks", remedy)
 
 
-async def _sweeper(client: Client) -> Finding:
+async def _check_sweeper(client: Client) -> DoctorFinding:
     try:
-        schedule = await client.get_schedule_handle(SWEEP_ID).describe(rpc_timeout=RPC_LIMIT)
+        schedule = await client.get_schedule_handle(SWEEP_ID).describe(rpc_timeout=RPC_TIMEOUT)
     except RPCError:
-        return Finding(
+        return DoctorFinding(
             "sweeper",
             "not scheduled, so the steps of terminated workflows are not undone",
             "Start a worker with the plugin's default `sweeping` setting.",
         )
     if schedule.schedule.state.paused:
-        return Finding("sweeper", "paused", f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause")
+        return DoctorFinding(
+            "sweeper", "paused", f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause"
+        )
     last = max((action.started_at for action in schedule.info.recent_actions), default=None)
-    return Finding("sweeper", f"last sweep started at {last:%H:%M:%S} UTC" if last else "has not run yet")
+    return DoctorFinding(
+        "sweeper", f"last sweep started at {last:%H:%M:%S} UTC" if last else "has not run yet"
+    )
 
 
-async def _of_ledger(dsn: str | None) -> AsyncIterator[Finding]:
+async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
     try:
-        async with opened(dsn):
-            yield Finding("ledger", "reachable, with a compatible schema version")
+        async with open_ledger(dsn):
+            yield DoctorFinding("ledger", "reachable, with a compatible schema version")
     except Stopped as stopped:
-        yield Finding("ledger", "unusable", str(stopped))
+        yield DoctorFinding("ledger", "unusable", str(stopped))
         return
     with suppress(LedgerUnavailable):  # reachability was reported above
-        login = await asyncio.to_thread(login_of, dsn or "")
-        yield _clock(login.now)
-        yield _role(login)
+        login = await asyncio.to_thread(read_database_login, dsn or "")
+        yield _check_clock_skew(login.now)
+        yield _check_ledger_role(login)
 
 
-def _clock(ledger_time: datetime) -> Finding:
+def _check_clock_skew(ledger_time: datetime) -> DoctorFinding:
     skew = abs(datetime.now(UTC) - ledger_time)
-    if skew < _APART:
-        return Finding("clocks", "this machine and the ledger are in sync")
-    return Finding("clocks", f"{skew.total_seconds():.0f} s skew from the ledger", "Sync both with NTP.")
+    if skew < _MAX_CLOCK_SKEW:
+        return DoctorFinding("clocks", "this machine and the ledger are in sync")
+    return DoctorFinding(
+        "clocks", f"{skew.total_seconds():.0f} s skew from the ledger", "Sync both with NTP."
+    )
 
 
-def _role(login: Login) -> Finding:
+def _check_ledger_role(login: DatabaseLogin) -> DoctorFinding:
     if not login.is_superuser:
-        return Finding("ledger role", f"{login.name}, not a superuser")
-    return Finding(
+        return DoctorFinding("ledger role", f"{login.name}, not a superuser")
+    return DoctorFinding(
         "ledger role",
         f"{login.name} is a superuser and could modify the journal",
         "Create a role for workers: rescind ledger install --dsn ADMIN_DSN --worker NAME",

@@ -9,17 +9,17 @@ from rich.table import Table
 
 from rescind.cli._terminal import Text
 from rescind.ledger import JournalLine, SagaView
-from rescind.ledger._report import inner
-from rescind.protocol._formatting import visible
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._formatting import escape_control_characters
 
-_SHOWN = (
+_DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),
     *("error", "epoch", "owner", "who", "verdict", "note", "why", "outcome"),
 )
 """Journal fields shown in the table. `--json` prints all fields."""
 
 
-def events_as_json(view: SagaView) -> str:
+def format_journal_json(view: SagaView) -> str:
     """Return the journal entries as JSON."""
     return json.dumps(
         [
@@ -30,7 +30,7 @@ def events_as_json(view: SagaView) -> str:
     )
 
 
-def events_table(view: SagaView) -> Table:
+def render_journal(view: SagaView) -> Table:
     """Render the journal with one row per entry."""
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("", "UTC", "event", "step"):
@@ -38,24 +38,35 @@ def events_table(view: SagaView) -> Table:
     table.add_column("changes", overflow="fold")
     for entry in view.journal:
         table.add_row(
-            str(entry.n), f"{entry.at:%m-%d %H:%M:%S}", entry.event, *map(Text, _told(entry, inner(view.id)))
+            str(entry.n),
+            f"{entry.at:%m-%d %H:%M:%S}",
+            entry.event,
+            *map(Text, _describe_journal_entry(entry, strip_namespace(view.id))),
         )
     return table
 
 
-def _told(entry: JournalLine, saga: str) -> tuple[str, str]:
+def _describe_journal_entry(entry: JournalLine, saga: str) -> tuple[str, str]:
     """Return the entry's step name and its changes to the effect or saga."""
     body = entry.body if isinstance(entry.body, dict) else {}
     changed = {
-        name: value for section in ("saga", "effect") for name, value in _object(body.get(section)).items()
+        name: value
+        for section in ("saga", "effect")
+        for name, value in _dict_or_empty(body.get(section)).items()
     }
-    changes = [f"{name}={_plain(value)}" for name, value in (body | changed).items() if name in _SHOWN]
-    return visible(str(body.get("key", "")).removeprefix(f"{saga}/")), ", ".join(changes)
+    changes = [
+        f"{name}={_format_journal_value(value)}"
+        for name, value in (body | changed).items()
+        if name in _DISPLAYED_FIELDS
+    ]
+    return escape_control_characters(str(body.get("key", "")).removeprefix(f"{saga}/")), ", ".join(changes)
 
 
-def _object(value: JsonValue) -> Mapping[str, JsonValue]:
+def _dict_or_empty(value: JsonValue) -> Mapping[str, JsonValue]:
     return value if isinstance(value, dict) else {}
 
 
-def _plain(value: JsonValue) -> str:
-    return visible(value if isinstance(value, str) else json.dumps(value, ensure_ascii=False))
+def _format_journal_value(value: JsonValue) -> str:
+    return escape_control_characters(
+        value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    )

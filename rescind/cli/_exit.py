@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import typer
 
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
 
 class ExitCode(IntEnum):
@@ -45,7 +45,7 @@ def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(errors="replace")
-    leave(_outcome(app))
+    leave(_run_to_exit_code(app))
 
 
 def leave(code: int) -> NoReturn:
@@ -61,7 +61,7 @@ def leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-def _outcome(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
+def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
     is_command = isinstance(program, typer.Typer)
     try:
         if not isinstance(program, typer.Typer):
@@ -70,26 +70,26 @@ def _outcome(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
     except SystemExit as system_exit:
         return system_exit.code if isinstance(system_exit.code, int) else ExitCode.DONE
     except Stopped as stopped:
-        typer.echo(visible(str(stopped)), err=True)
+        typer.echo(escape_control_characters(str(stopped)), err=True)
         return stopped.code
     except KeyboardInterrupt:
         if not is_command:
-            typer.echo(f"Interrupted. {_GOES_ON}", err=True)
+            typer.echo(f"Interrupted. {_STILL_RUNNING_MESSAGE}", err=True)
         return ExitCode.INTERRUPTED
     except BaseException:  # noqa: BLE001  (top-level handler)
         if is_command:
-            _say_what_to_report()
+            _print_bug_report()
         else:
             traceback.print_exc()
-            typer.echo(_GOES_ON, err=True)
+            typer.echo(_STILL_RUNNING_MESSAGE, err=True)
         return ExitCode.OUR_BUG
     return ExitCode.DONE
 
 
-_GOES_ON = "Any workflow that was started keeps running; `rescind list` shows its saga."
+_STILL_RUNNING_MESSAGE = "Any workflow that was started keeps running; `rescind list` shows its saga."
 
 
-def _say_what_to_report() -> None:
+def _print_bug_report() -> None:
     with suppress(OSError):
         traceback.print_exc()
         typer.echo(

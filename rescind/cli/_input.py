@@ -18,35 +18,35 @@ from rescind.parsing import (
     STANDARD_INPUT,
     Document,
     Unreadable,
-    made_to_start,
+    explain_validation_error,
     placeholders,
     read_document,
-    refuse_halves,
-    said_of,
+    reject_lone_surrogates,
+    validate_new_input,
 )
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
-M = TypeVar("M", bound=BaseModel)
+ModelT = TypeVar("ModelT", bound=BaseModel)
 
-_SHOWN = 50
+_MAX_ERRORS_PRINTED = 50
 
 
-def read_input(path: Path, model: type[M]) -> M:
+def read_input(path: Path, model: type[ModelT]) -> ModelT:
     """Load a JSON or YAML file as an instance of `model`. The path `-` means standard input.
 
     Raises:
         Stopped: The file is unreadable or its content is invalid.
     """
-    document = read_file(path)
-    return _checked(document.plain, model, source=called(path), document=document)
+    document = parse_input_file(path)
+    return _validate_input(document.plain, model, source=format_source_name(path), document=document)
 
 
-def read_file(path: Path) -> Document:
+def parse_input_file(path: Path) -> Document:
     """Parse a JSON or YAML file (`-` for standard input), or raise `Stopped` with the line number and a fix."""
     try:
         return read_document(path)
     except Unreadable as error:
-        raise _bad(f"{called(path)}: {error}.") from None
+        raise _build_bad_input_error(f"{format_source_name(path)}: {error}.") from None
 
 
 def short_name(path: Path) -> str:
@@ -54,18 +54,18 @@ def short_name(path: Path) -> str:
     return uuid.uuid4().hex[:8] if path == STANDARD_INPUT else path.stem
 
 
-def called(path: Path) -> str:
+def format_source_name(path: Path) -> str:
     """Return the file's name for use in messages."""
-    return "Standard input" if path == STANDARD_INPUT else visible(str(path))
+    return "Standard input" if path == STANDARD_INPUT else escape_control_characters(str(path))
 
 
-def checked(plain: JsonValue, model: type[M], *, source: str) -> M:
+def checked(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
     """Validate a JSON value as the input of a new workflow and return it as an instance of `model`.
 
     Raises:
         Stopped: The value is invalid. The message names `source` and lists the problems.
     """
-    return _checked(plain, model, source=source, document=None)
+    return _validate_input(plain, model, source=source, document=None)
 
 
 def refuse_beside_file(context: typer.Context, *taken: str) -> None:
@@ -86,37 +86,43 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
         and source.name == "COMMANDLINE"
     ]
     if conflicting:
-        raise _bad(
+        raise _build_bad_input_error(
             f"{', '.join(conflicting)} cannot be combined with --file. Use either the file or options."
         )
 
 
-def _checked(data: JsonValue, model: type[M], *, source: str, document: Document | None) -> M:
+def _validate_input(
+    data: JsonValue, model: type[ModelT], *, source: str, document: Document | None
+) -> ModelT:
     try:
-        refuse_halves(data)
-        instance = _made(model, data)
+        reject_lone_surrogates(data)
+        instance = _build_input_model(model, data)
     except Unreadable as error:
-        raise _bad(f"{source}: {error}.") from None
+        raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
         errors = error.errors(include_url=False)
-        problems = "\n".join(f"  - {_in_words(model, detail, document)}" for detail in errors[:_SHOWN])
-        more = f"\n  … and {len(errors) - _SHOWN} more" if len(errors) > _SHOWN else ""
-        raise _bad(f"{source} is invalid:\n{problems}{more}") from None
+        problems = "\n".join(
+            f"  - {_format_input_error(model, detail, document)}" for detail in errors[:_MAX_ERRORS_PRINTED]
+        )
+        more = (
+            f"\n  … and {len(errors) - _MAX_ERRORS_PRINTED} more" if len(errors) > _MAX_ERRORS_PRINTED else ""
+        )
+        raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
     for placeholder in placeholders(data):
-        field, text = ".".join(map(str, placeholder.place)), visible(placeholder.written)
+        field, text = ".".join(map(str, placeholder.place)), escape_control_characters(placeholder.written)
         typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
     return instance
 
 
-def _made(model: type[M], data: JsonValue) -> M:
+def _build_input_model(model: type[ModelT], data: JsonValue) -> ModelT:
     try:
-        return made_to_start(model, data)
+        return validate_new_input(model, data)
     except ValidationError as error:
-        return made_to_start(model, _with_numbers(data, error))
+        return validate_new_input(model, _coerce_string_fields(data, error))
 
 
-def _in_words(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:
-    problem = said_of(model, error)
+def _format_input_error(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:
+    problem = explain_validation_error(model, error)
     message = problem.about(".".join(map(str, error["loc"])))
     line = document.places.lines.get(error["loc"]) if document else None
     if document and isinstance(value := error["input"], float | bool):  # parsing turned 42.00 into 42.0
@@ -124,24 +130,24 @@ def _in_words(model: type[BaseModel], error: ErrorDetails, document: Document | 
     return f"{message}{f' (line {line})' if line else ''}{f'. {problem.remedy}' if problem.remedy else ''}"
 
 
-def _with_numbers(data: JsonValue, error: ValidationError) -> JsonValue:
+def _coerce_string_fields(data: JsonValue, error: ValidationError) -> JsonValue:
     """Convert strings to numbers or booleans where the model needs them, because options arrive as strings."""
     converted = deepcopy(data)
     for detail in error.errors(include_url=False):
         *parents, last = detail["loc"] or ("",)
         container: Any = converted
         for name in parents:
-            container = container[name] if _has(container, name) else None
-        if detail["type"] in ("int_type", "float_type", "bool_type") and _has(container, last):
-            container[last] = _as_number(container[last])
+            container = container[name] if _can_index(container, name) else None
+        if detail["type"] in ("int_type", "float_type", "bool_type") and _can_index(container, last):
+            container[last] = _parse_exact_json(container[last])
     return converted
 
 
-def _has(value: object, name: str | int) -> bool:
+def _can_index(value: object, name: str | int) -> bool:
     return (isinstance(value, dict) and name in value) or (isinstance(value, list) and isinstance(name, int))
 
 
-def _as_number(text: JsonValue) -> JsonValue:
+def _parse_exact_json(text: JsonValue) -> JsonValue:
     """Parse a string as JSON only if it round-trips exactly; otherwise return it unchanged."""
     with suppress(TypeError, ValueError):
         value: JsonValue = json.loads(str(text))
@@ -150,5 +156,5 @@ def _as_number(text: JsonValue) -> JsonValue:
     return text
 
 
-def _bad(message: str) -> Stopped:
+def _build_bad_input_error(message: str) -> Stopped:
     return Stopped(f"{message}\nNothing was started.", ExitCode.BAD_INPUT)

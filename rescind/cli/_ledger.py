@@ -5,15 +5,15 @@ from contextlib import asynccontextmanager
 
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerError, SagaSummary, SagaView
-from rescind.ledger._report import inner, report_of, workflow_of
+from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import SagaState
 
-_MANY = 10_000
+_MAX_SAGAS_SEARCHED = 10_000
 
 
 @asynccontextmanager
-async def opened(dsn: str | None) -> AsyncGenerator[Ledger]:
+async def open_ledger(dsn: str | None) -> AsyncGenerator[Ledger]:
     """Open the ledger with one connection. Raise `Stopped` if it is unconfigured, unreachable or not installed."""
     if not dsn:
         raise Stopped(
@@ -27,7 +27,7 @@ async def opened(dsn: str | None) -> AsyncGenerator[Ledger]:
         raise Stopped(f"Cannot read the ledger: {error}", ExitCode.UNREACHABLE) from None
 
 
-async def find(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
+async def find_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
     """Return the newest saga that matches `identifier`, or None.
 
     `identifier` is a workflow ID or `[NAMESPACE_ID/]WORKFLOW_ID/FIRST_RUN_ID`. If `namespace_id` is None, all
@@ -36,10 +36,13 @@ async def find(ledger: Ledger, identifier: str, namespace_id: str | None) -> Sag
     exact_match = await ledger.show(identifier)
     if exact_match is not None:
         return exact_match
-    for workflow_id in (identifier, workflow_of(f"/{identifier}")):
-        for summary in await ledger.sagas_of(workflow_id, _MANY) if workflow_id else ():
+    for workflow_id in (identifier, workflow_id_from_ledger_id(f"/{identifier}")):
+        for summary in await ledger.sagas_of(workflow_id, _MAX_SAGAS_SEARCHED) if workflow_id else ():
             in_namespace = namespace_id is None or summary.id.startswith(f"{namespace_id}/")
-            if in_namespace and identifier in (workflow_of(summary.id), inner(summary.id)):
+            if in_namespace and identifier in (
+                workflow_id_from_ledger_id(summary.id),
+                strip_namespace(summary.id),
+            ):
                 return await ledger.show(summary.id)
     return None
 
@@ -50,11 +53,11 @@ async def recorded(dsn: str | None, named: str) -> SagaReport | None:
     Raises:
         Stopped: The ledger cannot be read.
     """
-    async with opened(dsn) as ledger:
-        view = await find(ledger, named, None)
-    return None if view is None else report_of(view)
+    async with open_ledger(dsn) as ledger:
+        view = await find_saga(ledger, named, None)
+    return None if view is None else build_report_from_ledger(view)
 
 
-def needs_person(summary: SagaSummary) -> bool:
+def needs_operator(summary: SagaSummary) -> bool:
     """Return True if the saga is unwinding and has outstanding effects."""
     return summary.state is SagaState.UNWINDING and summary.standing > 0

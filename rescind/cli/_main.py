@@ -6,45 +6,45 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from rescind.cli._connection import Server, connect, place, profile
+from rescind.cli._connection import Server, connect, format_server_address, profile
 from rescind.cli._dev import dev
-from rescind.cli._doctor import doctor_command
+from rescind.cli._doctor import add_doctor_command
 from rescind.cli._exit import run
 from rescind.cli._init import init
 from rescind.cli._ledger_admin import ledger_app
-from rescind.cli._operator_app import operators
+from rescind.cli._operator_app import create_operator_app
 from rescind.cli._options import HelpPanel
-from rescind.ledger._discovery import servers_here
+from rescind.ledger._discovery import use_local_dev_servers
 
 
-async def server() -> Server:
+async def connect_to_server() -> Server:
     """Connect to the configured server, or else this directory's dev server, or else localhost:7233."""
-    dev_servers = servers_here()
+    dev_servers = use_local_dev_servers()
     client = await connect()
     return Server(
         client,
-        place(profile()),
+        format_server_address(profile()),
         dev_servers.web_ui if dev_servers else None,
         os.environ.get("RESCIND_LEDGER_DSN"),
     )
 
 
-def ledger() -> str | None:
+def get_ledger_dsn() -> str | None:
     """Return the configured ledger DSN, or else that of this directory's dev server."""
-    servers_here()
+    use_local_dev_servers()
     return os.environ.get("RESCIND_LEDGER_DSN")
 
 
-app = operators(
-    server,
-    ledger=ledger,
+app = create_operator_app(
+    connect_to_server,
+    ledger=get_ledger_dsn,
     command="rescind",
     help="Inspect, approve and undo sagas on Temporal.\n\nCommands connect to TEMPORAL_ADDRESS and "
     "RESCIND_LEDGER_DSN, or to the servers that `rescind dev` runs for the current directory.",
 )
 app.command(rich_help_panel=HelpPanel.DEVELOP)(init)
 app.command(rich_help_panel=HelpPanel.DEVELOP)(dev)
-doctor_command(app, server, ledger)
+add_doctor_command(app, connect_to_server, get_ledger_dsn)
 app.add_typer(ledger_app, name="ledger", rich_help_panel=HelpPanel.MAINTAIN)
 
 

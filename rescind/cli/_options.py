@@ -10,13 +10,15 @@ import typer
 from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
 
-Connect: TypeAlias = Callable[[], Awaitable[Server]]
+ServerConnector: TypeAlias = Callable[[], Awaitable[Server]]
 """Connects to Temporal. Raises `Stopped` if the server is unreachable."""
 
-Saga: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
-AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-Who: TypeAlias = Annotated[str | None, typer.Option(help="Name for the journal. Default: your login name.")]
-Note: TypeAlias = Annotated[str | None, typer.Option(help="Comment for the journal.")]
+SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
+JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+WhoOption: TypeAlias = Annotated[
+    str | None, typer.Option(help="Name for the journal. Default: your login name.")
+]
+NoteOption: TypeAlias = Annotated[str | None, typer.Option(help="Comment for the journal.")]
 
 
 class HelpPanel(StrEnum):
@@ -30,7 +32,7 @@ class HelpPanel(StrEnum):
     MAINTAIN = "Maintain the deployment"
 
 
-def login() -> str:
+def get_login_name() -> str:
     """Return the current user's login name, or raise `Stopped` if it is unknown."""
     try:
         return getpass.getuser()

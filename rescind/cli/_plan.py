@@ -14,32 +14,37 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._input import called, read_file, short_name
-from rescind.cli._options import Connect, HelpPanel
+from rescind.cli._input import format_source_name, parse_input_file, short_name
+from rescind.cli._options import HelpPanel, ServerConnector
 from rescind.cli._rerun import Again
-from rescind.cli._start import Order, start
+from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
-from rescind.cli._tools import Tools, require_known
+from rescind.cli._tools import ToolLoader, require_known_tools
 from rescind.plans import (
     Checked,
     ExecutePlan,
+    ExecutePlanInput,
     GradeOf,
     Plan,
-    PlanOrder,
     Problem,
     StepPreview,
     check,
     preview,
     unverified,
 )
-from rescind.plans._preview import lines
-from rescind.protocol._formatting import table_row, visible
+from rescind.plans._preview import format_step_preview
+from rescind.protocol._formatting import escape_control_characters, table_row
 
-_SHOWN = 50
+_MAX_ROWS_PRINTED = 50
 
 
 def plan_command(
-    app: typer.Typer, connect: Connect, tools: Tools, *, command: str, grade_of: GradeOf = unverified
+    app: typer.Typer,
+    connect: ServerConnector,
+    tools: ToolLoader,
+    *,
+    command: str,
+    grade_of: GradeOf = unverified,
 ) -> None:
     """Add the `plan` command to an application's command line.
 
@@ -71,76 +76,93 @@ def plan_command(
         4 server or worker unreachable; 130 interrupted (the plan keeps running).
         """
         approved, catalogue = pre_approve or [], list(tools())
-        require_known(catalogue, approved)
-        check_result = check(read_file(file).plain, catalogue)
-        plan = _sound(check_result, file, as_json=as_json)
+        require_known_tools(catalogue, approved)
+        check_result = check(parse_input_file(file).plain, catalogue)
+        plan = _require_valid_plan(check_result, file, as_json=as_json)
         if dry_run:
             steps = preview(check_result, catalogue, pre_approved=approved, grade_of=grade_of)
-            _print(plan, steps, check_result.warnings, as_json=as_json)
+            _print_dry_run(plan, steps, check_result.warnings, as_json=as_json)
             return
-        options = Order(
+        options = StartOptions(
             ExecutePlan.run,
-            PlanOrder(plan=plan, pre_approved=approved),
+            ExecutePlanInput(plan=plan, pre_approved=approved),
             workflow_id or f"plan-{short_name(file)}",
             task_queue,
-            summary=(plan.goal or f"The plan {called(file)}")[:200],
-            details=as_markdown(check_result, plan),
+            summary=(plan.goal or f"The plan {format_source_name(file)}")[:200],
+            details=format_plan_markdown(check_result, plan),
             again=again,
         )
-        raise typer.Exit(asyncio.run(run(connect, options, check_result.warnings, command)))
+        raise typer.Exit(asyncio.run(_start_plan(connect, options, check_result.warnings, command)))
 
 
-async def run(connect: Connect, options: Order, warnings: Sequence[Problem], command: str) -> ExitCode:
+async def _start_plan(
+    connect: ServerConnector, options: StartOptions, warnings: Sequence[Problem], command: str
+) -> ExitCode:
     """Print the warnings, run the plan and follow it to its end."""
     console = Console()
-    for warning in warnings[:_SHOWN]:
+    for warning in warnings[:_MAX_ROWS_PRINTED]:
         console.print(Text(f"Note: {warning}", "yellow"), soft_wrap=True)
     return await start(await connect(), options, console, command=command)
 
 
-def _sound(check_result: Checked, file: Path, *, as_json: bool) -> Plan:
+def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> Plan:
     """Return the plan, or raise `Stopped` with its validation errors."""
     if check_result.plan is not None and not check_result.problems:
         return check_result.plan
     if as_json:
-        typer.echo(json.dumps(_plain(check_result.problems), indent=2))
-    listed = "\n".join(f"  - {problem}" for problem in check_result.problems[:_SHOWN])
-    more = len(check_result.problems) - _SHOWN
+        typer.echo(json.dumps(_problems_to_json(check_result.problems), indent=2))
+    listed = "\n".join(f"  - {problem}" for problem in check_result.problems[:_MAX_ROWS_PRINTED])
+    more = len(check_result.problems) - _MAX_ROWS_PRINTED
     rest = f"\n  … and {more} more; --json prints them all" if more > 0 else ""
-    raise Stopped(f"{called(file)} is invalid:\n{listed}{rest}\nNothing was started.", ExitCode.BAD_INPUT)
+    raise Stopped(
+        f"{format_source_name(file)} is invalid:\n{listed}{rest}\nNothing was started.", ExitCode.BAD_INPUT
+    )
 
 
-def _print(plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem], *, as_json: bool) -> None:
+def _print_dry_run(
+    plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem], *, as_json: bool
+) -> None:
     if as_json:
         previews: JsonValue = [step.model_dump(mode="json") for step in steps]
-        typer.echo(json.dumps({"goal": plan.goal, "steps": previews, "warnings": _plain(warnings)}, indent=2))
+        typer.echo(
+            json.dumps(
+                {"goal": plan.goal, "steps": previews, "warnings": _problems_to_json(warnings)}, indent=2
+            )
+        )
         return
-    Console().print(Group(picture(plan, steps, warnings), Text("\nDry run: nothing was started.")))
+    Console().print(
+        Group(render_plan_preview(plan, steps, warnings), Text("\nDry run: nothing was started."))
+    )
 
 
-def picture(plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem]) -> RenderableType:
+def render_plan_preview(
+    plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem]
+) -> RenderableType:
     """Render a plan's preview, grouped by stage."""
-    parts: list[RenderableType] = [Text(visible(plan.goal), "bold")] if plan.goal else []
+    parts: list[RenderableType] = [Text(escape_control_characters(plan.goal), "bold")] if plan.goal else []
     stage = 0
     for step in steps:
         if step.stage != stage:
             stage = step.stage
             parts.append(Text(f"\nStage {stage}", "bold"))
-        parts += [_headline(step), Padding(Text("\n".join(lines(step)), "dim"), (0, 0, 0, 4))]
+        parts += [
+            _render_step_heading(step),
+            Padding(Text("\n".join(format_step_preview(step)), "dim"), (0, 0, 0, 4)),
+        ]
     parts += [Text(f"\nNote: {warning}", "yellow") for warning in warnings]
     return Group(*parts)
 
 
-def _headline(step: StepPreview) -> Text:
+def _render_step_heading(step: StepPreview) -> Text:
     text = Text(f"  {step.step}: {step.tool} ")
-    return text.append(visible(step.arguments), "dim")
+    return text.append(escape_control_characters(step.arguments), "dim")
 
 
-def _plain(problems: Sequence[Problem]) -> list[JsonValue]:
+def _problems_to_json(problems: Sequence[Problem]) -> list[JsonValue]:
     return [problem.model_dump(mode="json") for problem in problems]
 
 
-def as_markdown(check_result: Checked, plan: Plan) -> str:
+def format_plan_markdown(check_result: Checked, plan: Plan) -> str:
     """Format the plan's first steps, in execution order, as a Markdown table for the Web UI."""
     tools = {step.id: step.tool for step in plan.steps}
     rows = [
@@ -148,6 +170,6 @@ def as_markdown(check_result: Checked, plan: Plan) -> str:
         for stage, names in enumerate(check_result.stages, 1)
         for name in names
     ]
-    listed = rows[:_SHOWN]
-    more = [f"\n{len(rows)} steps in total."] if len(rows) > _SHOWN else []
+    listed = rows[:_MAX_ROWS_PRINTED]
+    more = [f"\n{len(rows)} steps in total."] if len(rows) > _MAX_ROWS_PRINTED else []
     return "\n".join(["| stage | step | tool |", "|---|---|---|", *listed, *more])

@@ -6,14 +6,14 @@ from collections.abc import Callable
 import typer
 from temporalio.service import RPCError
 
-from rescind.cli._connection import namespace_id
+from rescind.cli._connection import fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import opened
-from rescind.cli._options import Connect, HelpPanel, Who, login
+from rescind.cli._ledger import open_ledger
+from rescind.cli._options import HelpPanel, ServerConnector, WhoOption, get_login_name
 from rescind.ledger import LedgerBehind
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._states import RecordState
-from rescind.recovery import mistrust_what_was_lost, remembered
+from rescind.recovery import fetch_sweep_count, reconcile_restored_ledger
 
 _LOST_STEP_MESSAGES = {
     RecordState.IN_DOUBT: "in doubt; it may have been called, and the ledger lost its record",
@@ -21,36 +21,38 @@ _LOST_STEP_MESSAGES = {
 }
 
 
-def add_restored_command(app: typer.Typer, connect: Connect, ledger: Callable[[], str | None]) -> None:
+def add_restored_command(
+    app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]
+) -> None:
     """Add the `restored` command to `app`."""
 
     @app.command(rich_help_panel=HelpPanel.MAINTAIN)
-    def restored(*, who: Who = None) -> None:
+    def restored(*, who: WhoOption = None) -> None:
         """Resync the ledger with Temporal after restoring a backup.
 
         Stop all workers first. Steps that may have run since the backup are marked in doubt.
 
         Exit codes: 0 in sync; 4 Temporal or the ledger is unreachable, and sagas remain blocked.
         """
-        asyncio.run(in_step(connect, ledger(), who or login()))
+        asyncio.run(resync_ledger(connect, ledger(), who or get_login_name()))
 
 
-async def in_step(connect: Connect, dsn: str | None, who: str) -> None:
+async def resync_ledger(connect: ServerConnector, dsn: str | None, who: str) -> None:
     """Resync the ledger and print the affected steps. Safe to retry if it raises `Stopped`."""
     server = await connect()
     try:
-        async with opened(dsn) as ledger:
-            namespace = await namespace_id(server.client)
+        async with open_ledger(dsn) as ledger:
+            namespace = await fetch_namespace_id(server.client)
             try:
-                await ledger.compare(namespace, await remembered(server.client), is_look=False)
+                await ledger.compare(namespace, await fetch_sweep_count(server.client), is_look=False)
             except LedgerBehind as error:
                 typer.echo(f"{str(error).partition(':')[0]}.")
             else:
                 typer.echo("The ledger is in sync with Temporal; nothing was changed.")
                 return
-            lost_steps = await mistrust_what_was_lost(server.client, ledger, namespace)
+            lost_steps = await reconcile_restored_ledger(server.client, ledger, namespace)
             for key, state in lost_steps.items():
-                typer.echo(visible(f"{key}: {_LOST_STEP_MESSAGES[state]}"))
+                typer.echo(escape_control_characters(f"{key}: {_LOST_STEP_MESSAGES[state]}"))
             await ledger.bring_in_step(namespace, who)
     except RPCError as error:
         raise Stopped(

@@ -16,27 +16,27 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
-from rescind.cli._connection import Server, server_of
+from rescind.cli._connection import Server, wrap_client
 from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._terminal import Text
-from rescind.evidence._exception_utils import causes, said
+from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import LedgerError
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
-_THREADS = 100  # Temporal's default limit on concurrent activities
-_KILLED = 128  # shells report death by signal as 128 plus the signal number
+_MAX_ACTIVITY_THREADS = 100  # Temporal's default limit on concurrent activities
+_SIGNAL_EXIT_CODE_BASE = 128  # shells report death by signal as 128 plus the signal number
 
 
-def log_for_people() -> None:
+def configure_logging() -> None:
     """Log warnings and errors to standard error, omitting the tracebacks of activity failures."""
     stream = logging.StreamHandler(sys.stderr)
-    stream.setFormatter(_Lines("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
+    stream.setFormatter(_CompactLogFormatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
     logging.basicConfig(level=logging.WARNING, handlers=[stream])
     activity.logger.activity_info_on_message = False
     workflow.logger.workflow_info_on_message = False
 
 
-class _Lines(logging.Formatter):
+class _CompactLogFormatter(logging.Formatter):
     """Prefixes the workflow and activity IDs, and replaces an activity's traceback with its root cause."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -47,10 +47,10 @@ class _Lines(logging.Formatter):
         line = logging.makeLogRecord(record.__dict__)
         line.msg, line.args = ": ".join([*ids, record.getMessage()]), ()
         if record.exc_info and hasattr(record, "temporal_activity"):
-            root_cause = [*causes(record.exc_info[1])][-1:]
-            line.msg += "".join(f": {type(cause).__name__}: {said(cause)}" for cause in root_cause)
+            root_cause = [*iter_causes(record.exc_info[1])][-1:]
+            line.msg += "".join(f": {type(cause).__name__}: {error_message(cause)}" for cause in root_cause)
             line.exc_info, line.exc_text = None, None
-        return visible(super().format(line))
+        return escape_control_characters(super().format(line))
 
 
 async def serve(
@@ -80,8 +80,8 @@ async def serve(
     Raises:
         Stopped: The ledger is unusable, or the server rejects the worker.
     """
-    log_for_people()
-    server = server_of(server) if isinstance(server, Client) else server
+    configure_logging()
+    server = wrap_client(server) if isinstance(server, Client) else server
     console = console or Console()
     ready = ready or partial(
         console.print, Text(f"The worker polls the task queue {task_queue!r}. Press Ctrl-C to stop.")
@@ -91,12 +91,12 @@ async def serve(
         task_queue=task_queue,
         workflows=workflows,
         activities=activities,
-        activity_executor=ThreadPoolExecutor(_THREADS, "activity"),
+        activity_executor=ThreadPoolExecutor(_MAX_ACTIVITY_THREADS, "activity"),
     )
-    signals = _Told(console, worker)
+    signals = _ShutdownSignals(console, worker)
     running = asyncio.ensure_future(worker.run())
     stopping = asyncio.ensure_future(signals.event.wait())
-    asyncio.get_running_loop().call_later(0, _when_polling, worker, running, ready)
+    asyncio.get_running_loop().call_later(0, _notify_when_polling, worker, running, ready)
     try:
         await asyncio.wait({running, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not running.done():
@@ -111,35 +111,37 @@ async def serve(
         ) from None
     finally:
         stopping.cancel()
-    return ExitCode.INTERRUPTED if signals.first is signal.SIGINT else ExitCode.DONE
+    return ExitCode.INTERRUPTED if signals.first_signal is signal.SIGINT else ExitCode.DONE
 
 
-def _when_polling(worker: Worker, running: asyncio.Future[None], ready: Callable[[], None]) -> None:
+def _notify_when_polling(worker: Worker, running: asyncio.Future[None], ready: Callable[[], None]) -> None:
     if running.done():
         return
     if worker.is_running:
         ready()
     else:
-        asyncio.get_running_loop().call_later(0.02, _when_polling, worker, running, ready)
+        asyncio.get_running_loop().call_later(0.02, _notify_when_polling, worker, running, ready)
 
 
-class _Told:
+class _ShutdownSignals:
     """Sets `event` on the first SIGTERM or SIGINT, and exits the process on the second."""
 
     def __init__(self, console: Console, worker: Worker) -> None:
         self.event = asyncio.Event()
-        self.first: signal.Signals | None = None
+        self.first_signal: signal.Signals | None = None
         self._console = console
-        self._patience = worker.config(active_config=True).get("graceful_shutdown_timeout", timedelta())
+        self._shutdown_timeout = worker.config(active_config=True).get(
+            "graceful_shutdown_timeout", timedelta()
+        )
         for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, self._hear, number)
+            asyncio.get_running_loop().add_signal_handler(number, self._handle_signal, number)
 
-    def _hear(self, number: signal.Signals) -> None:
-        if self.first is not None:
+    def _handle_signal(self, number: signal.Signals) -> None:
+        if self.first_signal is not None:
             self._console.print(Text("Exiting immediately. Another worker will settle the running steps."))
-            leave(_KILLED + number)
-        self.first = number
-        seconds = self._patience.total_seconds()
+            leave(_SIGNAL_EXIT_CODE_BASE + number)
+        self.first_signal = number
+        seconds = self._shutdown_timeout.total_seconds()
         message = f"Finishing the running steps (up to {seconds:.0f} s). A second signal exits immediately."
         self._console.print(Text(message), soft_wrap=True)
         self.event.set()

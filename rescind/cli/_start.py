@@ -8,17 +8,17 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.cli._connection import RPC_LIMIT, Server, queues_left_idle, server_of
+from rescind.cli._connection import RPC_TIMEOUT, Server, confirm_unpolled_task_types, wrap_client
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._rerun import agree_to_repeat
-from rescind.cli._terminal import Text, command_line
-from rescind.cli._watch import AWAY, follow
-from rescind.protocol._activity_spec import short
-from rescind.protocol._formatting import in_markdown
+from rescind.cli._rerun import confirm_rerun
+from rescind.cli._terminal import Text, format_command
+from rescind.cli._watch import UNREACHABLE_STATUSES, follow_saga
+from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._formatting import escape_markdown
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class StartOptions:
     """The workflow that `start` runs, and its options.
 
     Attributes:
@@ -41,7 +41,7 @@ class Order:
     again: bool | None = None
 
 
-async def start(server: Server, order: Order, console: Console, *, command: str) -> ExitCode:
+async def start(server: Server, order: StartOptions, console: Console, *, command: str) -> ExitCode:
     """Start a workflow and show its saga's progress until it ends.
 
     Args:
@@ -56,18 +56,18 @@ async def start(server: Server, order: Order, console: Console, *, command: str)
     Raises:
         Stopped: The workflow was not started, no worker picked it up, or the connection was lost.
     """
-    watch_command = watch_again(command, order.workflow_id)
+    watch_command = format_watch_command(command, order.workflow_id)
     await require_worker(server, order.task_queue)
     if order.again is False:
-        await agree_to_repeat(server, order.workflow_id, command=command)
-    handle = await _started(server, order, watch_command)
+        await confirm_rerun(server, order.workflow_id, command=command)
+    handle = await _start_workflow(server, order, watch_command)
     console.print(Text(f"Started {handle.id} on the task queue {order.task_queue!r}."), soft_wrap=True)
-    return await follow(server, handle, console, watch_command, command=command)
+    return await follow_saga(server, handle, console, watch_command, command=command)
 
 
-def watch_again(command: str, workflow_id: str) -> str:
+def format_watch_command(command: str, workflow_id: str) -> str:
     """Return the shell command that watches the workflow."""
-    return command_line(command, "watch", workflow_id)
+    return format_command(command, "watch", workflow_id)
 
 
 async def require_worker(server: Server | Client, task_queue: str) -> None:
@@ -77,9 +77,9 @@ async def require_worker(server: Server | Client, task_queue: str) -> None:
         Stopped: The queue has no workflow poller or no activity poller, or the server cannot be queried.
     """
     if isinstance(server, Client):
-        server = server_of(server)
+        server = wrap_client(server)
     try:
-        idle = await queues_left_idle(server.client, task_queue)
+        idle = await confirm_unpolled_task_types(server.client, task_queue)
     except RPCError as error:
         raise Stopped(
             f"Cannot check for workers on {task_queue!r} at {server.where}: {error.message}. Nothing was started.",
@@ -93,16 +93,18 @@ async def require_worker(server: Server | Client, task_queue: str) -> None:
         )
 
 
-async def _started(server: Server, options: Order, watch_command: str) -> WorkflowHandle[Any, Any]:
+async def _start_workflow(
+    server: Server, options: StartOptions, watch_command: str
+) -> WorkflowHandle[Any, Any]:
     try:
         return await server.client.start_workflow(
             options.workflow,
             options.argument,
             id=options.workflow_id,
             task_queue=options.task_queue,
-            static_summary=short(in_markdown(options.summary)),
+            static_summary=truncate_summary(escape_markdown(options.summary)),
             static_details=options.details,
-            rpc_timeout=RPC_LIMIT,
+            rpc_timeout=RPC_TIMEOUT,
         )
     except WorkflowAlreadyStartedError:
         raise Stopped(
@@ -111,11 +113,11 @@ async def _started(server: Server, options: Order, watch_command: str) -> Workfl
             ExitCode.BAD_INPUT,
         ) from None
     except RPCError as error:
-        raise _not_started(server, error, watch_command) from None
+        raise _build_start_error(server, error, watch_command) from None
 
 
-def _not_started(server: Server, error: RPCError, watch_command: str) -> Stopped:
-    if error.status in AWAY:
+def _build_start_error(server: Server, error: RPCError, watch_command: str) -> Stopped:
+    if error.status in UNREACHABLE_STATUSES:
         return Stopped(
             f"The Temporal server at {server.where} did not respond to the start request. The workflow may have "
             f"started. To check: {watch_command}",

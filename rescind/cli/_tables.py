@@ -6,20 +6,20 @@ from rich.box import SIMPLE_HEAD
 from rich.console import Group, RenderableType
 from rich.table import Table
 
-from rescind.cli._ledger import needs_person
+from rescind.cli._ledger import needs_operator
 from rescind.cli._terminal import Text
 from rescind.ledger import SagaSummary
 from rescind.protocol._report import Outcome, SagaReport, StepReport
-from rescind.protocol._search_attributes import Shown
+from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState, SagaState
-from rescind.protocol._system_workflows import why_undone
-from rescind.recovery._claim_activity import in_time
-from rescind.recovery._preview_workflow import Preview, UndoPreview
+from rescind.protocol._system_workflows import format_undo_reason
+from rescind.recovery._claim_activity import format_duration
+from rescind.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 
-_STYLES = {"high": "yellow", "critical": "bold red"}
+_RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 
 
-def foreseen(preview: Preview, *, is_partial: bool) -> RenderableType:
+def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> RenderableType:
     """Render the steps in undo order, followed by the effects that would remain."""
     undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
     count = "1 step" if undone == total == 1 else f"{undone} steps"
@@ -32,14 +32,14 @@ def foreseen(preview: Preview, *, is_partial: bool) -> RenderableType:
         table.add_row(
             Text(step.step),
             step.state.value.replace("_", " "),
-            Text(step.risk or "?", _STYLES.get(step.risk or "", "")),
-            _window(step),
-            _what(step),
+            Text(step.risk or "?", _RISK_STYLES.get(step.risk or "", "")),
+            _render_undo_window(step),
+            _render_preview_details(step),
         )
     parts: list[RenderableType] = [Text(f"This undoes {count}, in this order:", "bold"), table]
     if is_partial and preview.untouched:
         parts.append(Text(f"Not affected: {', '.join(preview.untouched)}.", "dim"))
-    if preview.takes_agreement:
+    if preview.needs_approval:
         parts.append(Text("Undoing a critical step requires approval from a second operator.", "bold"))
     left = [step for step in preview.steps if step.left]
     if left:
@@ -48,27 +48,27 @@ def foreseen(preview: Preview, *, is_partial: bool) -> RenderableType:
     return Group(*parts)
 
 
-def already_undone(report: SagaReport, step: str | None) -> RenderableType:
+def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableType:
     """Render the message for a saga or step that has nothing left to undo."""
     message = f"Nothing to undo: {step or 'the saga'} is already undone or had no effect."
     if step is not None:
         return Text(message)
     if report.outcome is Outcome.LEFT:
         message = "Nothing to undo: the saga is closed, and an operator waived its remaining effects."
-    return Group(Text(message), Text(""), ending(report))
+    return Group(Text(message), Text(""), render_report(report))
 
 
-def _window(step: UndoPreview) -> Text:
+def _render_undo_window(step: StepUndoPreview) -> Text:
     if step.left and not step.undo:
         return Text("never", "red")
     if step.window_left is None:
         return Text("at any time", "dim")
     if step.window_left < 0:
-        return Text(f"expired {in_time(-step.window_left)} ago", "red")
-    return Text(f"for {in_time(step.window_left)} more")
+        return Text(f"expired {format_duration(-step.window_left)} ago", "red")
+    return Text(f"for {format_duration(step.window_left)} more")
 
 
-def _what(step: UndoPreview) -> Text:
+def _render_preview_details(step: StepUndoPreview) -> Text:
     text = Text(step.summary)
     if step.undo:
         text.append(f"\n{step.undo}", "dim")
@@ -77,7 +77,7 @@ def _what(step: UndoPreview) -> Text:
     return text
 
 
-_MARKS: Mapping[RecordState, tuple[str, str]] = {
+_STATE_SYMBOLS: Mapping[RecordState, tuple[str, str]] = {
     RecordState.INTENDED: ("…", "yellow"),
     RecordState.APPLIED: ("✓", "green"),
     RecordState.ABSENT: ("·", "dim"),
@@ -89,7 +89,7 @@ _MARKS: Mapping[RecordState, tuple[str, str]] = {
 }
 
 
-HEADLINES: Mapping[Outcome, tuple[str, str]] = {
+OUTCOME_HEADLINES: Mapping[Outcome, tuple[str, str]] = {
     Outcome.RUNNING: ("running", "yellow"),
     Outcome.COMPLETED: ("done: all steps are applied", "green"),
     Outcome.UNDONE: ("undone: all applied steps were rolled back", "cyan"),
@@ -99,7 +99,7 @@ HEADLINES: Mapping[Outcome, tuple[str, str]] = {
 }
 
 
-def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
+def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
     """Render one row per step. `remarks` maps the names of running steps to progress notes."""
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     table.add_column("")
@@ -107,12 +107,12 @@ def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) ->
     table.add_column("state", no_wrap=True)
     table.add_column("details", overflow="fold")
     for step in report.steps:
-        mark, style = _MARKS[step.state]
+        mark, style = _STATE_SYMBOLS[step.state]
         table.add_row(
             Text(mark, style),
             Text(step.step),
-            Text(state(step), style),
-            _what_tables(step, (remarks or {}).get(step.step)),
+            Text(format_step_state(step), style),
+            _render_step_details(step, (remarks or {}).get(step.step)),
         )
     if report.counts is None:
         return table if report.steps else Text("  no steps have started", "dim")
@@ -121,13 +121,13 @@ def steps_table(report: SagaReport, remarks: Mapping[str, str] | None = None) ->
     return Group(Text(f"  {totals}; showing {len(report.steps)}:", "dim"), table)
 
 
-def state(step: StepReport) -> str:
+def format_step_state(step: StepReport) -> str:
     """Format a step's state and its restoration grade."""
     name = step.state.value.replace("_", " ")
     return f"{name}: {step.restoration.grade.value}" if step.restoration else name
 
 
-def note(step: StepReport) -> str:
+def format_step_note(step: StepReport) -> str:
     """Return the step's pending approval, error or restoration detail, or an empty string."""
     if step.waits:
         received, required = len(step.waits.given), step.waits.people
@@ -144,29 +144,32 @@ def note(step: StepReport) -> str:
     return "recovered by lookup" if step.recovered_by_lookup else ""
 
 
-def line(step: StepReport, remark: str | None = None) -> str:
+def format_step_line(step: StepReport, remark: str | None = None) -> str:
     """Format a step as one line, for non-terminal output."""
-    message = f"{_MARKS[step.state][0]} {step.step:<20} {state(step):<16} {step.summary}"
-    detail = remark or note(step)
+    message = f"{_STATE_SYMBOLS[step.state][0]} {step.step:<20} {format_step_state(step):<16} {step.summary}"
+    detail = remark or format_step_note(step)
     return f"{message} ({detail})" if detail else message
 
 
-def ending(report: SagaReport) -> RenderableType:
+def render_report(report: SagaReport) -> RenderableType:
     """Render the outcome, the original error, the steps and any remaining effects."""
-    message, style = HEADLINES[report.outcome]
+    message, style = OUTCOME_HEADLINES[report.outcome]
     if report.outcome is Outcome.COMPLETED and any(step.state is RecordState.UNDONE for step in report.steps):
         message = "done, then partly undone: the other steps remain applied"
     parts: list[RenderableType] = [Text(message, style)]
     if report.error and report.outcome is not Outcome.CANCELED:
-        parts.append(Text(why_undone(report.failed_at, report.error)))
-    parts += [Text(""), steps_table(report)]
+        parts.append(Text(format_undo_reason(report.failed_at, report.error)))
+    parts += [Text(""), render_steps(report)]
     if report.left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
         parts += [
-            Text(f"  {step.step}: {step.summary} is {state(step)}: {note(step) or 'reason unknown'}")
+            Text(
+                f"  {step.step}: {step.summary} is {format_step_state(step)}: "
+                f"{format_step_note(step) or 'reason unknown'}"
+            )
             for step in report.left
         ]
-    if report.beside and report.outcome in _UNDOING:
+    if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
         parts += [
             Text(""),
             Text("Untracked calls in the saga block (not undone):", "yellow"),
@@ -175,10 +178,10 @@ def ending(report: SagaReport) -> RenderableType:
     return Group(*parts)
 
 
-_UNDOING = frozenset({Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE, Outcome.LEFT})
+_ROLLBACK_OUTCOMES = frozenset({Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE, Outcome.LEFT})
 
 
-def sagas_table(sagas: Sequence[tuple[str, str, SagaSummary]]) -> RenderableType:
+def render_saga_list(sagas: Sequence[tuple[str, str, SagaSummary]]) -> RenderableType:
     """Render (ID, status, summary) rows. The ID comes last and is never truncated, so that it can be copied."""
     rows = [
         (
@@ -190,39 +193,41 @@ def sagas_table(sagas: Sequence[tuple[str, str, SagaSummary]]) -> RenderableType
         )
         for identifier, status, saga in sagas
     ]
-    widths = [max(map(len, column)) for column in zip(_COLUMNS, *rows, strict=True)]
-    lines = (Text(_in_columns(row, widths), "red" if row[1] in _WRONG else "") for row in rows)
-    return Group(Text(_in_columns(_COLUMNS, widths), "bold"), *lines)
+    widths = [max(map(len, column)) for column in zip(_SAGA_LIST_COLUMNS, *rows, strict=True)]
+    lines = (
+        Text(_align_columns(row, widths), "red" if row[1] in _HIGHLIGHTED_STATUSES else "") for row in rows
+    )
+    return Group(Text(_align_columns(_SAGA_LIST_COLUMNS, widths), "bold"), *lines)
 
 
-_COLUMNS = ("started", "state", "steps", "outstanding", "saga")
+_SAGA_LIST_COLUMNS = ("started", "state", "steps", "outstanding", "saga")
 
 
-def _in_columns(row: Sequence[str], widths: Sequence[int]) -> str:
+def _align_columns(row: Sequence[str], widths: Sequence[int]) -> str:
     started, state, steps, outstanding, _ = widths
     return f"{row[0]:{started}}  {row[1]:{state}}  {row[2]:>{steps}}  {row[3]:>{outstanding}}  {row[4]}"
 
 
-_IN_WORDS: Mapping[SagaState, str] = {
+_SAGA_STATE_LABELS: Mapping[SagaState, str] = {
     SagaState.OPEN: "running",
     SagaState.SEALED: "done",
     SagaState.COMMITTED: "done",
     SagaState.UNWINDING: "being undone",
-    SagaState.CLOSED: Shown.UNDONE,
+    SagaState.CLOSED: StateAttributeValue.UNDONE,
 }
-_CLOSED_UNCLEAN = "closed, not clean"
-_WRONG = (Shown.NEEDS_PERSON, _CLOSED_UNCLEAN)
+_CLOSED_UNCLEAN_LABEL = "closed, not clean"
+_HIGHLIGHTED_STATUSES = (StateAttributeValue.NEEDS_PERSON, _CLOSED_UNCLEAN_LABEL)
 
 
-def in_words(saga: SagaSummary) -> str:
+def format_saga_status(saga: SagaSummary) -> str:
     """Return the saga's status, using the Web UI's search attribute values. `--json` prints the ledger state."""
-    if needs_person(saga):
-        return Shown.NEEDS_PERSON
-    return _CLOSED_UNCLEAN if saga.left_standing else _IN_WORDS[saga.state]
+    if needs_operator(saga):
+        return StateAttributeValue.NEEDS_PERSON
+    return _CLOSED_UNCLEAN_LABEL if saga.left_standing else _SAGA_STATE_LABELS[saga.state]
 
 
-def _what_tables(step: StepReport, remark: str | None) -> Text:
+def _render_step_details(step: StepReport, remark: str | None) -> Text:
     text = Text(step.summary)
-    if detail := remark or note(step):
+    if detail := remark or format_step_note(step):
         text.append(f"\n{detail}", "red" if step.error and not step.restoration else "dim")
     return text

@@ -8,9 +8,9 @@ from typing import Any, Self
 
 from rich import text
 
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
-_PLAIN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
+_SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
 """Arguments that need no quoting. `#` starts a comment only at the start of an argument."""
 
 
@@ -18,19 +18,19 @@ class Text(text.Text):
     """Rich text that escapes control characters, so that untrusted text cannot overwrite earlier output."""
 
     def __init__(self, text: str = "", *style: Any, **options: Any) -> None:
-        super().__init__(visible(text), *style, **options)
+        super().__init__(escape_control_characters(text), *style, **options)
 
     def append(self, text: text.Text | str, style: Any = None) -> Self:
         """Append escaped text with an optional style."""
-        super().append(visible(text) if isinstance(text, str) else text, style)
+        super().append(escape_control_characters(text) if isinstance(text, str) else text, style)
         return self
 
 
-def command_line(command: str, *args: str) -> str:
+def format_command(command: str, *args: str) -> str:
     """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
     return " ".join(
         (
             *([command] if command else []),
-            *(arg if _PLAIN.fullmatch(arg) else shlex.quote(arg) for arg in args),
+            *(arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args),
         )
     )

@@ -27,13 +27,13 @@ from rescind.plans import (
     unverified,
 )
 
-Tools = Callable[[], Iterable[AnyTool]]
+ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""
 
-_STYLES = {Risk.LOW: "green", Risk.MEDIUM: "yellow", Risk.HIGH: "red", Risk.CRITICAL: "bold red"}
+_RISK_STYLES = {Risk.LOW: "green", Risk.MEDIUM: "yellow", Risk.HIGH: "red", Risk.CRITICAL: "bold red"}
 
 
-class Form(StrEnum):
+class ExportFormat(StrEnum):
     """A format for exported tool definitions."""
 
     OPENAI = "openai"
@@ -41,14 +41,14 @@ class Form(StrEnum):
     MCP = "mcp"
 
 
-_FORMS: dict[Form, Callable[[Iterable[CatalogueEntry]], list[dict[str, Any]]]] = {
-    Form.OPENAI: openai_tools,
-    Form.ANTHROPIC: anthropic_tools,
-    Form.MCP: mcp_tools,
+_EXPORTERS: dict[ExportFormat, Callable[[Iterable[CatalogueEntry]], list[dict[str, Any]]]] = {
+    ExportFormat.OPENAI: openai_tools,
+    ExportFormat.ANTHROPIC: anthropic_tools,
+    ExportFormat.MCP: mcp_tools,
 }
 
 
-def tools_command(app: typer.Typer, tools: Tools, *, grade_of: GradeOf = unverified) -> None:
+def tools_command(app: typer.Typer, tools: ToolLoader, *, grade_of: GradeOf = unverified) -> None:
     """Add the `tools` command, which lists or exports the tools, to an application's command line."""
 
     @app.command(name="tools", rich_help_panel=HelpPanel.RUN)
@@ -56,27 +56,29 @@ def tools_command(app: typer.Typer, tools: Tools, *, grade_of: GradeOf = unverif
         names: Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Tools to show.")] = None,
         *,
         as_json: Annotated[bool, typer.Option("--json", help="Print JSON, including schemas.")] = False,
-        form: Annotated[Form | None, typer.Option("--format", help="Export definitions for an API.")] = None,
+        form: Annotated[
+            ExportFormat | None, typer.Option("--format", help="Export definitions for an API.")
+        ] = None,
     ) -> None:
         """List the available tools, their undo and required approvals."""
-        selected = chosen(entries(tools(), grade_of), names or ())
+        selected = select_tools(entries(tools(), grade_of), names or ())
         if form:
-            typer.echo(json.dumps(_FORMS[form](selected), indent=2))
+            typer.echo(json.dumps(_EXPORTERS[form](selected), indent=2))
         elif as_json:
             definitions = [entry.model_dump(mode="json", by_alias=True) for entry in selected]
             typer.echo(json.dumps(definitions, indent=2))
         else:
-            Console().print(_listed(selected))
+            Console().print(_render_catalogue(selected))
 
 
-def chosen(catalogue: Sequence[CatalogueEntry], names: Sequence[str]) -> list[CatalogueEntry]:
+def select_tools(catalogue: Sequence[CatalogueEntry], names: Sequence[str]) -> list[CatalogueEntry]:
     """Return the named tools, or all tools if `names` is empty. Raise `Stopped` for an unknown name."""
-    require_known(catalogue, names)
+    require_known_tools(catalogue, names)
     known = {entry.name: entry for entry in catalogue}
     return [known[name] for name in names] if names else list(catalogue)
 
 
-def require_known(tools: Iterable[AnyTool | CatalogueEntry], names: Iterable[str]) -> None:
+def require_known_tools(tools: Iterable[AnyTool | CatalogueEntry], names: Iterable[str]) -> None:
     """Raise `Stopped`, suggesting similar names, if a tool name is unknown."""
     known = {tool.name for tool in tools}
     for name in names:
@@ -85,31 +87,31 @@ def require_known(tools: Iterable[AnyTool | CatalogueEntry], names: Iterable[str
             raise Stopped(message, ExitCode.BAD_INPUT)
 
 
-def _listed(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
+def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
     """Render one row per tool, with its description and warnings underneath to suit narrow terminals."""
     width = max((len(entry.name) for entry in catalogue), default=0)
     parts: list[RenderableType] = [Text(f"{'tool':<{width}}  class          risk      undo", "bold")]
     for entry in catalogue:
         line = Text(f"{entry.name:<{width}}  {entry.tool_class.value:<13}  ")
-        line.append(f"{entry.risk.value:<8}", _STYLES[entry.risk])
+        line.append(f"{entry.risk.value:<8}", _RISK_STYLES[entry.risk])
         check = " Checked before the call." if entry.is_checked else ""
         description = Text(f"{entry.description}{check}", "dim")
         warnings = [Text(f"It has {text}.", "yellow") for text in entry.lacks]
         parts += [
-            line.append(f"  {_undo(entry)}"),
+            line.append(f"  {_format_undo_support(entry)}"),
             *(Padding(text, (0, 0, 0, 4)) for text in (description, *warnings)),
         ]
     return Group(*parts)
 
 
-def _undo(entry: CatalogueEntry) -> str:
+def _format_undo_support(entry: CatalogueEntry) -> str:
     if entry.tool_class is ToolClass.READ:
         return "not needed"
     if entry.grade is None:
         return f"none; needs {'two approvals' if entry.approvals > 1 else 'approval'}"
-    window = f" for {_days(entry.undo_within)}" if entry.undo_within else ""
+    window = f" for {_format_days_or_hours(entry.undo_within)}" if entry.undo_within else ""
     return f"{entry.grade.value}{window}"
 
 
-def _days(window: timedelta) -> str:
+def _format_days_or_hours(window: timedelta) -> str:
     return f"{window.days} days" if window.days > 1 else f"{window.total_seconds() / 3600:g} h"

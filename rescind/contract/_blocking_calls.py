@@ -24,7 +24,7 @@ BLOCKING_FUNCTIONS = frozenset(
 """Blocking functions in other packages."""
 
 
-def blocking_call(activity: Callable[..., Any]) -> str | None:
+def find_blocking_call(activity: Callable[..., Any]) -> str | None:
     """Return the name of a blocking function that the activity uses, or None.
 
     The scan follows functions in the activity's own module. It misses clients that are injected or created in other
@@ -32,28 +32,28 @@ def blocking_call(activity: Callable[..., Any]) -> str | None:
     """
     function = inspect.unwrap(activity)
     function = getattr(function, "__func__", function)
-    return next(_blocking(function, set()), None) if isinstance(function, FunctionType) else None
+    return next(_iter_blocking_calls(function, set()), None) if isinstance(function, FunctionType) else None
 
 
-def _blocking(function: FunctionType, seen: set[FunctionType]) -> Iterator[str]:
+def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Iterator[str]:
     if function in seen:
         return
     seen.add(function)
-    for name, attributes in _uses(function.__code__):
+    for name, attributes in _iter_global_references(function.__code__):
         value = function.__globals__.get(name)
         if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
             if not inspect.iscoroutinefunction(value):
-                yield from _blocking(value, seen)
-        elif (path := _path(value, attributes)) is not None:
+                yield from _iter_blocking_calls(value, seen)
+        elif (path := _resolve_blocking_name(value, attributes)) is not None:
             yield path
-    for module in _imports(function.__code__):
+    for module in _iter_imported_modules(function.__code__):
         if module.split(".")[0] in BLOCKING_PACKAGES:
             yield module
 
 
-def _path(value: Any, attributes: tuple[str, ...]) -> str | None:
+def _resolve_blocking_name(value: Any, attributes: tuple[str, ...]) -> str | None:
     """Return the dotted name of the referenced callable if it blocks."""
-    path = value.__name__ if isinstance(value, ModuleType) else _qualified(value)
+    path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
     for attribute in attributes:
         if path in BLOCKING_FUNCTIONS:
             break
@@ -64,7 +64,7 @@ def _path(value: Any, attributes: tuple[str, ...]) -> str | None:
     return path if blocks else None
 
 
-def _uses(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
+def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield each global name that the code loads, with the attribute chain that follows it."""
     name, attributes = "", list[str]()
     for instruction in dis.get_instructions(code):
@@ -76,17 +76,17 @@ def _uses(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
         name, attributes = (str(instruction.argval), []) if instruction.opname == "LOAD_GLOBAL" else ("", [])
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _uses(constant)
+            yield from _iter_global_references(constant)
 
 
-def _imports(code: CodeType) -> Iterator[str]:
+def _iter_imported_modules(code: CodeType) -> Iterator[str]:
     for instruction in dis.get_instructions(code):
         if instruction.opname == "IMPORT_NAME":
             yield str(instruction.argval)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _imports(constant)
+            yield from _iter_imported_modules(constant)
 
 
-def _qualified(value: object) -> str:
+def _get_qualified_name(value: object) -> str:
     return f"{getattr(value, '__module__', '')}.{getattr(value, '__qualname__', '')}"

@@ -24,7 +24,7 @@ class Catalogue:
         by_name: dict[str, AnyTool] = {}
         activities: dict[str, str] = {}
         for declared in tools:
-            tool = _declared_again(declared)
+            tool = _revalidate_tool(declared)
             if tool.name in by_name:
                 raise ToolRefused(
                     tool.name, ["another tool has this name; tool names must be unique in the ledger"]
@@ -51,20 +51,20 @@ class Catalogue:
         return len(self._tools)
 
 
-def activity_names(tool: AnyTool) -> dict[str, str]:
+def get_activity_names(tool: AnyTool) -> dict[str, str]:
     """Return the registered names of a tool's activities, by role."""
     functions = {"forward": tool.forward, "compensate": tool.compensate, "lookup": tool.lookup}
     return {role: str(get_activity_name(function)) for role, function in functions.items() if function}
 
 
-def _declared_again(tool: AnyTool) -> AnyTool:
+def _revalidate_tool(tool: AnyTool) -> AnyTool:
     if not isinstance(cast("object", tool), Tool):
         raise ToolRefused("?", [f"{tool!r} is not a Tool; declare it with Tool(...)"])
     return Tool(**dict(tool))
 
 
 def _claim_activity_names(tool: AnyTool, owners: dict[str, str]) -> None:
-    for name in activity_names(tool).values():
+    for name in get_activity_names(tool).values():
         if name in owners:
             owner = "this tool" if owners[name] == tool.name else repr(owners[name])
             problem = f"the activity name {name!r} is already used by {owner}; set @activity.defn(name=...)"

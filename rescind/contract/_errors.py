@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pydantic_core import to_json
 from temporalio.exceptions import ActivityError, ApplicationError, FailureError, TemporalError
 
-from rescind.evidence._exception_utils import causes, said
+from rescind.evidence._exception_utils import error_message, iter_causes
 
 
 class RescindError(Exception):
@@ -94,58 +94,70 @@ class UndoIncomplete(ApplicationError):
         super().__init__(message, report, type="UndoIncomplete", non_retryable=True)
 
 
-def type_of_failure(error: BaseException) -> str | None:
+def get_failure_type(error: BaseException) -> str | None:
     """Return the type of an `ApplicationError`, also inside an `ActivityError`; otherwise None."""
     cause = error.cause if isinstance(error, ActivityError) else error
     return cause.type if isinstance(cause, ApplicationError) else None
 
 
-_AROUND = frozenset({"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"})
+_WRAPPER_FAILURE_TYPES = frozenset(
+    {"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"}
+)
 
 
-def deepest(error: BaseException) -> str:
+def get_root_message(error: BaseException) -> str:
     """Return the message of the first cause that is not a Temporal or saga wrapper.
 
     Deeper causes are ignored: a tool's `bucket 'a' does not exist` is more useful than its client library's `404`.
     """
-    for cause in causes(error):
+    for cause in iter_causes(error):
         error = cause
-        if not _is_around(cause):
+        if not _is_wrapper_error(cause):
             break
-    return fit(error.message if isinstance(error, FailureError) else said(error)) or type(error).__name__
+    return (
+        sanitize_message(error.message if isinstance(error, FailureError) else error_message(error))
+        or type(error).__name__
+    )
 
 
-def _is_around(error: BaseException) -> bool:
+def _is_wrapper_error(error: BaseException) -> bool:
     if isinstance(error, ApplicationError):
-        return error.type in _AROUND
+        return error.type in _WRAPPER_FAILURE_TYPES
     return isinstance(error, TemporalError)
 
 
-_LONGEST = 4_000
-_REMARK = 60  # leaves room for the note, so that a message is not truncated twice
-_DETAILS = 500_000
-_DEEPEST = 50
+_MAX_MESSAGE_CHARS = 4_000
+_MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
+_MAX_DETAILS_BYTES = 500_000
+_MAX_CAUSE_DEPTH = 50
 
 
-def fit(message: str) -> str:
+def sanitize_message(message: str) -> str:
     """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
-    excess = len(message) - _LONGEST
-    truncated = f"{message[:_LONGEST]} ({excess} more characters omitted)" if excess > _REMARK else message
+    excess = len(message) - _MAX_MESSAGE_CHARS
+    truncated = (
+        f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters omitted)"
+        if excess > _MAX_TRUNCATION_NOTE_CHARS
+        else message
+    )
     return truncated.encode(errors="backslashreplace").decode()
 
 
-def cause_of(error: BaseException) -> BaseException | None:
+def get_serializable_cause(error: BaseException) -> BaseException | None:
     """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain."""
-    chain = list(causes(error))
-    if len(chain) > _DEEPEST or chain[-1].__cause__ is not None:  # too deep, or cyclic
+    chain = list(iter_causes(error))
+    if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
         return None
-    serializable = all(fit(said(cause)) == said(cause) and _has_fit_details(cause) for cause in chain)
+    serializable = all(
+        sanitize_message(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
+        for cause in chain
+    )
     return error if serializable else None
 
 
-def _has_fit_details(error: BaseException) -> bool:
+def _has_serializable_details(error: BaseException) -> bool:
     details = error.details if isinstance(error, ApplicationError) else ()
     try:
-        return not details or len(to_json(details, fallback=repr)) <= _DETAILS
+        return not details or len(to_json(details, fallback=repr)) <= _MAX_DETAILS_BYTES
     except ValueError:
         return False

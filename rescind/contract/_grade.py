@@ -16,10 +16,10 @@ class CertifiedGrade(StrEnum):
     @property
     def sentence(self) -> str:
         """A one-sentence description of the grade."""
-        return _SENTENCES[self]
+        return _GRADE_DESCRIPTIONS[self]
 
 
-_SENTENCES = {
+_GRADE_DESCRIPTIONS = {
     CertifiedGrade.EXACT: "The undo restored the external state exactly.",
     CertifiedGrade.EQUIVALENT: "The undo restored an equivalent state; nothing depends on the differences.",
     CertifiedGrade.RESIDUE: "The undo reverses what it can and reports what remains.",

@@ -26,10 +26,10 @@ class WhenNew:
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
         """Add the check to the field's schema."""
         if self.first:
-            return core_schema.with_info_before_validator_function(self._checked, handler(source))
-        return core_schema.with_info_after_validator_function(self._checked, handler(source))
+            return core_schema.with_info_before_validator_function(self._validate_if_new, handler(source))
+        return core_schema.with_info_after_validator_function(self._validate_if_new, handler(source))
 
-    def _checked(self, value: Any, info: ValidationInfo) -> Any:
+    def _validate_if_new(self, value: Any, info: ValidationInfo) -> Any:
         if info.context and info.context.get("rescind_new"):
             self.check(value)
         return value

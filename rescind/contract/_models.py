@@ -31,12 +31,12 @@ class Result(BaseModel):
     changed: bool = True
 
 
-Req = TypeVar("Req", bound=Request)
-Res = TypeVar("Res", bound=Result)
-Before = TypeVar("Before", bound=BaseModel)
+RequestT = TypeVar("RequestT", bound=Request)
+ToolResultT = TypeVar("ToolResultT", bound=Result)
+BeforeImageT = TypeVar("BeforeImageT", bound=BaseModel)
 
 
-class Call(BaseModel, Generic[Req]):
+class Call(BaseModel, Generic[RequestT]):
     """A request with its idempotency keys, which are stable across attempts, replays and resets.
 
     Attributes:
@@ -47,12 +47,12 @@ class Call(BaseModel, Generic[Req]):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    request: Req
+    request: RequestT
     key: str
     undo_key: str
 
 
-class Receipt(BaseModel, Generic[Req, Res]):
+class Receipt(BaseModel, Generic[RequestT, ToolResultT]):
     """The input of a compensation, always loaded from the ledger.
 
     Attributes:
@@ -63,11 +63,11 @@ class Receipt(BaseModel, Generic[Req, Res]):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    call: Call[Req]
+    call: Call[RequestT]
     before: JsonValue = None
-    result: Res
+    result: ToolResultT
 
-    def before_as(self, model: type[Before]) -> Before | None:
+    def before_as(self, model: type[BeforeImageT]) -> BeforeImageT | None:
         """Parse the before-image as `model`, or return None if none was saved.
 
         Raises:
@@ -76,7 +76,7 @@ class Receipt(BaseModel, Generic[Req, Res]):
         return None if self.before is None else model.model_validate_json(to_json(self.before))
 
 
-class Applied(BaseModel, Generic[Res]):
+class Applied(BaseModel, Generic[ToolResultT]):
     """Lookup result: the call took effect.
 
     Attributes:
@@ -88,7 +88,7 @@ class Applied(BaseModel, Generic[Res]):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    result: Res
+    result: ToolResultT
     partial: bool = False
     why: str | None = None
 

@@ -15,56 +15,58 @@ from pydantic.fields import FieldInfo
 from pydantic_core import from_json, to_json
 
 
-def written(request: BaseModel) -> JsonValue:
+def dump_request(request: BaseModel) -> JsonValue:
     """Serialize a request to a JSON value that is identical in every process.
 
     Raises:
         ValueError: A value is not JSON-serializable, such as a lone surrogate or bytes that are not UTF-8.
     """
-    by_alias = True if _is_read_by_alias(type(request)) else None
+    by_alias = True if _requires_aliases(type(request)) else None
     data: JsonValue = request.model_dump(mode="json", round_trip=True, by_alias=by_alias)
-    return _in_order(request, data)
+    return _sort_sets(request, data)
 
 
-def is_finite(data: JsonValue) -> bool:
+def has_only_finite_numbers(data: JsonValue) -> bool:
     """Return whether the value is free of NaN and infinity, which JSON cannot represent."""
     return bool(from_json(to_json(data, inf_nan_mode="null")) == data)
 
 
-def without_computed(model_type: type[BaseModel], data: JsonValue) -> JsonValue:
+def strip_computed_fields(model_type: type[BaseModel], data: JsonValue) -> JsonValue:
     """Remove computed fields, which earlier versions included in stored results."""
-    computed = _only_computed(model_type)
-    return _without(computed, data) if computed else data
+    computed = _find_computed_field_names(model_type)
+    return _strip_keys(computed, data) if computed else data
 
 
 @functools.cache
-def _only_computed(model_type: type[BaseModel]) -> frozenset[str]:
+def _find_computed_field_names(model_type: type[BaseModel]) -> frozenset[str]:
     """Return the names that are computed in some nested model and a regular field in none."""
-    computed = {name for model in models(model_type) for name in model.model_computed_fields}
-    return frozenset(computed - {name for model in models(model_type) for name in model.model_fields})
+    computed = {name for model in iter_nested_models(model_type) for name in model.model_computed_fields}
+    return frozenset(
+        computed - {name for model in iter_nested_models(model_type) for name in model.model_fields}
+    )
 
 
-def _without(names: frozenset[str], data: JsonValue) -> JsonValue:
+def _strip_keys(names: frozenset[str], data: JsonValue) -> JsonValue:
     if isinstance(data, dict):
-        return {name: _without(names, value) for name, value in data.items() if name not in names}
-    return [_without(names, item) for item in data] if isinstance(data, list) else data
+        return {name: _strip_keys(names, value) for name, value in data.items() if name not in names}
+    return [_strip_keys(names, item) for item in data] if isinstance(data, list) else data
 
 
-def _in_order(value: object, data: JsonValue) -> JsonValue:
+def _sort_sets(value: object, data: JsonValue) -> JsonValue:
     """Sort the lists in `data` that came from sets in `value`, because set order differs between processes."""
     if isinstance(value, RootModel):
-        return _in_order(cast("RootModel[object]", value).root, data)
+        return _sort_sets(cast("RootModel[object]", value).root, data)
     if isinstance(data, dict):
-        return {name: _in_order(member, data[name]) for name, member in _parts(value, data)}
+        return {name: _sort_sets(member, data[name]) for name, member in _iter_source_values(value, data)}
     if isinstance(data, list) and isinstance(value, AbstractSet | Sequence):
         members = cast("AbstractSet[object] | Sequence[object]", value)
         if len(members) == len(data):
-            ordered = [_in_order(member, item) for member, item in zip(members, data, strict=True)]
+            ordered = [_sort_sets(member, item) for member, item in zip(members, data, strict=True)]
             return sorted(ordered, key=to_json) if isinstance(value, AbstractSet) else ordered
     return data
 
 
-def _parts(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, object]]:
+def _iter_source_values(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, object]]:
     """Yield each JSON key with the Python value it came from, or None if that is unknown."""
     if isinstance(value, Mapping):
         members = list(cast("Mapping[object, object]", value).values())
@@ -72,27 +74,27 @@ def _parts(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, obj
         return
     names = {name: name for name in data}
     if isinstance(value, BaseModel):
-        names |= {_written_as(name, field): name for name, field in type(value).model_fields.items()}
+        names |= {_get_serialized_name(name, field): name for name, field in type(value).model_fields.items()}
     has_fields = isinstance(value, BaseModel) or dataclasses.is_dataclass(value)
     yield from ((name, getattr(value, names[name], None) if has_fields else None) for name in data)
 
 
-def models(annotation: Any, seen: set[Any] | None = None) -> Iterator[type[BaseModel]]:
+def iter_nested_models(annotation: Any, seen: set[Any] | None = None) -> Iterator[type[BaseModel]]:
     """Yield each Pydantic model in a type once, including the type itself."""
     seen = set() if seen is None else seen
     for argument in typing.get_args(annotation):
-        yield from models(argument, seen)
+        yield from iter_nested_models(argument, seen)
     if isclass(annotation) and issubclass(annotation, BaseModel) and annotation not in seen:
         seen.add(annotation)
         yield annotation
         for field in annotation.model_fields.values():
-            yield from models(field.annotation, seen)
+            yield from iter_nested_models(field.annotation, seen)
 
 
-def not_read_back(model_type: type[BaseModel], role: str) -> Iterator[str]:
+def find_round_trip_problems(model_type: type[BaseModel], role: str) -> Iterator[str]:
     """Describe each field of a request or result that would be lost or rejected on deserialization."""
-    by_alias = role == "result" or _is_read_by_alias(model_type)
-    for model in models(model_type):
+    by_alias = role == "result" or _requires_aliases(model_type)
+    for model in iter_nested_models(model_type):
         config = model.model_config
         if config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
             yield (
@@ -101,26 +103,28 @@ def not_read_back(model_type: type[BaseModel], role: str) -> Iterator[str]:
             )
         for name, field in model.model_fields.items():
             path = f"the {role} field {model.__name__}.{name}"
-            if any(map(_has_parts, _keys(field.annotation))):
+            if any(map(_is_composite_key, _iter_mapping_key_types(field.annotation))):
                 yield f"{path} has composite keys, but JSON keys are strings; use string keys or a list of models"
             if field.exclude:
                 yield f"{path} is excluded from JSON, so the activities would not receive it; remove exclude=True"
-            elif by_alias and _written_as(name, field) not in _read_as(model, name, field):
+            elif by_alias and _get_serialized_name(name, field) not in _get_accepted_names(
+                model, name, field
+            ):
                 yield (
-                    f"{path} is serialized as {_written_as(name, field)!r} but not accepted under that name; use "
-                    "alias=... instead of serialization_alias or validation_alias"
+                    f"{path} is serialized as {_get_serialized_name(name, field)!r} but not accepted under that name; "
+                    "use alias=... instead of serialization_alias or validation_alias"
                 )
 
 
-def _keys(annotation: Any) -> Iterator[Any]:
+def _iter_mapping_key_types(annotation: Any) -> Iterator[Any]:
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if arguments and isclass(origin) and issubclass(origin, Mapping):
         yield arguments[0]
     for argument in arguments:
-        yield from _keys(argument)
+        yield from _iter_mapping_key_types(argument)
 
 
-def _has_parts(key: Any) -> bool:
+def _is_composite_key(key: Any) -> bool:
     key_type = typing.get_origin(key) or key
     return isclass(key_type) and (
         issubclass(key_type, tuple | AbstractSet | BaseModel) or dataclasses.is_dataclass(key_type)
@@ -128,20 +132,20 @@ def _has_parts(key: Any) -> bool:
 
 
 @functools.cache
-def _is_read_by_alias(model_type: type[BaseModel]) -> bool:
+def _requires_aliases(model_type: type[BaseModel]) -> bool:
     """Return whether any field is accepted only by alias. Other models keep their stored field names."""
     return any(
-        name not in _read_as(model, name, field)
-        for model in models(model_type)
+        name not in _get_accepted_names(model, name, field)
+        for model in iter_nested_models(model_type)
         for name, field in model.model_fields.items()
     )
 
 
-def _written_as(name: str, field: FieldInfo) -> str:
+def _get_serialized_name(name: str, field: FieldInfo) -> str:
     return field.serialization_alias or field.alias or name
 
 
-def _read_as(model: type[BaseModel], name: str, field: FieldInfo) -> set[str]:
+def _get_accepted_names(model: type[BaseModel], name: str, field: FieldInfo) -> set[str]:
     alias = field.validation_alias or field.alias
     if alias is None:
         return {name}

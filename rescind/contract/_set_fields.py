@@ -50,8 +50,8 @@ class SetFields(BaseModel):
         Raises:
             KeyError: The resource has no such field.
         """
-        current = _plain(thing)
-        return cls(was={name: current[name] for name in wanted}, left=_plain(wanted))
+        current = _dump_fields(thing)
+        return cls(was={name: current[name] for name in wanted}, left=_dump_fields(wanted))
 
     @property
     def changes(self) -> bool:
@@ -64,7 +64,7 @@ class SetFields(BaseModel):
         Raises:
             Conflict: Another writer has changed one of the fields, so an operator must decide.
         """
-        current = _plain(thing)
+        current = _dump_fields(thing)
         conflicts = [name for name in self.was if current.get(name) not in (self.was[name], self.left[name])]
         if conflicts:
             raise Conflict(
@@ -82,7 +82,7 @@ class SetFields(BaseModel):
         Args:
             thing: The current resource, read with read-after-write consistency.
         """
-        current = _plain(thing)
+        current = _dump_fields(thing)
         if all(current.get(name) == left for name, left in self.left.items()):
             return None
         if all(current.get(name) == was for name, was in self.was.items()):
@@ -90,6 +90,6 @@ class SetFields(BaseModel):
         return Unknown(why="another writer changed the same fields, so the outcome of this call is unknown")
 
 
-def _plain(resource: BaseModel | Mapping[str, Any]) -> dict[str, JsonValue]:
+def _dump_fields(resource: BaseModel | Mapping[str, Any]) -> dict[str, JsonValue]:
     fields: dict[str, JsonValue] = to_jsonable_python(resource)
     return fields

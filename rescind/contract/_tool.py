@@ -25,37 +25,41 @@ from rescind.contract._models import (
     Call,
     Receipt,
     Repeat,
-    Req,
-    Res,
+    RequestT,
     Restoration,
+    ToolResultT,
     Unknown,
 )
-from rescind.contract._validation import check_tool_activities, signature
+from rescind.contract._validation import check_tool_activities, read_activity_signature
 from rescind.evidence import Proves
 
-SLACK = timedelta(seconds=3)
+ATTEMPT_OVERHEAD = timedelta(seconds=3)
 """Time added to each attempt for ledger statements and other work around the provider call.
 
 A call that cannot start within this time is not sent, so nothing is in flight after the Start-To-Close timeout.
 """
 
-QUICK = timedelta(seconds=15)
+MAX_QUICK_TIMEOUT = timedelta(seconds=15)
 """Bounds how long a hanging local activity can delay the workflow's signals, timers and cancellation."""
 
-HEARTBEAT_FROM = timedelta(seconds=10)
+HEARTBEAT_THRESHOLD = timedelta(seconds=10)
 """Attempts with a longer timeout send heartbeats, so that a dead worker is detected early."""
 
-_NAME = re.compile(r"[a-z][a-z0-9_]*(\.[a-z][a-z0-9_]*)+")
-_PATH = re.compile(r"(?:[\w.-]|\{\w+\})+(?:/(?:[\w.-]|\{\w+\})+)*")
-_NOT_AT_ALL = timedelta(0)
+_TOOL_NAME_PATTERN = re.compile(r"[a-z][a-z0-9_]*(\.[a-z][a-z0-9_]*)+")
+_RESOURCE_PATH_PATTERN = re.compile(r"(?:[\w.-]|\{\w+\})+(?:/(?:[\w.-]|\{\w+\})+)*")
+_ZERO_DURATION = timedelta(0)
 
 
 if TYPE_CHECKING:  # at run time Pydantic's generic models can't be subscripted by their own type variables
-    Forward: TypeAlias = Callable[[Call[Req]], Awaitable[Res] | Res]
-    Compensate: TypeAlias = Callable[[Receipt[Req, Res]], Awaitable[Restoration] | Restoration]
-    Found: TypeAlias = Applied[Res] | Absent | Unknown
-    Lookup: TypeAlias = Callable[[Call[Req]], Awaitable[Found[Res]] | Found[Res]]
-    Check: TypeAlias = Callable[[Call[Req]], Awaitable[None] | None]
+    ForwardFunction: TypeAlias = Callable[[Call[RequestT]], Awaitable[ToolResultT] | ToolResultT]
+    CompensateFunction: TypeAlias = Callable[
+        [Receipt[RequestT, ToolResultT]], Awaitable[Restoration] | Restoration
+    ]
+    LookupResult: TypeAlias = Applied[ToolResultT] | Absent | Unknown
+    LookupFunction: TypeAlias = Callable[
+        [Call[RequestT]], Awaitable[LookupResult[ToolResultT]] | LookupResult[ToolResultT]
+    ]
+    CheckFunction: TypeAlias = Callable[[Call[RequestT]], Awaitable[None] | None]
 
 
 def _resolve_aliases(options: object, **field_by_alias: str) -> object:
@@ -97,7 +101,7 @@ class Retries(BaseModel):
         )
 
     @model_validator(mode="after")
-    def _waits_grow(self) -> Self:
+    def _validate_intervals(self) -> Self:
         if self.longest_wait < self.first_wait:
             raise ValueError(
                 f"maximum_interval (longest_wait, {self.longest_wait.total_seconds():g} s) must be at least "
@@ -125,7 +129,7 @@ class Risk(StrEnum):
 
 class Tool(
     BaseModel,
-    Generic[Req, Res],
+    Generic[RequestT, ToolResultT],
     frozen=True,  # pyright ignores `frozen` in model_config
     extra="forbid",
     arbitrary_types_allowed=True,
@@ -204,10 +208,10 @@ class Tool(
         *,
         name: str,
         description: str,
-        forward: Forward[Req, Res],
-        compensate: Compensate[Req, Res],
-        lookup: Lookup[Req, Res] | None = None,
-        check: Check[Req] | None = None,
+        forward: ForwardFunction[RequestT, ToolResultT],
+        compensate: CompensateFunction[RequestT, ToolResultT],
+        lookup: LookupFunction[RequestT, ToolResultT] | None = None,
+        check: CheckFunction[RequestT] | None = None,
         is_reversible: Literal[True],
         risk: Risk = Risk.MEDIUM,
         undo_if_unsure: bool = False,
@@ -220,9 +224,9 @@ class Tool(
         *,
         name: str,
         description: str,
-        forward: Forward[Req, Res],
-        lookup: Lookup[Req, Res] | None = None,
-        check: Check[Req] | None = None,
+        forward: ForwardFunction[RequestT, ToolResultT],
+        lookup: LookupFunction[RequestT, ToolResultT] | None = None,
+        check: CheckFunction[RequestT] | None = None,
         is_reversible: Literal[False] = False,
         risk: Literal[Risk.HIGH, Risk.CRITICAL],
         **options: Unpack[ToolOptions],
@@ -233,17 +237,17 @@ class Tool(
         *,
         name: str,
         description: str,
-        forward: Forward[Req, Res],
+        forward: ForwardFunction[RequestT, ToolResultT],
         is_reversible: Literal[False] = False,
         read_only: Literal[True],
         risk: Risk = Risk.LOW,
-        **options: Unpack[ReadOptions],
+        **options: Unpack[ReadOnlyToolOptions],
     ) -> None: ...
     def __init__(self, **declared: Any) -> None:
         try:
             super().__init__(**declared)
         except ValidationError as error:
-            raise ToolRefused(str(declared.get("name", "?")), _said(error)) from None
+            raise ToolRefused(str(declared.get("name", "?")), _format_validation_errors(error)) from None
 
     @model_validator(mode="before")
     @classmethod
@@ -251,29 +255,29 @@ class Tool(
         return _resolve_aliases(options, classify_error="proves", max_provider_delay="late_for")
 
     @model_validator(mode="after")
-    def _keep_the_contract(self) -> Tool[Req, Res]:
-        refuse_unless_sound(self)
+    def _validate_declaration(self) -> Tool[RequestT, ToolResultT]:
+        validate_tool(self)
         return self
 
     @property
-    def request_type(self) -> type[Req]:
+    def request_type(self) -> type[RequestT]:
         """The request model, taken from the forward activity's parameter annotation."""
-        request: type[Req] = signature(self.forward).parameter_arguments[0]
+        request: type[RequestT] = read_activity_signature(self.forward).parameter_arguments[0]
         return request
 
     @property
-    def result_type(self) -> type[Res]:
+    def result_type(self) -> type[ToolResultT]:
         """The result model, taken from the forward activity's return annotation."""
-        result: type[Res] = signature(self.forward).returns
+        result: type[ToolResultT] = read_activity_signature(self.forward).returns
         return result
 
     def stands(self, request: object) -> bool:
         """Return whether a request, given as a model or a dict, matches `stands_if`."""
-        return _says(request, self.stands_if)
+        return _field_equals(request, self.stands_if)
 
     def loses(self, request: object) -> bool:
         """Return whether a request, given as a model or a dict, matches `loses_if`."""
-        return _says(request, self.loses_if)
+        return _field_equals(request, self.loses_if)
 
     @property
     def repeats(self) -> Repeat:
@@ -283,15 +287,15 @@ class Tool(
     @property
     def start_to_close(self) -> timedelta:
         """The Start-To-Close timeout of a forward attempt: `timeout` plus Rescind's overhead."""
-        return self.timeout + SLACK
+        return self.timeout + ATTEMPT_OVERHEAD
 
     @property
     def undo_start_to_close(self) -> timedelta:
         """The Start-To-Close timeout of a compensation attempt."""
-        return self.undo_timeout + SLACK
+        return self.undo_timeout + ATTEMPT_OVERHEAD
 
 
-def _says(request: object, condition: tuple[str, str] | None) -> bool:
+def _field_equals(request: object, condition: tuple[str, str] | None) -> bool:
     if condition is None:
         return False
     name, value = condition
@@ -303,23 +307,28 @@ def _says(request: object, condition: tuple[str, str] | None) -> bool:
     return actual == value
 
 
-def refuse_unless_sound(tool: Tool[Any, Any]) -> None:
+def validate_tool(tool: Tool[Any, Any]) -> None:
     """Raise `ToolRefused` listing every problem in the declaration."""
     activities = {role: getattr(tool, role) for role in ("forward", "compensate", "lookup", "check")}
-    problems = [*_naming(tool), *_classes(tool), *_times(tool), *check_tool_activities(activities)]
-    problems += [] if problems else _things(tool)
+    problems = [
+        *_check_name_and_description(tool),
+        *_check_reversibility(tool),
+        *_check_timeouts(tool),
+        *check_tool_activities(activities),
+    ]
+    problems += [] if problems else _check_field_options(tool)
     if problems:
         raise ToolRefused(tool.name, problems)
 
 
-def _naming(tool: Tool[Any, Any]) -> Iterator[str]:
-    if not _NAME.fullmatch(tool.name):
+def _check_name_and_description(tool: Tool[Any, Any]) -> Iterator[str]:
+    if not _TOOL_NAME_PATTERN.fullmatch(tool.name):
         yield "name must be a dotted lower-case identifier, such as 's3.create_bucket'"
     if not tool.description.strip():
         yield "description is empty; describe the tool and its undo, because planners choose tools by it"
 
 
-def _classes(tool: Tool[Any, Any]) -> Iterator[str]:
+def _check_reversibility(tool: Tool[Any, Any]) -> Iterator[str]:
     if tool.is_reversible and tool.compensate is None:
         yield "a reversible tool needs a compensation; pass compensate=..., or is_reversible=False with risk=Risk.HIGH"
     if not tool.is_reversible and tool.compensate is not None:
@@ -332,27 +341,27 @@ def _classes(tool: Tool[Any, Any]) -> Iterator[str]:
         yield "Repeat.LOOKED_UP needs a lookup; pass lookup=... or repeat=Repeat.NEVER"
 
 
-def _times(tool: Tool[Any, Any]) -> Iterator[str]:
+def _check_timeouts(tool: Tool[Any, Any]) -> Iterator[str]:
     for field, limit in (("timeout", tool.timeout), ("undo_timeout", tool.undo_timeout)):
-        if limit <= _NOT_AT_ALL:
+        if limit <= _ZERO_DURATION:
             yield f"{field} must be positive"
-    if tool.late_for < _NOT_AT_ALL:
+    if tool.late_for < _ZERO_DURATION:
         yield "max_provider_delay (late_for) must not be negative"
-    if tool.undo_within is not None and tool.undo_within <= _NOT_AT_ALL:
+    if tool.undo_within is not None and tool.undo_within <= _ZERO_DURATION:
         yield "undo_within must be positive, or None for no limit"
     if tool.quick and not tool.is_reversible:
         yield "a quick tool must be reversible, because local activities delay cancellation; remove quick"
-    if tool.quick and max(tool.timeout, tool.undo_timeout) > QUICK:
+    if tool.quick and max(tool.timeout, tool.undo_timeout) > MAX_QUICK_TIMEOUT:
         yield (
             f"a quick tool cannot take {max(tool.timeout, tool.undo_timeout).total_seconds():g} s per call; set "
-            f"timeout and undo_timeout to at most {QUICK.total_seconds():g} s, or remove quick"
+            f"timeout and undo_timeout to at most {MAX_QUICK_TIMEOUT.total_seconds():g} s, or remove quick"
         )
 
 
-def _things(tool: Tool[Any, Any]) -> Iterator[str]:
+def _check_field_options(tool: Tool[Any, Any]) -> Iterator[str]:
     for path in tool.acts_on:
         unknown = set(re.findall(r"\{(.*?)\}", path)) - set(tool.request_type.model_fields)
-        if unknown or not _PATH.fullmatch(path):
+        if unknown or not _RESOURCE_PATH_PATTERN.fullmatch(path):
             yield (
                 f"acts_on {path!r} must be a path of literals and fields of {tool.request_type.__name__}, such as "
                 "'s3/{bucket}/{key}'"
@@ -386,7 +395,7 @@ class _RetryOptions(TypedDict, total=False):
     longest_wait: timedelta
 
 
-class ReadOptions(TypedDict, total=False):
+class ReadOnlyToolOptions(TypedDict, total=False):
     """The optional arguments of a read-only `Tool`."""
 
     version: int
@@ -396,7 +405,7 @@ class ReadOptions(TypedDict, total=False):
     proves: Proves | None
 
 
-class ToolOptions(ReadOptions, total=False):
+class ToolOptions(ReadOnlyToolOptions, total=False):
     """The optional arguments of a `Tool` with side effects."""
 
     retriable: bool
@@ -411,5 +420,5 @@ class ToolOptions(ReadOptions, total=False):
     loses_if: tuple[str, str] | None
 
 
-def _said(error: ValidationError) -> list[str]:
+def _format_validation_errors(error: ValidationError) -> list[str]:
     return [f"{'.'.join(map(str, detail['loc'])) or 'options'}: {detail['msg']}" for detail in error.errors()]

@@ -20,7 +20,7 @@ from pydantic import (
 from pydantic.errors import PydanticInvalidForJsonSchema
 
 from rescind._temporal_compat import get_activity_definition
-from rescind.contract._blocking_calls import blocking_call
+from rescind.contract._blocking_calls import find_blocking_call
 from rescind.contract._models import (
     Absent,
     Applied,
@@ -31,33 +31,33 @@ from rescind.contract._models import (
     Result,
     Unknown,
 )
-from rescind.contract._serialization import not_read_back
+from rescind.contract._serialization import find_round_trip_problems
 
-_OURS = "rescind."
+_RESERVED_ACTIVITY_PREFIX = "rescind."
 
 
 def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -> Iterator[str]:
     """Yield a message for each problem in a tool's activities, which are given by role."""
-    signatures: dict[str, Signature] = {}
+    signatures: dict[str, ActivitySignature] = {}
     for role, activity in activities.items():
-        problems = [] if activity is None else list(_activity(activity))
+        problems = [] if activity is None else list(_check_activity_definition(activity))
         yield from (f"{role}: {problem}" for problem in problems)
         if activity is not None and _is_function(activity):
             try:
-                signatures[role] = signature(activity)
+                signatures[role] = read_activity_signature(activity)
             except NameError as error:
                 yield (
                     f"{role}: cannot resolve an annotation: {error}; Temporal reads annotations at run time, so "
                     "import their types at module level and not under TYPE_CHECKING"
                 )
     if "forward" in signatures:
-        yield from _forward(signatures["forward"])
-        if _is_sound(signatures["forward"]):
-            yield from _beside_forward(signatures)
+        yield from _check_forward_signature(signatures["forward"])
+        if _is_valid_forward(signatures["forward"]):
+            yield from _check_related_signatures(signatures)
 
 
 @dataclass(frozen=True, slots=True)
-class Signature:
+class ActivitySignature:
     """An activity's parameter and return annotations.
 
     Attributes:
@@ -68,70 +68,78 @@ class Signature:
         returns: The return annotation, or None.
     """
 
-    written: str
+    formatted_parameters: str
     parameter: Any
     parameter_origin: Any
     parameter_arguments: tuple[Any, ...]
     returns: Any
 
 
-def _is_sound(forward: Signature) -> bool:
-    return not list(_forward(forward))
+def _is_valid_forward(forward: ActivitySignature) -> bool:
+    return not list(_check_forward_signature(forward))
 
 
-def _forward(forward: Signature) -> Iterator[str]:
+def _check_forward_signature(forward: ActivitySignature) -> Iterator[str]:
     arguments = forward.parameter_arguments
     if forward.parameter_origin is not Call or not _is_subclass(arguments[0], Request):
-        yield f"forward: takes {forward.written}, but must take exactly one Call[...] of a rescind.Request"
+        yield f"forward: takes {forward.formatted_parameters}, but must take exactly one Call[...] of a rescind.Request"
     else:
-        yield from problems(arguments[0], "request")
+        yield from _check_payload_model(arguments[0], "request")
     if not _is_subclass(forward.returns, Result):
-        yield f"forward: returns {shown(forward.returns)}, but must return a rescind.Result"
+        yield f"forward: returns {format_annotation(forward.returns)}, but must return a rescind.Result"
     else:
-        yield from problems(forward.returns, "result")
+        yield from _check_payload_model(forward.returns, "result")
 
 
-def _beside_forward(signatures: dict[str, Signature]) -> Iterator[str]:
+def _check_related_signatures(signatures: dict[str, ActivitySignature]) -> Iterator[str]:
     request, result = signatures["forward"].parameter_arguments[0], signatures["forward"].returns
     if undo := signatures.get("compensate"):
         if undo.parameter_origin is not Receipt or undo.parameter_arguments != (request, result):
-            yield f"compensate: takes {undo.written}, but must take one Receipt[{request.__name__}, {result.__name__}]"
+            yield (
+                f"compensate: takes {undo.formatted_parameters}, but must take one Receipt[{request.__name__}, "
+                f"{result.__name__}]"
+            )
         if undo.returns is not Restoration:
-            yield f"compensate: returns {shown(undo.returns)}, but must return Restoration"
+            yield f"compensate: returns {format_annotation(undo.returns)}, but must return Restoration"
     for role in ("lookup", "check"):
         related = signatures.get(role)
         if related and (related.parameter_origin is not Call or related.parameter_arguments != (request,)):
-            yield f"{role}: takes {related.written}, but must take one Call[{request.__name__}], as forward does"
+            yield (
+                f"{role}: takes {related.formatted_parameters}, but must take one Call[{request.__name__}], as forward "
+                "does"
+            )
     if lookup := signatures.get("lookup"):
-        yield from _lookup(lookup, result)
+        yield from _check_lookup_return_type(lookup, result)
     if (check := signatures.get("check")) and check.returns is not type(None):
         yield (
-            f"check: returns {shown(check.returns)}, but must return None; raise rescind.evidence.Refused to prevent "
-            "the call"
+            f"check: returns {format_annotation(check.returns)}, but must return None; raise rescind.evidence.Refused "
+            "to prevent the call"
         )
 
 
-def _lookup(lookup: Signature, result: type[Result]) -> Iterator[str]:
+def _check_lookup_return_type(lookup: ActivitySignature, result: type[Result]) -> Iterator[str]:
     applied: Any = Applied[result]  # type: ignore[valid-type]  # known only at run time
-    return_types = _union(lookup.returns)
+    return_types = _get_union_members(lookup.returns)
     if len(return_types) < 2 or not return_types <= {applied, Absent, Unknown}:
         yield (
-            f"lookup: returns {shown(lookup.returns)}, but must return a union of at least two of "
+            f"lookup: returns {format_annotation(lookup.returns)}, but must return a union of at least two of "
             f"Applied[{result.__name__}], Absent and Unknown"
         )
 
 
-def _activity(activity: Callable[..., Any]) -> Iterator[str]:
+def _check_activity_definition(activity: Callable[..., Any]) -> Iterator[str]:
     if not _is_function(activity):
-        yield f"{_kind(activity)} is not a function; pass a function or method decorated with @activity.defn"
+        yield (
+            f"{_describe_callable(activity)} is not a function; pass a function or method decorated with @activity.defn"
+        )
         return
     definition = get_activity_definition(activity)
     if definition is None:
-        yield f"{shown(activity)} is not an activity; decorate it with @activity.defn"
+        yield f"{format_annotation(activity)} is not an activity; decorate it with @activity.defn"
         return
-    yield from _named(definition.name)
+    yield from _check_activity_name(definition.name)
     if inspect.iscoroutinefunction(activity):
-        if used := blocking_call(activity):
+        if used := find_blocking_call(activity):
             yield (
                 f"the async activity uses {used}, which blocks the worker's event loop; to run it in a thread, use "
                 "`def` with @activity.defn(no_thread_cancel_exception=True)"
@@ -145,10 +153,10 @@ def _activity(activity: Callable[..., Any]) -> Iterator[str]:
         )
 
 
-def _named(name: str | None) -> Iterator[str]:
+def _check_activity_name(name: str | None) -> Iterator[str]:
     if name is None:
         yield "a dynamic activity cannot be scheduled by name; give it a name"
-    elif name.startswith(_OURS):
+    elif name.startswith(_RESERVED_ACTIVITY_PREFIX):
         yield f"the activity name {name!r} uses the reserved prefix 'rescind.'; set @activity.defn(name=...)"
 
 
@@ -156,7 +164,7 @@ def _is_function(activity: object) -> bool:
     return inspect.isfunction(activity) or inspect.ismethod(activity)
 
 
-def _kind(activity: object) -> str:
+def _describe_callable(activity: object) -> str:
     return f"the class {activity.__name__}" if inspect.isclass(activity) else f"a {type(activity).__name__}"
 
 
@@ -164,16 +172,16 @@ def _is_subclass(annotation: Any, kind: type) -> bool:
     return inspect.isclass(annotation) and issubclass(annotation, kind)
 
 
-def _union(annotation: Any) -> set[Any]:
+def _get_union_members(annotation: Any) -> set[Any]:
     if typing.get_origin(annotation) in (typing.Union, UnionType):
         return set(typing.get_args(annotation))
     return set() if annotation is None else {annotation}
 
 
-_SECRETS = (Secret, SecretBytes, SecretStr)
+_SECRET_TYPES = (Secret, SecretBytes, SecretStr)
 
 
-def problems(model: type[BaseModel], role: str) -> Iterator[str]:
+def _check_payload_model(model: type[BaseModel], role: str) -> Iterator[str]:
     """Yield the reasons why a request or result model cannot be used as a payload."""
     try:
         schema = json.dumps(model.model_json_schema(mode="serialization"))
@@ -185,7 +193,7 @@ def problems(model: type[BaseModel], role: str) -> Iterator[str]:
             f"the {role} {model.__name__} has a secret field, which serialization would mask; name a connection "
             "instead, and keep the secret in the worker's settings"
         )
-    yield from not_read_back(model, role)
+    yield from find_round_trip_problems(model, role)
 
 
 def _has_secret(annotation: Any, seen: set[Any]) -> bool:
@@ -203,23 +211,26 @@ def _has_secret(annotation: Any, seen: set[Any]) -> bool:
 
 
 def _is_secret(annotation: Any) -> bool:
-    return inspect.isclass(annotation) and issubclass(annotation, _SECRETS)
+    return inspect.isclass(annotation) and issubclass(annotation, _SECRET_TYPES)
 
 
-_STARS: dict[object, str] = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
-_NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+_VARIADIC_PREFIXES: dict[object, str] = {
+    inspect.Parameter.VAR_POSITIONAL: "*",
+    inspect.Parameter.VAR_KEYWORD: "**",
+}
+_POSITIONAL_KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 
 @functools.cache
-def signature(activity: Callable[..., Any]) -> Signature:
+def read_activity_signature(activity: Callable[..., Any]) -> ActivitySignature:
     """Read an activity's annotations. Raise `NameError` if one cannot be resolved at run time."""
     hints = typing.get_type_hints(activity)
     parameters = list(inspect.signature(activity).parameters.values())
-    single = len(parameters) == 1 and parameters[0].kind in _NAMED
+    single = len(parameters) == 1 and parameters[0].kind in _POSITIONAL_KINDS
     parameter = hints.get(parameters[0].name) if single else None
     generic = getattr(parameter, "__pydantic_generic_metadata__", {})
-    formatted = ", ".join(_written(param, hints) for param in parameters)
-    return Signature(
+    formatted = ", ".join(_format_parameter(param, hints) for param in parameters)
+    return ActivitySignature(
         f"({formatted})",
         parameter,
         generic.get("origin"),
@@ -228,19 +239,19 @@ def signature(activity: Callable[..., Any]) -> Signature:
     )
 
 
-def shown(annotation: Any) -> str:
+def format_annotation(annotation: Any) -> str:
     """Format an annotation roughly as it appears in source code."""
     if annotation is None:
         return "an unannotated value"
     if typing.get_origin(annotation) in (typing.Union, UnionType):
-        return " | ".join(map(shown, typing.get_args(annotation)))
+        return " | ".join(map(format_annotation, typing.get_args(annotation)))
     if annotation is type(None):
         return "None"
     named = inspect.isclass(annotation) or inspect.isroutine(annotation)
     return annotation.__name__ if named else str(annotation)
 
 
-def _written(parameter: inspect.Parameter, hints: dict[str, Any]) -> str:
-    stars = _STARS.get(parameter.kind, "")
-    annotation = f": {shown(hints[parameter.name])}" if parameter.name in hints else ""
+def _format_parameter(parameter: inspect.Parameter, hints: dict[str, Any]) -> str:
+    stars = _VARIADIC_PREFIXES.get(parameter.kind, "")
+    annotation = f": {format_annotation(hints[parameter.name])}" if parameter.name in hints else ""
     return f"{stars}{parameter.name}{annotation}"

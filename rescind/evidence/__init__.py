@@ -16,8 +16,11 @@ from rescind.evidence._classification import (
     Refused,
     Unproven,
     before_writing,
-    weigh,
+    classify_error,
 )
+
+# Names of earlier releases.
+weigh = classify_error
 
 __all__ = [
     "NOTHING",
@@ -30,5 +33,6 @@ __all__ = [
     "Refused",
     "Unproven",
     "before_writing",
+    "classify_error",
     "weigh",
 ]

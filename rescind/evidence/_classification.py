@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.evidence._exception_utils import leaves, said
+from rescind.evidence._exception_utils import error_message, iter_leaf_errors
 
 _LOG = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class Conflict(StatedEvidence):
     evidence = REFUSED
 
 
-def weigh(error: BaseException, proves: Proves | None) -> Evidence:
+def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
     """Classify an error by its own evidence, then by `proves`. The default is `UNKNOWN`.
 
     An unrecognized `ApplicationError` has an unknown outcome and keeps its retry settings. An exception group always
@@ -122,16 +122,16 @@ def weigh(error: BaseException, proves: Proves | None) -> Evidence:
     """
     if isinstance(error, StatedEvidence):
         return error.evidence
-    members = list(leaves(error))
+    members = list(iter_leaf_errors(error))
     if members != [error]:
-        classifications = [weigh(member, proves) for member in members]
+        classifications = [classify_error(member, proves) for member in members]
         waits = [member.retry_after for member in classifications if member.retry_after is not None]
         return Evidence(
             nothing_happened=False,
             try_again=all(member.try_again for member in classifications),
             retry_after=max(waits, default=None),
         )
-    evidence = _known(error, proves) if proves else None
+    evidence = _run_classifier(error, proves) if proves else None
     if evidence is None and isinstance(error, ApplicationError):
         wait = error.next_retry_delay
         return Evidence(
@@ -142,14 +142,14 @@ def weigh(error: BaseException, proves: Proves | None) -> Evidence:
     return evidence or UNKNOWN
 
 
-def _known(error: BaseException, proves: Proves) -> Evidence | None:
+def _run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
     """Call the tool's classifier, logging its exceptions so that the attempt can still report an outcome."""
     try:
         return proves(error)
     except Exception:  # noqa: BLE001  (user code may raise anything)
         _LOG.exception(
             "the tool's `proves` function raised an exception; treating the outcome of this error as unknown: %s",
-            said(error),
+            error_message(error),
         )
         return None
 
@@ -167,9 +167,10 @@ def before_writing(proves: Proves) -> Generator[None, None, None]:
     try:
         yield
     except Exception as error:
-        evidence = weigh(error, proves)
+        evidence = classify_error(error, proves)
         if evidence.nothing_happened:
             raise
         raise NothingHappened(
-            f"{said(error) or type(error).__name__}. Nothing was written", retry_after=evidence.retry_after
+            f"{error_message(error) or type(error).__name__}. Nothing was written",
+            retry_after=evidence.retry_after,
         ) from error

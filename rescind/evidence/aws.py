@@ -13,7 +13,7 @@ from botocore import exceptions
 
 from rescind.evidence._classification import NOTHING, REFUSED, UNKNOWN, Evidence
 
-_THROTTLED = frozenset(
+_THROTTLING_CODES = frozenset(
     {
         "BandwidthLimitExceeded",
         "EC2ThrottledException",
@@ -34,11 +34,11 @@ _THROTTLED = frozenset(
 """Codes that botocore treats as throttling. With a status below 500, the request was not processed."""
 
 
-_PROVES_NOTHING = frozenset({"RequestTimeout", "RequestTimeoutException", "OperationAborted"})
+_UNKNOWN_OUTCOME_CODES = frozenset({"RequestTimeout", "RequestTimeoutException", "OperationAborted"})
 """Returned with 400 or 409. RequestTimeout means that the server stopped reading, possibly mid-request."""
 
 
-_NEVER_SENT = (
+_TRANSIENT_UNSENT_ERRORS = (
     exceptions.EndpointConnectionError,  # raised while opening the socket: refused, unreachable or DNS failure
     exceptions.ConnectTimeoutError,  # the TCP handshake timed out before any request data was written
     exceptions.ProxyConnectionError,  # urllib3 raises this only before it has connected to the proxy
@@ -48,7 +48,7 @@ _NEVER_SENT = (
 )
 
 
-_NEVER_SENDABLE = (
+_PERMANENT_UNSENT_ERRORS = (
     exceptions.ParamValidationError,
     exceptions.NoCredentialsError,
     exceptions.PartialCredentialsError,
@@ -68,36 +68,36 @@ def proves(error: BaseException) -> Evidence | None:
     The result covers only the failed request. An activity that sends several must account for the earlier ones.
     """
     if isinstance(error, exceptions.ClientError):
-        return _answered(error.response)
+        return _classify_response(error.response)
     if not isinstance(error, exceptions.BotoCoreError):
         return None
-    if isinstance(error, _NEVER_SENT):
+    if isinstance(error, _TRANSIENT_UNSENT_ERRORS):
         return NOTHING
-    if isinstance(error, _NEVER_SENDABLE) or any(
-        isinstance(cause, ssl.SSLCertVerificationError) for cause in _causes(error)
+    if isinstance(error, _PERMANENT_UNSENT_ERRORS) or any(
+        isinstance(cause, ssl.SSLCertVerificationError) for cause in _iter_wrapped_errors(error)
     ):
         return REFUSED
     return UNKNOWN
 
 
-def _answered(response: Any) -> Evidence:
+def _classify_response(response: Any) -> Evidence:
     code = str(response.get("Error", {}).get("Code", ""))
     metadata = response.get("ResponseMetadata", {})
     status = int(metadata.get("HTTPStatusCode", 500))
-    wait = _seconds(metadata.get("HTTPHeaders", {}).get("retry-after"))
-    if status in (408, 409) or status >= 500 or status < 300 or code in _PROVES_NOTHING:
+    wait = _parse_retry_after_seconds(metadata.get("HTTPHeaders", {}).get("retry-after"))
+    if status in (408, 409) or status >= 500 or status < 300 or code in _UNKNOWN_OUTCOME_CODES:
         return UNKNOWN.after(wait)
-    if status in (425, 429) or code in _THROTTLED:
+    if status in (425, 429) or code in _THROTTLING_CODES:
         return NOTHING.after(wait)
     return REFUSED
 
 
-def _seconds(retry_after: str | None) -> float | None:
+def _parse_retry_after_seconds(retry_after: str | None) -> float | None:
     """Return the delay in seconds. The date form is ignored because AWS does not send it."""
     return float(retry_after) if retry_after and retry_after.isdecimal() else None
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
+def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:
     """Yield the error and the errors it wraps: botocore uses `kwargs`, urllib3 uses `reason` or `__cause__`."""
     pending, seen = [error], set[int]()
     while pending:

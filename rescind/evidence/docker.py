@@ -12,7 +12,7 @@ from docker import errors
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 from rescind.evidence._http_status import proves_status
 
-_NEVER_SENT = (
+_PERMANENT_UNSENT_ERRORS = (
     errors.InvalidArgument,
     errors.InvalidConfigFile,
     errors.InvalidRepository,
@@ -22,7 +22,7 @@ _NEVER_SENT = (
 )
 """Raised before the SDK contacts the engine. ContainerError, by contrast, is raised after the container ran."""
 
-_NOT_CONNECTED = (FileNotFoundError, ConnectionRefusedError, PermissionError)
+_SOCKET_CONNECT_ERRORS = (FileNotFoundError, ConnectionRefusedError, PermissionError)
 """Raised by connect() on a Unix socket. A connection that drops later raises other errors."""
 
 
@@ -37,15 +37,19 @@ def proves(error: BaseException) -> Evidence | None:
     if isinstance(error, requests.exceptions.ConnectTimeout):
         return NOTHING
     if isinstance(error, requests.exceptions.ConnectionError):
-        return NOTHING if any(isinstance(cause, _NOT_CONNECTED) for cause in _causes(error)) else None
+        return (
+            NOTHING
+            if any(isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in _iter_wrapped_errors(error))
+            else None
+        )
     if type(error) is errors.DockerException:
         return NOTHING  # raised by the client constructor, which only reads the engine version
-    return REFUSED if isinstance(error, _NEVER_SENT) else None
+    return REFUSED if isinstance(error, _PERMANENT_UNSENT_ERRORS) else None
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
+def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:
     """Yield the error and the errors it wraps, which requests and urllib3 store in `args`."""
     yield error
     for inner in error.args:
         if isinstance(inner, BaseException):
-            yield from _causes(inner)
+            yield from _iter_wrapped_errors(inner)

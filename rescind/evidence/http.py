@@ -12,17 +12,17 @@ from rescind.evidence._http_status import proves_status
 __all__ = ["proves", "proves_status"]
 
 
-_NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
+_TRANSIENT_UNSENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 """httpx writes the request only after the connection, including TLS and any proxy tunnel, is established."""
 
 
-_IMPOSSIBLE = (httpx.UnsupportedProtocol, httpx.InvalidURL)
+_INVALID_URL_ERRORS = (httpx.UnsupportedProtocol, httpx.InvalidURL)
 
 
 def proves(error: BaseException) -> Evidence | None:
     """Classify an httpx error. Return None if it is inconclusive."""
     if isinstance(error, httpx.HTTPStatusError):
         return proves_status(error.response.status_code, error.response.headers)
-    if isinstance(error, _IMPOSSIBLE):
+    if isinstance(error, _INVALID_URL_ERRORS):
         return REFUSED
-    return NOTHING if isinstance(error, _NOT_SENT) else None
+    return NOTHING if isinstance(error, _TRANSIENT_UNSENT_ERRORS) else None

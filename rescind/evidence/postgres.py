@@ -8,7 +8,7 @@ import psycopg
 
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 
-_MAY_SUCCEED_LATER = frozenset(
+_RETRYABLE_SQLSTATES = frozenset(
     {
         "25P03",  # idle_in_transaction_session_timeout
         "25P04",  # transaction_timeout
@@ -27,11 +27,11 @@ _MAY_SUCCEED_LATER = frozenset(
 )
 
 
-_PROVES_NOTHING_AT_COMMIT = frozenset({"40003", "57P01", "57P02", "57P04", "57P05"})
+_UNKNOWN_COMMIT_SQLSTATES = frozenset({"40003", "57P01", "57P02", "57P04", "57P05"})
 """The server is shutting down or reports an unknown outcome. The commit may already be durable."""
 
 
-_FINAL_CLASSES = frozenset(
+_NON_RETRYABLE_SQLSTATE_CLASSES = frozenset(
     {"0A", "0L", "0P", "21", "22", "23", "25", "26", "28"}
     | {"2B", "2D", "3D", "3F", "40", "42", "44", "54", "P0"}
 )
@@ -40,11 +40,11 @@ _FINAL_CLASSES = frozenset(
 def proves(error: BaseException) -> Evidence | None:
     """Classify a psycopg error from any statement, including COMMIT. Return None if it is inconclusive."""
     state = error.sqlstate if isinstance(error, psycopg.Error) else None
-    if state is None or state in _PROVES_NOTHING_AT_COMMIT:
+    if state is None or state in _UNKNOWN_COMMIT_SQLSTATES:
         return None
-    if state in _MAY_SUCCEED_LATER:
+    if state in _RETRYABLE_SQLSTATES:
         return NOTHING
-    return REFUSED if state[:2] in _FINAL_CLASSES else None
+    return REFUSED if state[:2] in _NON_RETRYABLE_SQLSTATE_CLASSES else None
 
 
 def proves_uncommitted(error: psycopg.Error) -> Evidence:

@@ -9,7 +9,7 @@ import aiosmtplib
 
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence
 
-_BEFORE_THE_MESSAGE = (
+_ERRORS_BEFORE_DATA = (
     aiosmtplib.SMTPConnectError,  # connection refused, DNS failure, or a missing or negative greeting
     aiosmtplib.SMTPHeloError,
     aiosmtplib.SMTPAuthenticationError,
@@ -27,17 +27,17 @@ def proves(error: BaseException) -> Evidence | None:
     """
     if isinstance(error, aiosmtplib.SMTPDataError):
         return proves_unsent(error) if 400 <= error.code < 600 else None
-    return proves_unsent(error) if isinstance(error, _BEFORE_THE_MESSAGE) else None
+    return proves_unsent(error) if isinstance(error, _ERRORS_BEFORE_DATA) else None
 
 
 def proves_unsent(error: aiosmtplib.SMTPException) -> Evidence:
     """Classify an error raised before the message was sent. Such an attempt never has an effect."""
     if isinstance(error, aiosmtplib.SMTPNotSupported):
         return REFUSED
-    return REFUSED if any(500 <= code < 600 for code in _codes(error)) else NOTHING
+    return REFUSED if any(500 <= code < 600 for code in _get_reply_codes(error)) else NOTHING
 
 
-def _codes(error: aiosmtplib.SMTPException) -> list[int]:
+def _get_reply_codes(error: aiosmtplib.SMTPException) -> list[int]:
     if isinstance(error, aiosmtplib.SMTPRecipientsRefused):
         return [recipient.code for recipient in error.recipients]
     return [error.code] if isinstance(error, aiosmtplib.SMTPResponseException) else []

@@ -10,8 +10,14 @@ from pydantic_core import to_json
 
 from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger._connection import LedgerConnection, Stored, encode, encode_optional, plain
-from rescind.ledger._decoders import Reads, one_of, only, whole
+from rescind.ledger._connection import (
+    LedgerConnection,
+    StoredJson,
+    encode_jsonb,
+    encode_optional_jsonb,
+    truncate_ledger_text,
+)
+from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerBehind
 from rescind.ledger._results import (
     Busy,
@@ -32,48 +38,56 @@ from rescind.ledger._results import (
     SagaView,
     Sealed,
     Seen,
-    Settled,
+    SettleResult,
     Standing,
     UndoDone,
     UndoGo,
     Unfinished,
     Wait,
 )
-from rescind.ledger._verify import OnRecord, Verified
-from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
+from rescind.ledger._verify import RecordedSaga, Verified
+from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 
-_BEGUN: Reads[Go | Replay | Busy | LedgerRefusal] = one_of(
+_DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | LedgerRefusal] = tagged_union_decoder(
     go=Go, replay=Replay, busy=Busy, refused=LedgerRefusal
 )
-_UNDO: Reads[UndoGo | UndoDone | Busy | LedgerRefusal] = one_of(
+_DECODE_UNDO_BEGIN: ResultDecoder[UndoGo | UndoDone | Busy | LedgerRefusal] = tagged_union_decoder(
     go=UndoGo, done=UndoDone, busy=Busy, refused=LedgerRefusal
 )
-_SETTLED: Reads[Settled | Wait] = one_of(settled=Settled, wait=Wait)
-_SEALED: Reads[Sealed | LedgerRefusal] = one_of(sealed=Sealed, refused=LedgerRefusal)
-_FINISHED: Reads[Finished] = whole(Finished)
-_FENCED: Reads[Fenced] = whole(Fenced)
-_STORED: Reads[JsonValue] = only(Stored)
-_STATE: Reads[RecordState] = only(RecordState)
-_SAGA_STATE: Reads[SagaState] = only(SagaState)
-_STANDING: Reads[list[Standing]] = only(list[Standing])
-_KEYS: Reads[list[str]] = only(list[str])
-_GATE: Reads[GateAnswer | LedgerRefusal] = one_of(gate=GateAnswer, refused=LedgerRefusal)
-_GATES: Reads[list[OpenGate]] = only(list[OpenGate])
+_DECODE_SETTLE: ResultDecoder[SettleResult | Wait] = tagged_union_decoder(settled=SettleResult, wait=Wait)
+_DECODE_SEAL: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
+    sealed=Sealed, refused=LedgerRefusal
+)
+_DECODE_FINISH: ResultDecoder[Finished] = object_decoder(Finished)
+_DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
+_DECODE_STORED_JSON: ResultDecoder[JsonValue] = single_value_decoder(StoredJson)
+_DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
+_DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
+_DECODE_OUTSTANDING: ResultDecoder[list[Standing]] = single_value_decoder(list[Standing])
+_DECODE_KEYS: ResultDecoder[list[str]] = single_value_decoder(list[str])
+_DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
+    gate=GateAnswer, refused=LedgerRefusal
+)
+_DECODE_PENDING_APPROVALS: ResultDecoder[list[OpenGate]] = single_value_decoder(list[OpenGate])
 
 
-def _as_one(response: dict[str, Any]) -> dict[str, Any] | None:
+def _flatten_saga_view(response: dict[str, Any]) -> dict[str, Any] | None:
     """Merge a saga's row with its effects and journal."""
     row: dict[str, Any] | None = response["saga"]
     return row and response | row
 
 
-_VIEW: Reads[SagaView | None] = whole(Annotated[SagaView | None, BeforeValidator(_as_one)])
-_SUMMARIES: Reads[list[SagaSummary]] = only(list[SagaSummary])
-_TOOLS: Reads[list[OpenTool]] = only(list[OpenTool])
-_ON_RECORD: Reads[list[OnRecord]] = only(list[OnRecord])
-_OPEN: Reads[OpenSaga | None] = only(OpenSaga | None)
-_DESK: Reads[list[OpenSaga]] = only(list[OpenSaga])
-_RESOLVED: Reads[Settled | Wait | LedgerRefusal] = one_of(resolved=Settled, wait=Wait, refused=LedgerRefusal)
+_DECODE_SAGA_VIEW: ResultDecoder[SagaView | None] = object_decoder(
+    Annotated[SagaView | None, BeforeValidator(_flatten_saga_view)]
+)
+_DECODE_SUMMARIES: ResultDecoder[list[SagaSummary]] = single_value_decoder(list[SagaSummary])
+_DECODE_TOOLS: ResultDecoder[list[OpenTool]] = single_value_decoder(list[OpenTool])
+_DECODE_RECORDED_SAGAS: ResultDecoder[list[RecordedSaga]] = single_value_decoder(list[RecordedSaga])
+_DECODE_UNRESOLVED_SAGA: ResultDecoder[OpenSaga | None] = single_value_decoder(OpenSaga | None)
+_DECODE_UNRESOLVED_SAGAS: ResultDecoder[list[OpenSaga]] = single_value_decoder(list[OpenSaga])
+_DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_union_decoder(
+    resolved=SettleResult, wait=Wait, refused=LedgerRefusal
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,14 +98,16 @@ class _Watermark:
     behind: int | None
 
 
-_CLAIMED: Reads[Claimed | LedgerRefusal] = one_of(claimed=Claimed, refused=LedgerRefusal)
-_WATERMARK: Reads[_Watermark] = whole(_Watermark)
-_OUTLINE: Reads[SagaOutline | None] = whole(SagaOutline | None)
-_UNFINISHED: Reads[list[Unfinished]] = only(list[Unfinished])
-_PROMOTED: Reads[SagaState | None] = only(SagaState | None)
-_MISTRUSTED: Reads[RecordState | None] = only(RecordState | None)
-_COUNT: Reads[int | None] = only(int | None)
-_NAMESPACES: Reads[list[str]] = only(list[str])
+_DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal] = tagged_union_decoder(
+    claimed=Claimed, refused=LedgerRefusal
+)
+_DECODE_WATERMARK: ResultDecoder[_Watermark] = object_decoder(_Watermark)
+_DECODE_OUTLINE: ResultDecoder[SagaOutline | None] = object_decoder(SagaOutline | None)
+_DECODE_UNFINISHED: ResultDecoder[list[Unfinished]] = single_value_decoder(list[Unfinished])
+_DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
+_DECODE_OPTIONAL_STATE: ResultDecoder[RecordState | None] = single_value_decoder(RecordState | None)
+_DECODE_COUNT: ResultDecoder[int | None] = single_value_decoder(int | None)
+_DECODE_NAMESPACES: ResultDecoder[list[str]] = single_value_decoder(list[str])
 
 
 class Ledger(LedgerConnection):
@@ -131,11 +147,11 @@ class Ledger(LedgerConnection):
             approval: Text that names a pre-approval for the journal, or `{"digest": ...}` of an approval request. In
                 the second case the approval is consumed, and the attempt is rejected if there is none.
         """
-        return await self._ask(
-            _BEGUN,
+        return await self._call_function(
+            _DECODE_BEGIN,
             "begin",
             *(at.saga, at.epoch, at.key, list(at.seq), tool, version, repeat.value, digest),
-            *(encode(request), ttl, owner, encode_optional(approval)),
+            *(encode_jsonb(request), ttl, owner, encode_optional_jsonb(approval)),
         )
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
@@ -144,7 +160,9 @@ class Ledger(LedgerConnection):
         An earlier attempt's image is kept as long as that attempt may have taken effect. Raises `EffectFenced` if the
         attempt must not proceed.
         """
-        return await self._ask(_STORED, "remember", at.saga, at.epoch, at.key, attempt, encode(before))
+        return await self._call_function(
+            _DECODE_STORED_JSON, "remember", at.saga, at.epoch, at.key, attempt, encode_jsonb(before)
+        )
 
     async def finish(
         self,
@@ -170,16 +188,16 @@ class Ledger(LedgerConnection):
             late: Seconds in which the provider may still act, if the outcome is unknown.
             error: A human-readable error message.
         """
-        return await self._ask(
-            _FINISHED,
+        return await self._call_function(
+            _DECODE_FINISH,
             "finish",
             *(at.saga, at.key, list(at.seq), attempt, outcome.value),
-            *(encode_optional(result), changed, found, late, plain(error)),
+            *(encode_optional_jsonb(result), changed, found, late, truncate_ledger_text(error)),
         )
 
     async def fence(self, at: EffectAddress) -> Fenced:
         """Block new attempts of an effect, and return its state and the time until the in-flight deadline."""
-        return await self._ask(_FENCED, "fence", at.saga, at.epoch, at.key, list(at.seq))
+        return await self._call_function(_DECODE_FENCE, "fence", at.saga, at.epoch, at.key, list(at.seq))
 
     async def settle(
         self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
@@ -189,9 +207,9 @@ class Ledger(LedgerConnection):
         The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
         Raises `IllegalTransition` if the effect is not fenced.
         """
-        args = (verdict.value, encode_optional(result), plain(note))
-        response = await self._ask(_SETTLED, "settle", at.saga, at.epoch, at.key, *args)
-        return response.state if isinstance(response, Settled) else response
+        args = (verdict.value, encode_optional_jsonb(result), truncate_ledger_text(note))
+        response = await self._call_function(_DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args)
+        return response.state if isinstance(response, SettleResult) else response
 
     async def undo_begin(
         self, at: EffectAddress, *, ttl: float, whole: bool
@@ -200,7 +218,9 @@ class Ledger(LedgerConnection):
 
         `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False.
         """
-        return await self._ask(_UNDO, "undo_begin", at.saga, at.epoch, at.key, list(at.seq), ttl, whole)
+        return await self._call_function(
+            _DECODE_UNDO_BEGIN, "undo_begin", at.saga, at.epoch, at.key, list(at.seq), ttl, whole
+        )
 
     async def undo_finish(
         self,
@@ -214,12 +234,14 @@ class Ledger(LedgerConnection):
 
         A return value of `APPLIED` means that the effect was applied twice and must be undone again.
         """
-        args = (outcome.value, encode_optional(restoration), plain(error))
-        return await self._ask(_STATE, "undo_finish", at.saga, at.key, attempt, *args)
+        args = (outcome.value, encode_optional_jsonb(restoration), truncate_ledger_text(error))
+        return await self._call_function(_DECODE_EFFECT_STATE, "undo_finish", at.saga, at.key, attempt, *args)
 
     async def give_up(self, at: EffectAddress, why: str) -> RecordState:
         """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
-        return await self._ask(_STATE, "give_up", at.saga, at.epoch, at.key, plain(why))
+        return await self._call_function(
+            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, truncate_ledger_text(why)
+        )
 
     async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[Standing]:
         """Mark the saga as unwinding and return up to `limit` outstanding effects, newest first.
@@ -227,23 +249,23 @@ class Ledger(LedgerConnection):
         No-op effects are marked undone, and the others are not fenced. Raises `IllegalTransition` if the saga is
         committed; claim it first.
         """
-        return await self._ask(_STANDING, "unwind", saga, epoch, limit)
+        return await self._call_function(_DECODE_OUTSTANDING, "unwind", saga, epoch, limit)
 
     async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[Standing]:
         """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""
-        return await self._ask(_STANDING, "part", saga, epoch, list(place))
+        return await self._call_function(_DECODE_OUTSTANDING, "part", saga, epoch, list(place))
 
     async def missing(self, keys: Iterable[str]) -> list[str]:
         """Return the keys that have no record, for example because the ledger was restored from a backup."""
-        return await self._ask(_KEYS, "missing", list(keys))
+        return await self._call_function(_DECODE_KEYS, "missing", list(keys))
 
     async def seal(self, saga: str, epoch: int, digest: str) -> Sealed | LedgerRefusal:
         """Seal the saga if the keys of its applied effects match `digest` and no effect is unsettled."""
-        return await self._ask(_SEALED, "seal", saga, epoch, digest)
+        return await self._call_function(_DECODE_SEAL, "seal", saga, epoch, digest)
 
     async def report(self, saga: str, epoch: int, body: JsonValue) -> SagaState:
         """Store the saga's report. An open saga becomes unwinding, or closed if no effect is outstanding."""
-        return await self._ask(_SAGA_STATE, "report", saga, epoch, encode(body))
+        return await self._call_function(_DECODE_SAGA_STATE, "report", saga, epoch, encode_jsonb(body))
 
     # Approvals.
 
@@ -260,12 +282,12 @@ class Ledger(LedgerConnection):
             seconds: The time allowed for approval, and again for using the approval once it is granted.
             shown: The details to show to approvers.
         """
-        args = (run, digest, people, seconds, encode(shown))
-        return await self._ask(_GATE, "ask", at.saga, at.epoch, at.key, *args)
+        args = (run, digest, people, seconds, encode_jsonb(shown))
+        return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)
 
     async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
         """Return the status of an approval request, marking it expired if its deadline has passed."""
-        return await self._ask(_GATE, "look_at_gate", at.saga, at.epoch, at.key)
+        return await self._call_function(_DECODE_APPROVAL, "look_at_gate", at.saga, at.epoch, at.key)
 
     async def decide(
         self, at: EffectAddress, *, digest: str, verdict: str, who: str, note: str | None, word: str
@@ -280,27 +302,27 @@ class Ledger(LedgerConnection):
             note: The reason for the decision.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        args = (digest, verdict, plain(who), plain(note), word)
-        return await self._ask(_GATE, "decide", at.saga, at.epoch, at.key, *args)
+        args = (digest, verdict, truncate_ledger_text(who), truncate_ledger_text(note), word)
+        return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
         """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
-        return await self._ask(_GATES, "gates", prefix, limit)
+        return await self._call_function(_DECODE_PENDING_APPROVALS, "gates", prefix, limit)
 
     # Reconciliation.
 
     async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
         """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
-        return await self._ask(_OPEN, "open_effects", saga, limit)
+        return await self._call_function(_DECODE_UNRESOLVED_SAGA, "open_effects", saga, limit)
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
         """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
-        return await self._ask(_DESK, "desk", prefix, limit)
+        return await self._call_function(_DECODE_UNRESOLVED_SAGAS, "desk", prefix, limit)
 
     async def resolve(
         self,
         at: EffectAddress,
-        verdict: PersonsVerdict,
+        verdict: OperatorAction,
         *,
         who: str,
         note: str | None = None,
@@ -319,17 +341,27 @@ class Ledger(LedgerConnection):
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
         """
-        lookup = None if seen is None else {"words": plain(seen.words), "disagrees": seen.disagrees}
-        args = (verdict.value, plain(who), plain(note), encode_optional(result), word)
+        lookup = (
+            None if seen is None else {"words": truncate_ledger_text(seen.words), "disagrees": seen.disagrees}
+        )
+        args = (
+            verdict.value,
+            truncate_ledger_text(who),
+            truncate_ledger_text(note),
+            encode_optional_jsonb(result),
+            word,
+        )
         lookup_json = None if lookup is None else to_json(lookup).decode()
-        response = await self._ask(_RESOLVED, "resolve", at.saga, at.epoch, at.key, *args, lookup_json)
-        return response.state if isinstance(response, Settled) else response
+        response = await self._call_function(
+            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *args, lookup_json
+        )
+        return response.state if isinstance(response, SettleResult) else response
 
     # Recovery.
 
     async def promote(self, saga: str) -> SagaState | None:
         """Commit a sealed saga whose workflow has completed. Return its state, or None if it does not exist."""
-        return await self._ask(_PROMOTED, "promote", saga)
+        return await self._call_function(_DECODE_PROMOTE, "promote", saga)
 
     async def claim(
         self,
@@ -357,8 +389,8 @@ class Ledger(LedgerConnection):
             part: With `PART`, the keys of the effects to undo.
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
         """
-        args = (extent.value, plain(why), list(part), agreed)
-        return await self._ask(_CLAIMED, "claim", saga, epoch, owner, *args)
+        args = (extent.value, truncate_ledger_text(why), list(part), agreed)
+        return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
         """Compare the ledger's sweep count with Temporal's to detect a restored backup, and return the count.
@@ -371,7 +403,9 @@ class Ledger(LedgerConnection):
         Raises:
             LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
         """
-        watermark = await self._ask(_WATERMARK, "compare_watermark", namespace_id, remembered, is_look)
+        watermark = await self._call_function(
+            _DECODE_WATERMARK, "compare_watermark", namespace_id, remembered, is_look
+        )
         if watermark.behind is not None:
             raise LedgerBehind(
                 f"The ledger is behind Temporal (it recorded {watermark.n} sweeps, but Temporal recorded "
@@ -390,48 +424,52 @@ class Ledger(LedgerConnection):
             late: Seconds in which the lost attempt may still take effect.
             why: The reason to show to operators.
         """
-        return await self._ask(_MISTRUSTED, "mistrust", at.saga, at.key, list(at.seq), late, plain(why))
+        return await self._call_function(
+            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, truncate_ledger_text(why)
+        )
 
     async def bring_in_step(self, namespace_id: str, who: str) -> bool:
         """Mark a restored ledger as in sync, so that attempts can start again. Return False if it was not behind."""
-        return await self._ask(_COUNT, "bring_in_step", namespace_id, who) is not None
+        return await self._call_function(_DECODE_COUNT, "bring_in_step", namespace_id, who) is not None
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
         """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""
-        return await self._ask(_NAMESPACES, "unattended", namespace_id, within.total_seconds())
+        return await self._call_function(
+            _DECODE_NAMESPACES, "unattended", namespace_id, within.total_seconds()
+        )
 
     async def outline(self, saga: str) -> SagaOutline | None:
         """Return a saga with its effects in order, or None if it does not exist."""
-        return await self._ask(_OUTLINE, "outline", saga)
+        return await self._call_function(_DECODE_OUTLINE, "outline", saga)
 
     async def sweep(self, namespace_id: str, limit: int = 1000, *, after: str = "") -> list[Unfinished]:
         """Return up to `limit` unfinished sagas of a namespace, ordered by ID and starting after the ID `after`.
 
         The ledger does not know whether their workflows are still running; query Temporal for that.
         """
-        return await self._ask(_UNFINISHED, "sweep", namespace_id, after, limit)
+        return await self._call_function(_DECODE_UNFINISHED, "sweep", namespace_id, after, limit)
 
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
         """Return current `sweep` rows for the given sagas, even if they have finished since."""
-        return await self._ask(_UNFINISHED, "looked_at", list(sagas))
+        return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas))
 
     # Read-only queries.
 
     async def show(self, saga: str) -> SagaView | None:
         """Return a saga with its effects and journal, or None if it does not exist."""
-        return await self._ask(_VIEW, "show", saga)
+        return await self._call_function(_DECODE_SAGA_VIEW, "show", saga)
 
     async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
         """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
-        return await self._ask(_SUMMARIES, "list_sagas", prefix, limit)
+        return await self._call_function(_DECODE_SUMMARIES, "list_sagas", prefix, limit)
 
     async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
         """Return the newest sagas of a workflow ID in all namespaces, including IDs of the form `<workflow_id>/...`."""
-        return await self._ask(_SUMMARIES, "sagas_of", workflow_id, limit)
+        return await self._call_function(_DECODE_SUMMARIES, "sagas_of", workflow_id, limit)
 
     async def open_tools(self, namespace_id: str) -> list[OpenTool]:
         """Return the tool versions that a namespace's unfinished sagas and unresolved effects still need."""
-        return await self._ask(_TOOLS, "open_tools", namespace_id)
+        return await self._call_function(_DECODE_TOOLS, "open_tools", namespace_id)
 
     async def verify(self, prefix: str = "", *, page: int = 200) -> Verified:
         """Check the sagas whose ID starts with `prefix` against their journals.
@@ -440,7 +478,7 @@ class Ledger(LedgerConnection):
         """
         verified, after = Verified(), ""
         while True:
-            records = await self._ask(_ON_RECORD, "on_record", prefix, after, page)
+            records = await self._call_function(_DECODE_RECORDED_SAGAS, "on_record", prefix, after, page)
             for saga in records:
                 verified.add(saga)
             if len(records) < page:

@@ -9,7 +9,7 @@ from typing import Annotated, LiteralString, Self, TypeAlias, TypeVar, cast
 
 from pydantic import AfterValidator, JsonValue
 
-from rescind.ledger._decoders import Reads, only, whole
+from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import (
     EffectFenced,
     IllegalTransition,
@@ -19,48 +19,48 @@ from rescind.ledger._errors import (
     LedgerUnavailable,
     TakenOver,
 )
-from rescind.ledger._pool import Sessions, Trouble
+from rescind.ledger._pool import ConnectionPool, StatementError
 from rescind.ledger._version import VERSION
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class _Served:
+class _SupportedVersions:
     """The range of worker schema versions that a ledger supports. `last` is the ledger's own version."""
 
     first: int
     last: int
 
 
-_SERVED: Reads[_Served] = whole(_Served)
+_DECODE_SUPPORTED_VERSIONS: ResultDecoder[_SupportedVersions] = object_decoder(_SupportedVersions)
 
-_VERSION: Reads[int] = only(int)
+_DECODE_VERSION: ResultDecoder[int] = single_value_decoder(int)
 
 # SQLSTATE classes caused by the server rather than the statement: connection, transaction state, rollback, resources,
 # object state, operator intervention, system and internal errors.
-_SERVER_TROUBLE = ("08", "25", "40", "53", "55", "57", "58", "XX")
+_SERVER_ERROR_CLASSES = ("08", "25", "40", "53", "55", "57", "58", "XX")
 
 # Sent when the server closes a connection. The transaction was rolled back.
-_ENDED_BY_SERVER = frozenset({"57P01", "57P02", "57P03", "57P05"})
+_DISCONNECT_SQLSTATES = frozenset({"57P01", "57P02", "57P03", "57P05"})
 
-_READ_ONLY = "25006"
+_READ_ONLY_SQLSTATE = "25006"
 """Indicates a demoted primary. A new connection may reach the current primary."""
 
-_INSTALL = "Install it as an administrator with: python -m rescind.ledger install --dsn ..."
+_INSTALL_HINT = "Install it as an administrator with: python -m rescind.ledger install --dsn ..."
 
-_OPENING = 10.0
+_STARTUP_TIMEOUT_SECONDS = 10.0
 
 
 class LedgerConnection:
     """Pooled ledger connections that recover from a server restart."""
 
     def __init__(self, dsn: str, *, connections: int = 8) -> None:
-        self._sessions = Sessions(dsn, connections)
+        self._pool = ConnectionPool(dsn, connections)
 
     async def __aenter__(self) -> Self:
         try:
-            self._sessions.give_back(await self._sessions.take(patience=_OPENING))
+            self._pool.release(await self._pool.acquire(wait_seconds=_STARTUP_TIMEOUT_SECONDS))
         except LedgerUnavailable as error:
             raise LedgerUnavailable(
                 "The ledger's database is unreachable. Nothing was started. Check the DSN and the server.",
@@ -69,21 +69,22 @@ class LedgerConnection:
         try:
             await self._check_version()
         except BaseException:
-            self._sessions.close()
+            self._pool.close()
             raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._sessions.close()
+        self._pool.close()
 
     async def _check_version(self) -> None:
         try:
-            supported = await self._served()
+            supported = await self._read_supported_versions()
         except LedgerNotInstalled:
             raise LedgerNotInstalled(
-                f"The database has no ledger; this program requires version {VERSION}. Nothing was changed. {_INSTALL}"
+                f"The database has no ledger; this program requires version {VERSION}. Nothing was changed. "
+                f"{_INSTALL_HINT}"
             ) from None
         if supported.first > VERSION:
             raise LedgerNotInstalled(
@@ -93,45 +94,45 @@ class LedgerConnection:
         if supported.last < VERSION:
             raise LedgerNotInstalled(
                 f"The database has a ledger of version {supported.last}; this program requires version {VERSION}. "
-                f"Nothing was changed. {_INSTALL} Running workers can continue during the upgrade."
+                f"Nothing was changed. {_INSTALL_HINT} Running workers can continue during the upgrade."
             )
 
-    async def _served(self) -> _Served:
+    async def _read_supported_versions(self) -> _SupportedVersions:
         try:
-            return await self._ask(_SERVED, "serves")
+            return await self._call_function(_DECODE_SUPPORTED_VERSIONS, "serves")
         except LedgerNotInstalled:  # version 3 has no `serves` and supports only itself
-            version = await self._ask(_VERSION, "version")
-            return _Served(version, version)
+            version = await self._call_function(_DECODE_VERSION, "version")
+            return _SupportedVersions(version, version)
 
-    async def _ask(self, decoder: Reads[T], function: LiteralString, *values: object) -> T:
+    async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
         """Call a ledger SQL function and decode its result."""
         parameters = ", ".join(f"${number}" for number in range(1, len(values) + 1))
-        return decoder(await self._run(f"select rescind.{function}({parameters})", *values))
+        return decoder(await self._execute_with_retry(f"select rescind.{function}({parameters})", *values))
 
-    async def _run(self, statement: str, *values: object) -> bytes:
+    async def _execute_with_retry(self, statement: str, *values: object) -> bytes:
         """Run a statement, resending it once only if it provably did not run."""
-        encoded = [_text(value) for value in values]
+        encoded = [_encode_parameter(value) for value in values]
         try:
-            return await self._once(statement, encoded)
+            return await self._execute_once(statement, encoded)
         except LedgerUnavailable as error:
-            if error.ran is not False or not isinstance(error.__cause__, Trouble):
+            if error.ran is not False or not isinstance(error.__cause__, StatementError):
                 raise
-        self._sessions.close_idle()
-        return await self._once(statement, encoded)
+        self._pool.close_idle()
+        return await self._execute_once(statement, encoded)
 
-    async def _once(self, statement: str, values: Sequence[bytes | None]) -> bytes:
-        session = await self._sessions.take()
+    async def _execute_once(self, statement: str, values: Sequence[bytes | None]) -> bytes:
+        session = await self._pool.acquire()
         try:
-            return await session.ask(statement, values) or b"null"
-        except Trouble as error:
-            if error.sqlstate == _READ_ONLY:
+            return await session.execute(statement, values) or b"null"
+        except StatementError as error:
+            if error.sqlstate == _READ_ONLY_SQLSTATE:
                 session.close()
-            raise _translated(error, statement) from error
+            raise _to_ledger_error(error, statement) from error
         finally:
-            self._sessions.give_back(session)
+            self._pool.release(session)
 
 
-def _text(value: object) -> bytes | None:
+def _encode_parameter(value: object) -> bytes | None:
     """Encode a parameter in PostgreSQL's text format."""
     match value:
         case None:
@@ -142,19 +143,19 @@ def _text(value: object) -> bytes | None:
         case bool():
             return b"true" if value else b"false"
         case list():
-            return b"{" + b",".join(map(_element, cast("list[object]", value))) + b"}"
+            return b"{" + b",".join(map(_encode_array_element, cast("list[object]", value))) + b"}"
         case _:
             return str(value).encode()
 
 
-def _element(value: object) -> bytes:
+def _encode_array_element(value: object) -> bytes:
     """Encode an array element. Workflow IDs can contain commas, braces, quotes and backslashes."""
-    text = _text(value) or b"null"
+    text = _encode_parameter(value) or b"null"
     quoted = text.replace(b"\\", b"\\\\").replace(b'"', b'\\"')
     return b'"' + quoted + b'"' if isinstance(value, str) else text
 
 
-def _translated(error: Trouble, statement: str) -> LedgerError:
+def _to_ledger_error(error: StatementError, statement: str) -> LedgerError:
     match error.sqlstate:
         case "RS001":
             epoch, owner, saga = (error.detail or "0||").split("|", 2)
@@ -168,18 +169,18 @@ def _translated(error: Trouble, statement: str) -> LedgerError:
         case "3F000" | "42883":
             return LedgerNotInstalled(f"The database has no ledger: {error.text}. Nothing was changed.")
         case _:
-            return _unavailable(error, statement)
+            return _to_generic_ledger_error(error, statement)
 
 
-def _unavailable(error: Trouble, statement: str) -> LedgerError:
+def _to_generic_ledger_error(error: StatementError, statement: str) -> LedgerError:
     name = statement.partition("rescind.")[2].partition("(")[0]
-    if error.sqlstate is not None and not error.sqlstate.startswith(_SERVER_TROUBLE):
+    if error.sqlstate is not None and not error.sqlstate.startswith(_SERVER_ERROR_CLASSES):
         return LedgerError(
             f"The ledger rejected {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed."
         )
     # A SQLSTATE means that the transaction was rolled back. Without one, the outcome is unknown.
     if error.sqlstate is not None:
-        retry = error.sqlstate in _ENDED_BY_SERVER
+        retry = error.sqlstate in _DISCONNECT_SQLSTATES
         return LedgerUnavailable(
             f"The ledger could not run {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed.",
             ran=False if retry else None,
@@ -190,14 +191,14 @@ def _unavailable(error: Trouble, statement: str) -> LedgerError:
     )
 
 
-_WRAPPED = "$json"
+_JSON_WRAPPER_KEY = "$json"
 
 _LARGE_FLOAT = re.compile(r"\de\+\d")
 
-_strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
-def encode(value: JsonValue) -> str:
+def encode_jsonb(value: JsonValue) -> str:
     """Encode any JSON value as text that jsonb accepts, so that no outcome is lost because of its content.
 
     jsonb rejects NUL, lone surrogates, NaN and infinities, and turns large floats into slightly different integers.
@@ -205,37 +206,41 @@ def encode(value: JsonValue) -> str:
     ("nothing existed before") and must stay distinct from SQL NULL.
     """
     if value is None:
-        return _wrap(value)
+        return _wrap_as_json_text(value)
     try:
-        text = _strict(value)
+        text = _encode_strict_json(value)
         text.encode()
     except ValueError:
-        return _wrap(value)
-    if "\\u0000" in text or _LARGE_FLOAT.search(text) or (isinstance(value, dict) and _WRAPPED in value):
-        return _wrap(value)
+        return _wrap_as_json_text(value)
+    if (
+        "\\u0000" in text
+        or _LARGE_FLOAT.search(text)
+        or (isinstance(value, dict) and _JSON_WRAPPER_KEY in value)
+    ):
+        return _wrap_as_json_text(value)
     return text
 
 
-def encode_optional(value: JsonValue) -> str | None:
+def encode_optional_jsonb(value: JsonValue) -> str | None:
     """Like `encode_jsonb`, but map None to SQL NULL."""
-    return None if value is None else encode(value)
+    return None if value is None else encode_jsonb(value)
 
 
-def decode(value: JsonValue) -> JsonValue:
+def decode_jsonb(value: JsonValue) -> JsonValue:
     """Reverse `encode_jsonb`."""
-    if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_WRAPPED), str):
+    if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_JSON_WRAPPER_KEY), str):
         return cast("JsonValue", json.loads(text))
     return value
 
 
-Stored: TypeAlias = Annotated[JsonValue, AfterValidator(decode)]
+StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
 """A field of a ledger result that was written with `encode_jsonb`."""
 
 
-def plain(text: str | None) -> str | None:
+def truncate_ledger_text(text: str | None) -> str | None:
     """Truncate a message to 10,000 characters."""
     return None if text is None else text[:10_000]
 
 
-def _wrap(value: JsonValue) -> str:
-    return json.dumps({_WRAPPED: json.dumps(value)}, separators=(",", ":"))
+def _wrap_as_json_text(value: JsonValue) -> str:
+    return json.dumps({_JSON_WRAPPER_KEY: json.dumps(value)}, separators=(",", ":"))

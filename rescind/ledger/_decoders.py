@@ -8,10 +8,10 @@ from pydantic import Discriminator, Tag, TypeAdapter
 
 T = TypeVar("T")
 
-Reads: TypeAlias = Callable[[bytes], T]
+ResultDecoder: TypeAlias = Callable[[bytes], T]
 
 
-def whole(result_type: Any) -> Reads[Any]:
+def object_decoder(result_type: Any) -> ResultDecoder[Any]:
     """Return a decoder that validates the whole object as `result_type`."""
 
     @functools.cache
@@ -21,20 +21,20 @@ def whole(result_type: Any) -> Reads[Any]:
     return lambda response: adapter().validate_json(response)
 
 
-def only(result_type: Any) -> Reads[Any]:
+def single_value_decoder(result_type: Any) -> ResultDecoder[Any]:
     """Return a decoder for the object's only value, whatever its key."""
-    decoder: Reads[dict[str, Any]] = whole(dict[str, result_type])
+    decoder: ResultDecoder[dict[str, Any]] = object_decoder(dict[str, result_type])
     return lambda response: next(iter(decoder(response).values()))
 
 
-def one_of(**result_types: Any) -> Reads[Any]:
+def tagged_union_decoder(**result_types: Any) -> ResultDecoder[Any]:
     """Return a decoder that selects the type by the object's `answer` key."""
     union: Any = None
     for name, result_type in result_types.items():
         tagged: Any = Annotated[result_type, Tag(name)]
         union = tagged if union is None else union | tagged
-    return whole(Annotated[union, Discriminator(_word)])
+    return object_decoder(Annotated[union, Discriminator(_get_result_tag)])
 
 
-def _word(response: dict[str, Any]) -> Any:
+def _get_result_tag(response: dict[str, Any]) -> Any:
     return response["answer"]

@@ -12,7 +12,7 @@ from rescind.ledger._errors import LedgerUnavailable
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class DatabaseLogin:
     """The role that a DSN logs in as, and the database's current time."""
 
     name: str
@@ -20,7 +20,7 @@ class Login:
     now: datetime
 
 
-def login_of(dsn: str) -> Login:
+def read_database_login(dsn: str) -> DatabaseLogin:
     """Connect and describe the login. Raise LedgerUnavailable if the database is unreachable."""
     query = "select rolname, rolsuper, clock_timestamp() from pg_roles where rolname = current_user"
     try:
@@ -28,4 +28,4 @@ def login_of(dsn: str) -> Login:
             row = cast("tuple[str, bool, datetime]", connection.execute(query).fetchone())
     except psycopg.OperationalError as error:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
-    return Login(*row)
+    return DatabaseLogin(*row)

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from rescind_dev import Description
 
 
-def servers_here() -> Description | None:
+def use_local_dev_servers() -> Description | None:
     """Point `os.environ` at the `rescind dev` servers unless it names others. Return None if none are running."""
     try:
         from rescind_dev.found import use_here  # noqa: PLC0415  (requires the `dev` extra)
@@ -18,7 +18,7 @@ def servers_here() -> Description | None:
     return use_here()
 
 
-def ledger_here() -> str:
+def resolve_ledger_dsn() -> str:
     """Return the ledger's DSN, or an empty string if none is configured."""
-    servers_here()
+    use_local_dev_servers()
     return os.environ.get("RESCIND_LEDGER_DSN", "")

@@ -14,39 +14,46 @@ from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind.ledger._version import VERSION
 from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 
-Scripts = dict[str, str]
+SqlScripts = dict[str, str]
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
-_TABLES = "tables.sql"
+_TABLES_SCRIPT = "tables.sql"
 
-_REPLACED = (
+_REPEATABLE_SCRIPTS = (
     *("columns.sql", "journal.sql", "restore.sql", "forward.sql", "settle.sql", "undo.sql"),
     *("saga.sql", "recovery.sql", "people.sql", "gates.sql", "views.sql", "roles.sql"),
 )
 
 _ROLES = ("rescind_owner", "rescind_worker", "rescind_reader")
 
-_LOCK = 0x5E5C1D  # arbitrary, and unlikely to be used by other programs
+_ADVISORY_LOCK_ID = 0x5E5C1D  # arbitrary, and unlikely to be used by other programs
 
-_IN_ORDER = ("watermark", "saga", "effect", "gate", "journal")
+_TABLE_LOCK_ORDER = ("watermark", "saga", "effect", "gate", "journal")
 """The order in which worker statements lock the tables. Any other order could deadlock."""
 
-_BRIEFLY = "set local statement_timeout = '1s'"
+_SET_SHORT_TIMEOUT_SQL = "set local statement_timeout = '1s'"
 """Limits the wait for table locks, because all later statements queue behind the installer."""
 
-_UNTIL_FREE: dict[str, Any] = {"attempts": None, "timeout": 60.0, "wait_initial": 1.0, "wait_max": 3.0}
+_LOCK_RETRY_OPTIONS: dict[str, Any] = {
+    "attempts": None,
+    "timeout": 60.0,
+    "wait_initial": 1.0,
+    "wait_max": 3.0,
+}
 
-_INSTALLED = (
+_CREATE_VERSION_TABLE_SQL = (
     "create table if not exists rescind.installed ("
     " version int primary key, checksum text not null, at timestamptz not null default clock_timestamp())"
 )
 
 
-def scripts() -> Scripts:
+def load_sql_scripts() -> SqlScripts:
     """Return the ledger's SQL scripts by file name."""
     folder = files("rescind.ledger")
-    return {name: (folder / name).read_text(encoding="utf-8") for name in (_TABLES, *_REPLACED)}
+    return {
+        name: (folder / name).read_text(encoding="utf-8") for name in (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS)
+    }
 
 
 def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = ()) -> int:
@@ -61,9 +68,9 @@ def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = (
         readers: Login roles to add to `rescind_reader`, created in the same way.
     """
     try:
-        for attempt in stamina.retry_context(on=QueryCanceled, **_UNTIL_FREE):
+        for attempt in stamina.retry_context(on=QueryCanceled, **_LOCK_RETRY_OPTIONS):
             with attempt, psycopg.connect(dsn, connect_timeout=10) as connection:
-                return install_scripts(connection, scripts(), workers, readers)
+                return install_scripts(connection, load_sql_scripts(), workers, readers)
     except QueryCanceled as error:
         raise LedgerUnavailable(
             f"The ledger was not installed: its tables could not be locked ({error}). Nothing was changed. Find the "
@@ -78,10 +85,10 @@ def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = (
 
 
 def install_scripts(
-    connection: Connection, sql_scripts: Scripts, workers: Iterable[str] = (), readers: Iterable[str] = ()
+    connection: Connection, sql_scripts: SqlScripts, workers: Iterable[str] = (), readers: Iterable[str] = ()
 ) -> int:
     """Install the given SQL in the connection's current transaction."""
-    connection.execute("select pg_advisory_xact_lock(%s)", (_LOCK,))
+    connection.execute("select pg_advisory_xact_lock(%s)", (_ADVISORY_LOCK_ID,))
     for role in _ROLES:
         _create_role(connection, role, login=False)
     _become_owner(connection)
@@ -121,8 +128,8 @@ def _become_owner(connection: Connection) -> None:
     connection.execute("set local search_path = rescind, pg_catalog")
 
 
-def _install_version(connection: Connection, sql_scripts: Scripts) -> None:
-    connection.execute(_INSTALLED)
+def _install_version(connection: Connection, sql_scripts: SqlScripts) -> None:
+    connection.execute(_CREATE_VERSION_TABLE_SQL)
     row = connection.execute(
         "select version, checksum from rescind.installed order by version desc limit 1"
     ).fetchone()
@@ -131,14 +138,14 @@ def _install_version(connection: Connection, sql_scripts: Scripts) -> None:
             f"The database has a ledger of version {row[0]}; this program supports versions up to {VERSION}. Nothing "
             "was changed. Install with the newest Rescind release that uses this database."
         )
-    checksum = _checksum(sql_scripts)
+    checksum = _compute_checksum(sql_scripts)
     if row == (VERSION, checksum):
         return
     if row:
         _lock_tables(connection)
     _define_transitions(connection)
-    for name in _REPLACED if row else (_TABLES, *_REPLACED):
-        _run(connection, sql_scripts[name])
+    for name in _REPEATABLE_SCRIPTS if row else (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS):
+        _run_script(connection, sql_scripts[name])
     connection.execute(
         "insert into rescind.installed (version, checksum) values (%s, %s)"
         " on conflict (version) do update set checksum = excluded.checksum, at = clock_timestamp()",
@@ -148,12 +155,12 @@ def _install_version(connection: Connection, sql_scripts: Scripts) -> None:
 
 def _lock_tables(connection: Connection) -> None:
     """Block workers during the upgrade, but fail quickly if a long transaction holds a table."""
-    connection.execute(_BRIEFLY)
-    connection.execute(f"lock table {', '.join(f'rescind.{table}' for table in _IN_ORDER)}".encode())
+    connection.execute(_SET_SHORT_TIMEOUT_SQL)
+    connection.execute(f"lock table {', '.join(f'rescind.{table}' for table in _TABLE_LOCK_ORDER)}".encode())
     connection.execute("set local statement_timeout = 0")
 
 
-def _run(connection: Connection, script: str) -> None:
+def _run_script(connection: Connection, script: str) -> None:
     connection.execute(script.encode())
 
 
@@ -164,13 +171,15 @@ def _define_transitions(connection: Connection) -> None:
     }
     for subject, transitions in tables.items():
         legal = ", ".join(f"'{before or ''}>{after}'" for before, after in transitions)
-        _run(
+        _run_script(
             connection,
             f"create or replace function legal_{subject}_change(before text, after text) returns boolean"
             f" language sql immutable as $$ select before || '>' || after in ({legal}) $$",
         )
 
 
-def _checksum(sql_scripts: Scripts) -> str:
-    text = "\n".join(sql_scripts[name] for name in _REPLACED) + repr((RECORD_TRANSITIONS, SAGA_TRANSITIONS))
+def _compute_checksum(sql_scripts: SqlScripts) -> str:
+    text = "\n".join(sql_scripts[name] for name in _REPEATABLE_SCRIPTS) + repr(
+        (RECORD_TRANSITIONS, SAGA_TRANSITIONS)
+    )
     return hashlib.sha256(text.encode()).hexdigest()

@@ -13,17 +13,17 @@ from psycopg.pq.abc import PGresult
 
 from rescind.ledger._errors import LedgerUnavailable
 
-Connection = psycopg.AsyncConnection[tuple[object, ...]]
+AsyncPgConnection = psycopg.AsyncConnection[tuple[object, ...]]
 
-_NETWORK: dict[str, Any] = {"connect_timeout": 5, "keepalives_idle": 15, "tcp_user_timeout": 15_000}
+_CONNECT_OPTIONS: dict[str, Any] = {"connect_timeout": 5, "keepalives_idle": 15, "tcp_user_timeout": 15_000}
 
-_SETTINGS = (
+_SESSION_SETTINGS_SQL = (
     "set statement_timeout = '10s'; set lock_timeout = '8s'; set idle_in_transaction_session_timeout = '30s';"
     "set default_transaction_isolation = 'read committed'; set timezone = 'UTC'; set client_encoding = 'UTF8'"
 )
 
 
-class Trouble(Exception):
+class StatementError(Exception):
     """A statement failed.
 
     Attributes:
@@ -38,58 +38,58 @@ class Trouble(Exception):
         self.text, self.sqlstate, self.detail = text, sqlstate, detail
 
 
-class Session:
+class PooledConnection:
     """A connection whose socket stays registered with the event loop.
 
     It uses psycopg's libpq wrapper instead of cursors. A ledger statement returns a single text value, and a cursor's
     conversions and per-wait event loop registration cost more than all the other work of the client.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: AsyncPgConnection) -> None:
         self._connection, self._pg = connection, connection.pgconn
         self._loop = asyncio.get_running_loop()
         self._socket = self._pg.socket
-        self._names: dict[str, bytes] = {}
+        self._prepared_names: dict[str, bytes] = {}
         self._results: list[PGresult] = []
-        self._answer: asyncio.Future[list[PGresult]] | None = None
+        self._response: asyncio.Future[list[PGresult]] | None = None
         self._writing = self._closed = False
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
-        self._loop.add_reader(self._socket, self._read)
+        self._loop.add_reader(self._socket, self._on_readable)
 
     @classmethod
-    async def opened(cls, dsn: str) -> Self:
+    async def connect(cls, dsn: str) -> Self:
         """Open a connection or raise psycopg.OperationalError. Nothing leaks on failure or cancellation."""
-        connection = await Connection.connect(dsn, autocommit=True, **_NETWORK)
+        connection = await AsyncPgConnection.connect(dsn, autocommit=True, **_CONNECT_OPTIONS)
         try:
-            await connection.execute(_SETTINGS, prepare=False)
+            await connection.execute(_SESSION_SETTINGS_SQL, prepare=False)
         except BaseException:
             await connection.close()
             raise
         return cls(connection)
 
     @property
-    def usable(self) -> bool:
+    def is_usable(self) -> bool:
         """Whether the connection is open and has no unsolicited input, which means that the server is closing it."""
         return not self._closed and not self._poll.poll(0)
 
-    async def ask(self, statement: str, values: Sequence[bytes | None]) -> bytes | None:
+    async def execute(self, statement: str, values: Sequence[bytes | None]) -> bytes | None:
         """Run a statement with text parameters in its own transaction and return its single value.
 
         Cancellation closes the connection and leaves the outcome unknown. Raises `StatementError` on failure.
         """
-        name = self._names.get(statement)
+        name = self._prepared_names.get(statement)
         try:
             if name is None:
-                name = b"rescind-%d" % len(self._names)
+                name = b"rescind-%d" % len(self._prepared_names)
                 self._pg.send_prepare(name, statement.encode())
-                await self._answered()
-                self._names[statement] = name
+                await self._await_result()
+                self._prepared_names[statement] = name
             self._pg.send_query_prepared(name, values)
         except psycopg.Error as error:
             self.close()
-            raise Trouble(str(error)) from error
-        return (await self._answered()).get_value(0, 0)
+            raise StatementError(str(error)) from error
+        return (await self._await_result()).get_value(0, 0)
 
     def close(self) -> None:
         """Close the connection. The server still completes a running statement."""
@@ -99,36 +99,36 @@ class Session:
             self._loop.remove_writer(self._socket)
             self._pg.finish()
 
-    async def _answered(self) -> PGresult:
+    async def _await_result(self) -> PGresult:
         self._results = []
-        self._answer = self._loop.create_future()
-        self._send()
+        self._response = self._loop.create_future()
+        self._flush_output()
         try:
-            results = await self._answer
+            results = await self._response
         except asyncio.CancelledError:
             self.close()
             raise
         finally:
-            self._answer = None
+            self._response = None
         # The commit comes after the statement's own result, and may fail too.
         if results[-1].status == ExecStatus.FATAL_ERROR:
-            raise _refusal(results[-1])
+            raise _to_statement_error(results[-1])
         return results[0]
 
-    def _send(self) -> None:
+    def _flush_output(self) -> None:
         try:
             waiting = bool(self._pg.flush())
         except psycopg.Error as error:
-            self._lost(error)
+            self._on_connection_lost(error)
             return
         if waiting and not self._writing:
-            self._loop.add_writer(self._socket, self._send)
+            self._loop.add_writer(self._socket, self._flush_output)
         elif self._writing and not waiting:
             self._loop.remove_writer(self._socket)
         self._writing = waiting
 
-    def _read(self) -> None:
-        if self._answer is None:
+    def _on_readable(self) -> None:
+        if self._response is None:
             self.close()
             return
         try:
@@ -136,77 +136,79 @@ class Session:
             while not self._pg.is_busy():
                 result = self._pg.get_result()
                 if result is None:
-                    self._settle()
+                    self._deliver_results()
                     return
                 self._results.append(result)
         except psycopg.Error as error:
-            self._lost(error)
+            self._on_connection_lost(error)
 
-    def _settle(self) -> None:
-        if self._answer and not self._answer.done():
-            self._answer.set_result(self._results)
+    def _deliver_results(self) -> None:
+        if self._response and not self._response.done():
+            self._response.set_result(self._results)
 
-    def _lost(self, error: psycopg.Error) -> None:
+    def _on_connection_lost(self, error: psycopg.Error) -> None:
         """Close a broken connection, preferring an error that the server sent before it broke."""
         self.close()
         if self._results and self._results[-1].status == ExecStatus.FATAL_ERROR:
-            self._settle()
-        elif self._answer and not self._answer.done():
-            self._answer.set_exception(Trouble(str(error)))
+            self._deliver_results()
+        elif self._response and not self._response.done():
+            self._response.set_exception(StatementError(str(error)))
 
 
-def _refusal(result: PGresult) -> Trouble:
+def _to_statement_error(result: PGresult) -> StatementError:
     def field(code: DiagnosticField) -> str:
         return (result.error_field(code) or b"").decode(errors="replace")
 
     text = field(DiagnosticField.MESSAGE_PRIMARY) or result.get_error_message()
-    return Trouble(text, field(DiagnosticField.SQLSTATE) or None, field(DiagnosticField.MESSAGE_DETAIL))
+    return StatementError(
+        text, field(DiagnosticField.SQLSTATE) or None, field(DiagnosticField.MESSAGE_DETAIL)
+    )
 
 
-PATIENCE = 5.0
+ACQUIRE_TIMEOUT_SECONDS = 5.0
 
-_PAUSE = 0.2
+_RECONNECT_DELAY_SECONDS = 0.2
 
 
-class Sessions:
+class ConnectionPool:
     """A pool of up to `max_size` connections, opened on demand and reused in LIFO order."""
 
     def __init__(self, dsn: str, max_size: int) -> None:
         self._dsn = dsn
-        self._free = asyncio.Semaphore(max_size)
-        self._idle: list[Session] = []
+        self._slots = asyncio.Semaphore(max_size)
+        self._idle: list[PooledConnection] = []
         self._closed = False
 
-    async def take(self, *, patience: float = PATIENCE) -> Session:
+    async def acquire(self, *, wait_seconds: float = ACQUIRE_TIMEOUT_SECONDS) -> PooledConnection:
         """Return a connection for one statement. The caller must release it.
 
         Raises:
             LedgerUnavailable: No connection became available in time. Nothing was sent.
         """
-        if not self._free.locked():
-            await self._free.acquire()
-            if session := self._living():
+        if not self._slots.locked():
+            await self._slots.acquire()
+            if session := self._pop_usable():
                 return session
-            self._free.release()
+            self._slots.release()
         last_error: list[str] = []
         try:
-            async with asyncio.timeout(patience):
-                return await self._waited_for(last_error)
+            async with asyncio.timeout(wait_seconds):
+                return await self._wait_for_connection(last_error)
         except TimeoutError:
             raise LedgerUnavailable(
-                f"No connection to the ledger was available within {patience:g} "
+                f"No connection to the ledger was available within {wait_seconds:g} "
                 f"seconds{''.join(f' ({reason})' for reason in last_error)}. The statement was not sent and is safe "
                 "to retry.",
                 ran=False,
             ) from None
 
-    def give_back(self, session: Session) -> None:
+    def release(self, session: PooledConnection) -> None:
         """Return a connection to the pool, or close it if the pool is closed."""
         if self._closed:
             session.close()
         else:
             self._idle.append(session)
-        self._free.release()
+        self._slots.release()
 
     def close(self) -> None:
         """Close idle connections now and the others when they are released."""
@@ -218,26 +220,26 @@ class Sessions:
         while self._idle:
             self._idle.pop().close()
 
-    def _living(self) -> Session | None:
+    def _pop_usable(self) -> PooledConnection | None:
         while self._idle:
             session = self._idle.pop()
-            if session.usable:
+            if session.is_usable:
                 return session
             session.close()
         return None
 
-    async def _waited_for(self, last_error: list[str]) -> Session:
-        await self._free.acquire()
+    async def _wait_for_connection(self, last_error: list[str]) -> PooledConnection:
+        await self._slots.acquire()
         try:
-            return self._living() or await self._opened(last_error)
+            return self._pop_usable() or await self._connect_with_retries(last_error)
         except BaseException:
-            self._free.release()
+            self._slots.release()
             raise
 
-    async def _opened(self, last_error: list[str]) -> Session:
+    async def _connect_with_retries(self, last_error: list[str]) -> PooledConnection:
         while True:
             try:
-                return await Session.opened(self._dsn)
+                return await PooledConnection.connect(self._dsn)
             except psycopg.OperationalError as error:
                 last_error[:] = [str(error).strip()]
-                await asyncio.sleep(_PAUSE)
+                await asyncio.sleep(_RECONNECT_DELAY_SECONDS)

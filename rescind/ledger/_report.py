@@ -4,47 +4,50 @@ from pydantic import JsonValue, ValidationError
 
 from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
-from rescind.protocol._formatting import in_words
+from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
-from rescind.protocol._states import STANDING, RecordState, SagaState
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
-_PEOPLE = (RecordState.STUCK, RecordState.IN_DOUBT)
+_UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 
 
-def inner(saga: str) -> str:
+def strip_namespace(saga: str) -> str:
     """Return the `<workflow ID>/<first run ID>` part of a saga's ledger ID."""
     return saga.partition("/")[2]
 
 
-def workflow_of(saga: str) -> str:
+def workflow_id_from_ledger_id(saga: str) -> str:
     """Return the workflow ID contained in a saga's ledger ID."""
-    return inner(saga).rpartition("/")[0]
+    return strip_namespace(saga).rpartition("/")[0]
 
 
-_OF_ONE_ID = 1_000
+_MAX_SAGAS_PER_WORKFLOW_ID = 1_000
 
 
-async def of_workflow(ledger: Ledger, namespace_id: str, workflow_id: str) -> list[SagaSummary]:
+async def list_workflow_sagas(ledger: Ledger, namespace_id: str, workflow_id: str) -> list[SagaSummary]:
     """Return the sagas of a workflow ID, newest first."""
-    summaries = await ledger.sagas(f"{namespace_id}/{workflow_id}/", _OF_ONE_ID)
-    return [saga for saga in summaries if workflow_of(saga.id) == workflow_id]
+    summaries = await ledger.sagas(f"{namespace_id}/{workflow_id}/", _MAX_SAGAS_PER_WORKFLOW_ID)
+    return [saga for saga in summaries if workflow_id_from_ledger_id(saga.id) == workflow_id]
 
 
-def is_done(saga: SagaSummary) -> bool:
+def has_committed_effects(saga: SagaSummary) -> bool:
     """Return True if the saga is sealed or committed and has outstanding effects."""
     return saga.state in (SagaState.SEALED, SagaState.COMMITTED) and saga.standing > 0
 
 
-def report_of(view: SagaView) -> SagaReport:
+def build_report_from_ledger(view: SagaView) -> SagaReport:
     """Combine the report that the workflow last stored with the current state of each effect."""
-    stored_report = _told(view.report)
+    stored_report = _parse_stored_report(view.report)
     by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
     failed = view.state in (SagaState.UNWINDING, SagaState.CLOSED)
-    key = f"{inner(view.id)}/"
-    steps = [_step(effect, effect.key.removeprefix(key), by_step, failed=failed) for effect in view.effects]
+    key = f"{strip_namespace(view.id)}/"
+    steps = [
+        _build_step_report(effect, effect.key.removeprefix(key), by_step, failed=failed)
+        for effect in view.effects
+    ]
     return SagaReport(
-        saga=inner(view.id),
-        outcome=_outcome(view, stored_report),
+        saga=strip_namespace(view.id),
+        outcome=_derive_outcome(view, stored_report),
         failed_at=stored_report.failed_at if stored_report else None,
         error=stored_report.error if stored_report else None,
         steps=steps,
@@ -52,15 +55,15 @@ def report_of(view: SagaView) -> SagaReport:
     )
 
 
-def _outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
+def _derive_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     match view.state:
         case SagaState.OPEN:
             return Outcome.RUNNING
         case SagaState.SEALED | SagaState.COMMITTED:
-            if any(effect.state in _PEOPLE for effect in view.effects):
+            if any(effect.state in _UNRESOLVED_STATES for effect in view.effects):
                 return Outcome.INCOMPLETE
             return Outcome.RUNNING if view.part else Outcome.COMPLETED
-        case SagaState.CLOSED if any(map(_is_left, view.effects)):
+        case SagaState.CLOSED if any(map(_is_resolved_with_residue, view.effects)):
             return Outcome.LEFT
         case SagaState.CLOSED:
             return (
@@ -69,61 +72,67 @@ def _outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
                 else Outcome.UNDONE
             )
         case SagaState.UNWINDING:
-            return Outcome.INCOMPLETE if stored_report or _only_people(view) else Outcome.RUNNING
+            return (
+                Outcome.INCOMPLETE if stored_report or _has_only_unresolved_effects(view) else Outcome.RUNNING
+            )
 
 
-def _only_people(view: SagaView) -> bool:
+def _has_only_unresolved_effects(view: SagaView) -> bool:
     """Return True if the remaining effects all wait for an operator rather than for an undo."""
-    outstanding = [effect.state for effect in view.effects if effect.state in STANDING and effect.changed]
-    return any(effect.state in _PEOPLE for effect in view.effects) and set(outstanding) <= {*_PEOPLE}
+    outstanding = [
+        effect.state for effect in view.effects if effect.state in OUTSTANDING_STATES and effect.changed
+    ]
+    return any(effect.state in _UNRESOLVED_STATES for effect in view.effects) and set(outstanding) <= {
+        *_UNRESOLVED_STATES
+    }
 
 
-def _step(
+def _build_step_report(
     effect: EffectView, name: str, reported_steps: dict[str, StepReport], *, failed: bool
 ) -> StepReport:
     reported = reported_steps.get(name)
     return StepReport(
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
-        summary=reported.summary if reported else in_words(effect.tool, effect.request),
+        summary=reported.summary if reported else format_step_summary(effect.tool, effect.request),
         state=effect.state,
-        compensation=_compensation(effect) if failed else None,
-        restoration=_restoration(effect.restoration),
+        compensation=_derive_compensation_status(effect) if failed else None,
+        restoration=_parse_restoration(effect.restoration),
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
-        error=_error(effect, reported),
+        error=_get_step_error(effect, reported),
     )
 
 
-def _error(effect: EffectView, reported: StepReport | None) -> str | None:
+def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | None:
     """Return the step's error, omitting an undo error that has since been resolved."""
-    if reported is None or (reported.state in _PEOPLE and reported.state is not effect.state):
-        return effect.error if effect.state in STANDING else None
-    return reported.error or (effect.error if effect.state in STANDING else None)
+    if reported is None or (reported.state in _UNRESOLVED_STATES and reported.state is not effect.state):
+        return effect.error if effect.state in OUTSTANDING_STATES else None
+    return reported.error or (effect.error if effect.state in OUTSTANDING_STATES else None)
 
 
-def _is_left(effect: EffectView) -> bool:
-    restoration = _restoration(effect.restoration)
+def _is_resolved_with_residue(effect: EffectView) -> bool:
+    restoration = _parse_restoration(effect.restoration)
     has_residue = restoration is not None and restoration.grade is Grade.RESIDUE
     return has_residue and effect.state is RecordState.RESOLVED
 
 
-def _compensation(effect: EffectView) -> Compensation:
-    if (effect.state in STANDING and effect.changed) or _is_left(effect):
+def _derive_compensation_status(effect: EffectView) -> Compensation:
+    if (effect.state in OUTSTANDING_STATES and effect.changed) or _is_resolved_with_residue(effect):
         return Compensation.FAILED
     undone = effect.state is RecordState.UNDONE and effect.changed
     return Compensation.COMPENSATED if undone else Compensation.NOT_NEEDED
 
 
-def _told(report: JsonValue) -> SagaReport | None:
+def _parse_stored_report(report: JsonValue) -> SagaReport | None:
     try:
         return SagaReport.model_validate(report)
     except ValidationError:
         return None
 
 
-def _restoration(stored: JsonValue) -> Restoration | None:
+def _parse_restoration(stored: JsonValue) -> Restoration | None:
     try:
         return Restoration.model_validate(stored)
     except ValidationError:

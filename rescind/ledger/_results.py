@@ -8,7 +8,7 @@ from typing import Annotated
 from pydantic import Field, JsonValue
 
 from rescind.contract._models import Repeat
-from rescind.ledger._connection import Stored
+from rescind.ledger._connection import StoredJson
 from rescind.protocol._states import GateState, RecordState, SagaState
 
 
@@ -47,10 +47,10 @@ class Refusal(StrEnum):
     @property
     def sentence(self) -> str:
         """A human-readable message for the reason."""
-        return _SENTENCES[self]
+        return _REFUSAL_MESSAGES[self]
 
 
-_SENTENCES = {
+_REFUSAL_MESSAGES = {
     Refusal.SAGA_NOT_OPEN: "the saga is no longer open, so it cannot start new steps",
     Refusal.SAGA_COMMITTED: "the saga is sealed or committed and must be claimed before it can be undone",
     Refusal.SAGA_CLOSED: "the saga is closed and has no outstanding steps",
@@ -92,7 +92,7 @@ class Go:
     attempt: int
     ask: bool
     proven: bool
-    before: Stored
+    before: StoredJson
     tries: int = field(default=1, compare=False)
 
 
@@ -100,7 +100,7 @@ class Go:
 class Replay:
     """The effect is already applied with this result. Do not send the call."""
 
-    result: Stored
+    result: StoredJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ class Wait:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class SettleResult:
     """The effect's state after this verdict, or after one that was recorded first."""
 
     state: RecordState
@@ -148,9 +148,9 @@ class Fenced:
     """
 
     state: RecordState
-    result: Stored
-    request: Stored
-    before: Stored
+    result: StoredJson
+    request: StoredJson
+    before: StoredJson
     wait: float
     quiet: float | None = field(default=None, compare=False)
 
@@ -164,9 +164,9 @@ class UndoGo:
     """
 
     attempt: int
-    request: Stored
-    before: Stored
-    result: Stored
+    request: StoredJson
+    before: StoredJson
+    result: StoredJson
     unproven: tuple[int, ...]
     tool: str
     version: int
@@ -177,7 +177,7 @@ class UndoGo:
 class UndoDone:
     """Nothing is left to undo; `restoration` is `{"grade": ..., "detail": ...}`."""
 
-    restoration: Stored
+    restoration: StoredJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,10 +244,10 @@ class EffectOutline(Standing):
     """An effect with the data for an undo after completion. JSON values larger than 64 kB are None."""
 
     no_op: bool
-    request: Stored
-    before: Stored
-    result: Stored
-    restoration: Stored
+    request: StoredJson
+    before: StoredJson
+    result: StoredJson
+    restoration: StoredJson
     error: str | None
 
 
@@ -290,18 +290,18 @@ class EffectView:
     version: int
     repeat: Repeat | None
     digest: str
-    request: Stored
+    request: StoredJson
     state: RecordState
     fenced: bool
     attempt: int
     unproven: tuple[int, ...]
-    before: Stored
-    result: Stored
+    before: StoredJson
+    result: StoredJson
     changed: bool
     found: bool
     undo_try: int
     dirty: bool
-    restoration: Stored
+    restoration: StoredJson
     error: str | None
 
 
@@ -338,7 +338,7 @@ class SagaView:
     epoch: int
     owner: str | None
     part: tuple[str, ...]
-    report: Stored
+    report: StoredJson
     started: datetime
     effects: tuple[EffectView, ...]
     journal: tuple[JournalLine, ...]
@@ -379,7 +379,7 @@ class OpenGate:
     saga: str
     key: str
     digest: str
-    shown: Stored
+    shown: StoredJson
     people: int
     asked: datetime
     until: datetime
@@ -411,8 +411,8 @@ class OpenEffect:
     seq: tuple[int, ...]
     tool: str
     version: int
-    request: Stored
-    before: Stored
+    request: StoredJson
+    before: StoredJson
     state: RecordState
     how: HowOpen
     since: datetime

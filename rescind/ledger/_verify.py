@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, cast
 
-Row = dict[str, Any]
+LedgerRow = dict[str, Any]
 
-_BLANK: Row = {
+_DEFAULT_EFFECT_ROW: LedgerRow = {
     "tool": "",
     "version": 0,
     "repeat": None,
@@ -34,14 +34,14 @@ _BLANK: Row = {
 }
 """Values of the columns that an effect's first journal entry omits."""
 
-_NEVER_BEGUN: Row = {"state": "open", "epoch": 0, "owner": None, "report": None, "part": []}
+_DEFAULT_SAGA_ROW: LedgerRow = {"state": "open", "epoch": 0, "owner": None, "report": None, "part": []}
 """The row of a saga without journal entries, created by a statement that locked it and then changed nothing."""
 
-_TIMES = frozenset({"started", "landing", "undo_landing"})
+_TIMESTAMP_COLUMNS = frozenset({"started", "landing", "undo_landing"})
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class HashedJournalEntry:
     """A journal entry in the form that is hashed.
 
     Attributes:
@@ -58,28 +58,28 @@ class Line:
     body: str
     hash: str
 
-    def chained(self, saga: str, n: int, head: bytes) -> bytes:
+    def compute_hash(self, saga: str, n: int, head: bytes) -> bytes:
         """Return the hash of this entry at position `n`, given the previous entry's hash `head`."""
         text = f"{n}\n{self.at}\n{self.event}\n{saga}\n{self.body}"
         return hashlib.sha256(head + text.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True)
-class Rebuilt:
+class ReplayedSaga:
     """A saga's row and its effect rows by key, as rebuilt from the journal."""
 
-    saga: Row = field(default_factory=lambda: dict(_NEVER_BEGUN))
-    effects: dict[str, Row] = field(default_factory=dict[str, Row])
+    saga: LedgerRow = field(default_factory=lambda: dict(_DEFAULT_SAGA_ROW))
+    effects: dict[str, LedgerRow] = field(default_factory=dict[str, LedgerRow])
 
 
 @dataclass(frozen=True, slots=True)
-class OnRecord:
+class RecordedSaga:
     """A saga's stored row, effect rows and journal entries."""
 
     id: str
-    saga: Row | None
-    effects: Sequence[Row]
-    lines: Sequence[Line]
+    saga: LedgerRow | None
+    effects: Sequence[LedgerRow]
+    lines: Sequence[HashedJournalEntry]
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,38 +102,38 @@ class Verified:
     lines: int = 0
     differences: list[Difference] = field(default_factory=list[Difference])
 
-    def add(self, saga: OnRecord) -> None:
+    def add(self, saga: RecordedSaga) -> None:
         """Verify another saga and add it to the totals."""
         self.sagas += saga.saga is not None
         self.effects += len(saga.effects)
         self.lines += len(saga.lines)
-        self.differences += [Difference(saga.id, message) for message in contradictions(saga)]
+        self.differences += [Difference(saga.id, message) for message in find_inconsistencies(saga)]
 
 
-def rebuild(saga: str, entries: Sequence[Line]) -> Rebuilt:
+def replay_journal(saga: str, entries: Sequence[HashedJournalEntry]) -> ReplayedSaga:
     """Rebuild a saga and its effects from the journal alone."""
-    rebuilt = Rebuilt()
+    rebuilt = ReplayedSaga()
     for entry in entries:
         body = cast("dict[str, Any]", json.loads(entry.body))
         rebuilt.saga.update(body.get("saga", {}))
         if "key" in body:
-            effect = rebuilt.effects.setdefault(body["key"], {**_BLANK, "saga": saga})
+            effect = rebuilt.effects.setdefault(body["key"], {**_DEFAULT_EFFECT_ROW, "saga": saga})
             effect.update(body["effect"])
     return rebuilt
 
 
-def contradictions(recorded: OnRecord) -> Iterator[str]:
+def find_inconsistencies(recorded: RecordedSaga) -> Iterator[str]:
     """Describe a break in the hash chain or, if it is intact, each difference between the journal and the rows."""
-    chain_error = _broken(recorded)
+    chain_error = _find_hash_chain_error(recorded)
     if chain_error:
         yield chain_error
         return
-    rebuilt = rebuild(recorded.id, recorded.lines)
+    rebuilt = replay_journal(recorded.id, recorded.lines)
     if recorded.saga is not None:
         row = {name: value for name, value in recorded.saga.items() if name not in {"n", "head"}}
         if not recorded.lines:
             rebuilt.saga.update(id=recorded.id, started=row["started"])
-        yield from _compared("the saga", row, rebuilt.saga)
+        yield from _compare_rows("the saga", row, rebuilt.saga)
     rows = {row["key"]: row for row in recorded.effects}
     for key in sorted(rows.keys() | rebuilt.effects.keys()):
         if key not in rows:
@@ -141,13 +141,13 @@ def contradictions(recorded: OnRecord) -> Iterator[str]:
         elif key not in rebuilt.effects:
             yield f"effect {key} has a row ({rows[key]['state']!r}), but no journal entry"
         else:
-            yield from _compared(f"effect {key}", rows[key], rebuilt.effects[key])
+            yield from _compare_rows(f"effect {key}", rows[key], rebuilt.effects[key])
 
 
-def _broken(recorded: OnRecord) -> str | None:
+def _find_hash_chain_error(recorded: RecordedSaga) -> str | None:
     head = b""
     for n, entry in enumerate(recorded.lines, 1):
-        head = entry.chained(recorded.id, n, head)
+        head = entry.compute_hash(recorded.id, n, head)
         if entry.n != n or entry.hash != head.hex():
             return f"journal entry {n} is missing or was changed"
     row = recorded.saga
@@ -158,19 +158,19 @@ def _broken(recorded: OnRecord) -> str | None:
     return None
 
 
-def _compared(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
+def _compare_rows(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
     for name in sorted(row.keys() | rebuilt.keys()):
-        actual, expected = (_read(name, source.get(name)) for source in (row, rebuilt))
+        actual, expected = (_normalize_column(name, source.get(name)) for source in (row, rebuilt))
         if actual != expected:
-            yield f"{subject}: {name} is {_short(actual)}, but the journal has {_short(expected)}"
+            yield f"{subject}: {name} is {_truncated_repr(actual)}, but the journal has {_truncated_repr(expected)}"
 
 
-def _read(name: str, value: Any) -> Any:
+def _normalize_column(name: str, value: Any) -> Any:
     """Parse timestamps before comparing them, because sessions write them in different time zones."""
-    is_time = name in _TIMES and isinstance(value, str) and not value.endswith("infinity")
+    is_time = name in _TIMESTAMP_COLUMNS and isinstance(value, str) and not value.endswith("infinity")
     return datetime.fromisoformat(value) if is_time else value
 
 
-def _short(value: object) -> str:
+def _truncated_repr(value: object) -> str:
     text = repr(str(value) if isinstance(value, datetime) else value)
     return text if len(text) <= 200 else f"{text[:199]}…"

@@ -9,13 +9,13 @@ from pathlib import Path as File
 
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import Unreadable, text_in, without_fence
-from rescind.parsing._json import HasComments, from_json, json_tokens
-from rescind.parsing._source_map import Places, places_of
-from rescind.parsing._string_checks import refuse_halves
+from rescind.parsing._decoding import Unreadable, read_input_text, strip_markdown_fence
+from rescind.parsing._json import JsonCommentError, from_json, tokenize_json
+from rescind.parsing._source_map import SourceMap, build_source_map
+from rescind.parsing._string_checks import reject_lone_surrogates
 
-DEEPEST = 100
-_BEGINS_AS_JSON = re.compile(r'\s*(\{\s*["}]|\[)')
+MAX_DOCUMENT_DEPTH = 100
+_JSON_START = re.compile(r'\s*(\{\s*["}]|\[)')
 
 
 @dataclass(frozen=True)
@@ -33,13 +33,13 @@ class Document:
     is_json: bool
 
     @cached_property
-    def places(self) -> Places:
+    def places(self) -> SourceMap:
         """The source position of each value, for error messages. The first access parses the text again."""
         if self.is_json:
-            return places_of(json_tokens(self.text))
-        from rescind.parsing._yaml import yaml_tokens  # noqa: PLC0415  (PyYAML is optional)
+            return build_source_map(tokenize_json(self.text))
+        from rescind.parsing._yaml import tokenize_yaml  # noqa: PLC0415  (PyYAML is optional)
 
-        return places_of(yaml_tokens(self.text))
+        return build_source_map(tokenize_yaml(self.text))
 
 
 def read_document(path: File) -> Document:
@@ -48,60 +48,60 @@ def read_document(path: File) -> Document:
     Raises:
         Unreadable: The input cannot be read or parsed.
     """
-    return document(text_in(path), is_json=True if path.suffix.lower() == ".json" else None)
+    return parse_document(read_input_text(path), is_json=True if path.suffix.lower() == ".json" else None)
 
 
-def document(text: str, *, is_json: bool | None = None) -> Document:
+def parse_document(text: str, *, is_json: bool | None = None) -> Document:
     """Parse JSON or YAML. If `is_json` is None, detect the format from the first characters.
 
     Raises:
         Unreadable: The text is malformed, is nested too deeply or contains invalid Unicode.
     """
     try:
-        parsed = _read(without_fence(text), is_json=is_json)
+        parsed = _detect_and_parse(strip_markdown_fence(text), is_json=is_json)
     except Unreadable as error:
         hint = (
             ". There is text around a Markdown fence; keep only the fenced content" if "```" in text else ""
         )
         raise Unreadable(f"{error}{hint}") from None
-    if deeper_than(parsed.plain, DEEPEST):
-        raise Unreadable(f"the input is nested more than {DEEPEST} levels deep")
-    refuse_halves(parsed.plain)
+    if deeper_than(parsed.plain, MAX_DOCUMENT_DEPTH):
+        raise Unreadable(f"the input is nested more than {MAX_DOCUMENT_DEPTH} levels deep")
+    reject_lone_surrogates(parsed.plain)
     return parsed
 
 
-def _read(text: str, *, is_json: bool | None) -> Document:
+def _detect_and_parse(text: str, *, is_json: bool | None) -> Document:
     if not text.strip():
         raise Unreadable("the input is empty")
-    if not (is_json or (is_json is None and _BEGINS_AS_JSON.match(text))):
-        return _from_yaml(text)
+    if not (is_json or (is_json is None and _JSON_START.match(text))):
+        return _parse_yaml_document(text)
     try:
         return Document(from_json(text), text, is_json=True)
     except Unreadable as error:
-        if is_json or isinstance(error, HasComments):
+        if is_json or isinstance(error, JsonCommentError):
             raise
         json_error = error
     try:
-        return _from_yaml(text)  # YAML flow style also starts with a brace or bracket
+        return _parse_yaml_document(text)  # YAML flow style also starts with a brace or bracket
     except Unreadable:
         raise json_error from None
 
 
-def _from_yaml(text: str) -> Document:
+def _parse_yaml_document(text: str) -> Document:
     try:
-        from rescind.parsing._yaml import from_yaml  # noqa: PLC0415  (PyYAML is optional)
+        from rescind.parsing._yaml import parse_yaml  # noqa: PLC0415  (PyYAML is optional)
     except ImportError:
         raise Unreadable("no YAML parser is installed. Install PyYAML, or use JSON") from None
-    return Document(from_yaml(text), text, is_json=False)
+    return Document(parse_yaml(text), text, is_json=False)
 
 
 def deeper_than(value: JsonValue, depth: int) -> bool:
     """Return whether a JSON value is nested more than `depth` levels deep."""
     level: list[JsonValue] = [value]
     for _ in range(depth):
-        level = [child for item in level if isinstance(item, dict | list) for child in _inner(item)]
+        level = [child for item in level if isinstance(item, dict | list) for child in _get_children(item)]
     return bool(level)
 
 
-def _inner(value: dict[str, JsonValue] | list[JsonValue]) -> list[JsonValue]:
+def _get_children(value: dict[str, JsonValue] | list[JsonValue]) -> list[JsonValue]:
     return list(value.values()) if isinstance(value, dict) else value

@@ -12,12 +12,12 @@ from pydantic.errors import PydanticUserError
 from pydantic_core import ErrorDetails
 
 from rescind.parsing._schema_walker import Schema, walk_schemas
-from rescind.parsing._source_map import Path
+from rescind.parsing._source_map import ValuePath
 from rescind.parsing._suggestions import nearest as _nearest
 
-_LONGEST = 60
+_MAX_VALUE_CHARS = 60
 
-_NEEDED = {
+_TYPE_ERROR_MESSAGES = {
     "string_type": "expected a string",
     "int_type": "expected an integer",
     "int_from_float": "expected an integer",
@@ -29,10 +29,10 @@ _NEEDED = {
     "model_attributes_type": "expected an object",
 }
 
-_MISSING, _EMPTY = "is missing", "is empty"
+_MISSING_MESSAGE, _EMPTY_MESSAGE = "is missing", "is empty"
 
 
-class Said(NamedTuple):
+class ErrorExplanation(NamedTuple):
     """A validation error (`wrong`) and its fix (`remedy`), both without a final period."""
 
     wrong: str
@@ -40,14 +40,14 @@ class Said(NamedTuple):
 
     def about(self, name: str) -> str:
         """Return the error prefixed with a field name."""
-        if self.wrong in (_MISSING, _EMPTY):
+        if self.wrong in (_MISSING_MESSAGE, _EMPTY_MESSAGE):
             return f"{name} {self.wrong}"
         return f"{name}: {self.wrong}" if name else self.wrong
 
 
-def said_of(
+def explain_validation_error(
     model: type[BaseModel], error: ErrorDetails, nearest: Callable[[str, Iterable[str]], str] = _nearest
-) -> Said:
+) -> ErrorExplanation:
     """Explain one Pydantic validation error.
 
     Args:
@@ -57,47 +57,50 @@ def said_of(
     """
     path, kind = error["loc"], error["type"]
     if kind == "extra_forbidden":
-        suggestion = nearest(str(path[-1]), _names(model, path[:-1])).rstrip(".")
-        return Said(
+        suggestion = nearest(str(path[-1]), _find_field_names(model, path[:-1])).rstrip(".")
+        return ErrorExplanation(
             "unknown field", f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
         )
     if kind == "value_error":
-        return Said(error["msg"].removeprefix("Value error, ").rstrip("."), "")
-    example = _example(model, path)
+        return ErrorExplanation(error["msg"].removeprefix("Value error, ").rstrip("."), "")
+    example = _find_example(model, path)
     such_as = f", such as {example}" if example else ""
     if kind == "missing":
-        return Said(_MISSING, f"Add it{such_as}")
+        return ErrorExplanation(_MISSING_MESSAGE, f"Add it{such_as}")
     if error["input"] == "":
-        return Said(_EMPTY, f"Provide a value{such_as}")
-    return _said_of_form(error, example)
+        return ErrorExplanation(_EMPTY_MESSAGE, f"Provide a value{such_as}")
+    return _explain_invalid_value(error, example)
 
 
-def _said_of_form(error: ErrorDetails, example: str) -> Said:
+def _explain_invalid_value(error: ErrorDetails, example: str) -> ErrorExplanation:
     kind, value = error["type"], error["input"]
     remedy = f"Example: {example}" if example else ""
-    if kind in _NEEDED:
-        return Said(f"{_NEEDED[kind]}{_and_it_is(value)}", _as_needed(kind, value) or remedy)
+    if kind in _TYPE_ERROR_MESSAGES:
+        return ErrorExplanation(
+            f"{_TYPE_ERROR_MESSAGES[kind]}{_format_actual_value(value)}",
+            _suggest_conversion(kind, value) or remedy,
+        )
     if kind == "string_pattern_mismatch" and example:
-        return Said(f"invalid format{_and_it_is(value)}", remedy)
+        return ErrorExplanation(f"invalid format{_format_actual_value(value)}", remedy)
     message = error["msg"]
-    return Said(f"{message[:1].lower()}{message[1:]}{_and_it_is(value)}", remedy)
+    return ErrorExplanation(f"{message[:1].lower()}{message[1:]}{_format_actual_value(value)}", remedy)
 
 
-def shown(given: object) -> str:
+def format_input_value(given: object) -> str:
     """Format a value for an error message, truncating it if long."""
     if isinstance(given, dict):
         return "an object"
     if isinstance(given, list):
         return "a list"
     text = json.dumps(given, ensure_ascii=False, default=str)
-    return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 1]}…"
+    return text if len(text) <= _MAX_VALUE_CHARS else f"{text[: _MAX_VALUE_CHARS - 1]}…"
 
 
-def _and_it_is(value: object) -> str:
-    return f", got {shown(value)}"
+def _format_actual_value(value: object) -> str:
+    return f", got {format_input_value(value)}"
 
 
-def _as_needed(kind: str, value: object) -> str:
+def _suggest_conversion(kind: str, value: object) -> str:
     """Suggest how to write the value as the expected type, if that is obvious."""
     if kind == "string_type" and isinstance(value, bool | int | float):
         return f"Quote it: {json.dumps(json.dumps(value))}"
@@ -106,35 +109,35 @@ def _as_needed(kind: str, value: object) -> str:
     return ""
 
 
-def _example(model: type[BaseModel], path: Path) -> str:
-    examples = (example for schema in _at(model, path) for example in schema.get("examples", ()))
+def _find_example(model: type[BaseModel], path: ValuePath) -> str:
+    examples = (example for schema in _find_schemas_at(model, path) for example in schema.get("examples", ()))
     return next((str(example) for example in examples), "")
 
 
-def _names(model: type[BaseModel], path: Path) -> set[str]:
-    return {name for schema in _at(model, path) for name in schema.get("properties", ())}
+def _find_field_names(model: type[BaseModel], path: ValuePath) -> set[str]:
+    return {name for schema in _find_schemas_at(model, path) for name in schema.get("properties", ())}
 
 
 @lru_cache(maxsize=32)
-def _schema(model: type[BaseModel]) -> dict[str, Any]:
+def _get_schema_or_empty(model: type[BaseModel]) -> dict[str, Any]:
     try:
         return model.model_json_schema()
     except PydanticUserError:  # a field type has no JSON Schema
         return {}
 
 
-def _at(model: type[BaseModel], path: Path) -> list[Schema]:
+def _find_schemas_at(model: type[BaseModel], path: ValuePath) -> list[Schema]:
     """Return the schemas at `path`, skipping Pydantic's union member labels."""
-    root = _schema(model)
+    root = _get_schema_or_empty(model)
     definitions = root.get("$defs", {})
     schemas = list(walk_schemas([root], definitions))
     for name in path:
-        if children := [child for schema in schemas for child in _inside(schema, name)]:
+        if children := [child for schema in schemas for child in _iter_child_schemas(schema, name)]:
             schemas = list(walk_schemas(children, definitions))
     return schemas
 
 
-def _inside(schema: Schema, name: str | int) -> Iterator[dict[str, Any]]:
+def _iter_child_schemas(schema: Schema, name: str | int) -> Iterator[dict[str, Any]]:
     if isinstance(name, int):
         child = schema.get("items")
     else:

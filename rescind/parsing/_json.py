@@ -11,10 +11,10 @@ from typing import Literal, NoReturn
 from pydantic import JsonValue
 
 from rescind.parsing._decoding import Unreadable
-from rescind.parsing._source_map import Token, places_of
+from rescind.parsing._source_map import Token, build_source_map
 
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]:,]|[^\s{}\[\]:,"]+', re.DOTALL)
-_KINDS: dict[str, Literal["map", "list", "end"]] = {"{": "map", "[": "list", "}": "end", "]": "end"}
+_TOKEN_KINDS: dict[str, Literal["map", "list", "end"]] = {"{": "map", "[": "list", "}": "end", "]": "end"}
 _LEADING_ZERO = re.compile(r"(?<![\w.\"])(-?0\d[\w.]*)")
 
 
@@ -27,26 +27,26 @@ def from_json(text: str) -> JsonValue:
     try:
         value: JsonValue = json.loads(
             text,
-            object_pairs_hook=_without_twice,
-            parse_constant=_no_constant,
-            parse_float=_float,
-            parse_int=_int,
+            object_pairs_hook=_reject_duplicate_keys,
+            parse_constant=_reject_non_finite,
+            parse_float=_parse_float,
+            parse_int=_parse_int,
         )
-    except _Twice:
-        raise Unreadable("; ".join(places_of(json_tokens(text)).twice[:5])) from None
+    except _DuplicateKeyError:
+        raise Unreadable("; ".join(build_source_map(tokenize_json(text)).twice[:5])) from None
     except json.JSONDecodeError as error:
         rest = text[error.pos :].lstrip()
         if rest.startswith(("//", "/*", "#")):
-            raise HasComments(
+            raise JsonCommentError(
                 f"invalid JSON: line {error.lineno} has a comment. Remove it, or use YAML"
             ) from None
-        raise Unreadable(_why(text, rest, error)) from None
+        raise Unreadable(_explain_json_error(text, rest, error)) from None
     except RecursionError:
         raise Unreadable("the input is nested too deeply") from None
     return value
 
 
-def json_tokens(text: str) -> Iterator[Token]:
+def tokenize_json(text: str) -> Iterator[Token]:
     """Yield the tokens of a JSON text."""
     line = 1
     end = 0
@@ -56,43 +56,43 @@ def json_tokens(text: str) -> Iterator[Token]:
         token = match[0]
         if token not in (":", ","):
             name: str = json.loads(token, strict=False) if token[0] == '"' else token
-            yield Token(_KINDS.get(token, "value"), token, name, line)
+            yield Token(_TOKEN_KINDS.get(token, "value"), token, name, line)
 
 
-class HasComments(Unreadable):
+class JsonCommentError(Unreadable):
     """The JSON has comments. It must not be reparsed as YAML, which could read them as keys."""
 
 
-class _Twice(Exception):
+class _DuplicateKeyError(Exception):
     """An object has a duplicate key."""
 
 
-def _without_twice(pairs: list[tuple[str, JsonValue]]) -> dict[str, JsonValue]:
+def _reject_duplicate_keys(pairs: list[tuple[str, JsonValue]]) -> dict[str, JsonValue]:
     mapping = dict(pairs)
     if len(mapping) < len(pairs):
-        raise _Twice
+        raise _DuplicateKeyError
     return mapping
 
 
-def _no_constant(name: str) -> NoReturn:
+def _reject_non_finite(name: str) -> NoReturn:
     raise Unreadable(f"{name} is not a valid JSON number")
 
 
-def _int(text: str) -> int:
+def _parse_int(text: str) -> int:
     try:
         return int(text)
     except ValueError:  # exceeds Python's limit on integer digits
         raise Unreadable(f"{text[:40]}... is too large for a number. Quote it if it is a string") from None
 
 
-def _float(text: str) -> float:
+def _parse_float(text: str) -> float:
     number = float(text)
     if math.isinf(number):
         raise Unreadable(f"{text[:40]} is too large for a number")
     return number
 
 
-def _why(text: str, rest: str, error: json.JSONDecodeError) -> str:
+def _explain_json_error(text: str, rest: str, error: json.JSONDecodeError) -> str:
     """Describe a syntax error, with a hint for common mistakes."""
     if not text.strip():
         return "the input is empty"

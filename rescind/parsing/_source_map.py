@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
-Path: TypeAlias = tuple[str | int, ...]
+ValuePath: TypeAlias = tuple[str | int, ...]
 """The keys and indexes that lead to a nested value."""
 
 
@@ -20,13 +20,13 @@ class Token(NamedTuple):
     """
 
     kind: Literal["map", "list", "end", "value"]
-    written: str
+    source: str
     name: str
     line: int
 
 
 @dataclass(slots=True)
-class Places:
+class SourceMap:
     """The source positions of a document's values.
 
     Attributes:
@@ -35,31 +35,31 @@ class Places:
         twice: An error message for each duplicate key.
     """
 
-    lines: dict[Path, int] = field(default_factory=dict[Path, int])
-    written: dict[Path, str] = field(default_factory=dict[Path, str])
+    lines: dict[ValuePath, int] = field(default_factory=dict[ValuePath, int])
+    written: dict[ValuePath, str] = field(default_factory=dict[ValuePath, str])
     twice: list[str] = field(default_factory=list[str])
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenCollection:
     """A map or list that is still being scanned."""
 
-    place: Path
+    path: ValuePath
     is_map: bool
     count: int = 0
     key: str | None = None
     keys: dict[str, int] = field(default_factory=dict[str, int])
 
-    def next_place(self) -> Path:
+    def next_path(self) -> ValuePath:
         name = self.count if self.key is None else self.key
         self.count, self.key = self.count + 1, None
-        return (*self.place, name)
+        return (*self.path, name)
 
 
-def places_of(tokens: Iterable[Token]) -> Places:
+def build_source_map(tokens: Iterable[Token]) -> SourceMap:
     """Build a source map, covering as much of a malformed text as possible."""
-    source_map = Places()
-    stack: list[_Open] = []
+    source_map = SourceMap()
+    stack: list[_OpenCollection] = []
     for token in tokens:
         if token.kind == "end":
             if not stack:
@@ -69,20 +69,20 @@ def places_of(tokens: Iterable[Token]) -> Places:
         parent = stack[-1] if stack else None
         if parent and parent.is_map and parent.key is None:
             if token.name in parent.keys:
-                source_map.twice.append(told_twice(token.name, parent.keys[token.name], token.line))
+                source_map.twice.append(format_duplicate_key(token.name, parent.keys[token.name], token.line))
             parent.key = token.name
             parent.keys[token.name] = token.line
             continue
-        path = parent.next_place() if parent else ()
+        path = parent.next_path() if parent else ()
         source_map.lines[path] = token.line
         if token.kind == "value":
-            source_map.written[path] = token.written
+            source_map.written[path] = token.source
         else:
-            stack.append(_Open(path, token.kind == "map"))
+            stack.append(_OpenCollection(path, token.kind == "map"))
     return source_map
 
 
-def told_twice(key: str, first: int, second: int) -> str:
+def format_duplicate_key(key: str, first: int, second: int) -> str:
     """Return the error message for a duplicate key."""
     location = f"on line {first}" if first == second else f"on lines {first} and {second}"
     return f"duplicate key {key[:80]!r} {location}"

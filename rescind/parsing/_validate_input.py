@@ -9,13 +9,13 @@ from pydantic_core import to_json
 
 from rescind.contract._input_validators import NEW
 
-M = TypeVar("M", bound=BaseModel)
+ModelT = TypeVar("ModelT", bound=BaseModel)
 
-_CONVERTED = frozenset({"int_type", "int_from_float", "float_type", "bool_type"})
+_COERCION_ERROR_TYPES = frozenset({"int_type", "int_from_float", "float_type", "bool_type"})
 """Errors that lax mode would hide by coercion: 42.00 to 42, true to 1, "yes" to true."""
 
 
-def made_to_start(model: type[M], plain: JsonValue) -> M:
+def validate_new_input(model: type[ModelT], plain: JsonValue) -> ModelT:
     """Validate a JSON value as new input, without coercing numbers or booleans.
 
     Raises:
@@ -25,6 +25,6 @@ def made_to_start(model: type[M], plain: JsonValue) -> M:
     try:
         return model.model_validate_json(encoded, strict=True, context=NEW)
     except ValidationError as error:
-        if any(detail["type"] in _CONVERTED for detail in error.errors(include_url=False)):
+        if any(detail["type"] in _COERCION_ERROR_TYPES for detail in error.errors(include_url=False)):
             raise
         return model.model_validate_json(encoded, context=NEW)  # dates and enums are strings in JSON

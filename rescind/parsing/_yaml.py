@@ -9,29 +9,29 @@ from dataclasses import dataclass, field
 import yaml
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import LARGEST, Unreadable
-from rescind.parsing._source_map import Token, told_twice
+from rescind.parsing._decoding import MAX_INPUT_BYTES, Unreadable
+from rescind.parsing._source_map import Token, format_duplicate_key
 
-_WORDS: dict[str, JsonValue] = {
+_LITERALS: dict[str, JsonValue] = {
     **dict.fromkeys(("", "~", "null", "Null", "NULL")),
     **dict.fromkeys(("true", "True", "TRUE"), True),
     **dict.fromkeys(("false", "False", "FALSE"), False),
 }
 """The null and boolean literals of the YAML 1.2 core schema."""
 
-_WHOLE = re.compile(r"-?(0|[1-9][0-9]{0,300})")
+_INTEGER = re.compile(r"-?(0|[1-9][0-9]{0,300})")
 
 _DECIMAL = re.compile(r"-?(0|[1-9][0-9]{0,17})(\.[0-9]{0,16}[1-9]|\.0)?([eE][-+]?[0-9]{1,2})?")
 """Decimals that survive conversion to float. 1.10 would lose a digit."""
 
-_TAG = "tag:yaml.org,2002:"
+_TAG_PREFIX = "tag:yaml.org,2002:"
 
-_OF_WORDS = {f"{_TAG}{kind}" for kind in ("int", "float", "bool", "null")}
+_SCALAR_TAGS = {f"{_TAG_PREFIX}{kind}" for kind in ("int", "float", "bool", "null")}
 
-_CUT = re.compile(r" ?#[^\s#]")
+_ACCIDENTAL_COMMENT = re.compile(r" ?#[^\s#]")
 
 
-def from_yaml(text: str) -> JsonValue:
+def parse_yaml(text: str) -> JsonValue:
     """Parse YAML into a JSON value.
 
     A scalar is a number only if it is a JSON number that loses no digits: `1.10`, `+49` and `0x1F` stay strings.
@@ -39,19 +39,19 @@ def from_yaml(text: str) -> JsonValue:
     Raises:
         Unreadable: The YAML is invalid, has a duplicate key or an accidental comment, or expands too far.
     """
-    builder = _Builder(text.splitlines())
-    for event in _events(text):
-        builder.take(event)
+    builder = _ValueBuilder(text.splitlines())
+    for event in _parse_events(text):
+        builder.handle_event(event)
     if not builder.documents:
         raise Unreadable("the input is empty")
-    builder.refuse_unused()
+    builder.reject_unused_anchors()
     return builder.document
 
 
-def yaml_tokens(text: str) -> Iterator[Token]:
+def tokenize_yaml(text: str) -> Iterator[Token]:
     """Yield the tokens of a YAML text."""
-    for event in _events(text):
-        line = _line(event)
+    for event in _parse_events(text):
+        line = _get_line_number(event)
         match event:
             case yaml.MappingStartEvent():
                 yield Token("map", "", "", line)
@@ -68,20 +68,20 @@ def yaml_tokens(text: str) -> Iterator[Token]:
                 pass
 
 
-def _events(text: str) -> Iterator[yaml.Event]:
+def _parse_events(text: str) -> Iterator[yaml.Event]:
     try:
         yield from yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.MarkedYAMLError as error:
-        raise Unreadable(_why(error)) from None
+        raise Unreadable(_explain_yaml_error(error)) from None
     except yaml.YAMLError as error:
         raise Unreadable(f"invalid YAML: {' '.join(str(error).split())}") from None
 
 
-def _line(event: yaml.Event) -> int:
+def _get_line_number(event: yaml.Event) -> int:
     return event.start_mark.line + 1 if event.start_mark else 0
 
 
-def _why(error: yaml.MarkedYAMLError) -> str:
+def _explain_yaml_error(error: yaml.MarkedYAMLError) -> str:
     mark = error.problem_mark or error.context_mark
     prefix = "invalid YAML: " + (f"line {mark.line + 1}, column {mark.column + 1}: " if mark else "")
     problem = (error.problem or error.context or "syntax error").strip()
@@ -93,7 +93,7 @@ def _why(error: yaml.MarkedYAMLError) -> str:
 
 
 @dataclass(slots=True)
-class _Open:
+class _PartialCollection:
     """A map or list that is still being built.
 
     Attributes:
@@ -105,131 +105,131 @@ class _Open:
 
     value: dict[str, JsonValue] | list[JsonValue]
     anchor: str | None
-    before: int
+    start_size: int
     key: str | None = None
     lines: dict[str, int] = field(default_factory=dict[str, int])
     merged: list[JsonValue] = field(default_factory=list[JsonValue])
 
 
-class _Builder:
+class _ValueBuilder:
     """Builds a JSON value from parser events, with a limit on alias expansion."""
 
     def __init__(self, lines: list[str]) -> None:
         self.document: JsonValue = None
         self.documents = 0
         self._lines = lines
-        self._stack: list[_Open] = []
+        self._stack: list[_PartialCollection] = []
         self._anchors: dict[str, tuple[JsonValue, int]] = {}
-        self._unused: dict[str, int] = {}
+        self._unused_anchors: dict[str, int] = {}
         self._size = 0
 
-    def take(self, event: yaml.Event) -> None:
-        line = _line(event)
+    def handle_event(self, event: yaml.Event) -> None:
+        line = _get_line_number(event)
         match event:
             case yaml.DocumentStartEvent():
                 self.documents += 1
                 if self.documents > 1:
                     raise Unreadable(f"line {line}: a second document begins. Use one document per file")
             case yaml.ScalarEvent():
-                self._scalar(event, line)
+                self._handle_scalar(event, line)
             case yaml.AliasEvent():
-                self._alias(event.anchor, line)
+                self._handle_alias(event.anchor, line)
             case yaml.MappingStartEvent():
-                self._begin({}, event, line)
+                self._start_collection({}, event, line)
             case yaml.SequenceStartEvent():
-                self._begin([], event, line)
+                self._start_collection([], event, line)
             case yaml.CollectionEndEvent():
-                self._end(line)
+                self._end_collection(line)
             case _:
                 pass
 
-    def refuse_unused(self) -> None:
+    def reject_unused_anchors(self) -> None:
         """Reject unused anchors, because YAML would silently drop `&co` from the start of a string."""
-        for anchor, line in self._unused.items():
+        for anchor, line in self._unused_anchors.items():
             raise Unreadable(
                 f"line {line}: '&{anchor}' defines an unused anchor. If it is part of the value, quote the value"
             )
 
-    def _scalar(self, event: yaml.ScalarEvent, line: int) -> None:
+    def _handle_scalar(self, event: yaml.ScalarEvent, line: int) -> None:
         start_size = self._size
         self._size += len(event.value) + 1
-        if self._wants_key():
-            self._key(event.value, line)
+        if self._is_expecting_key():
+            self._set_key(event.value, line)
             return
-        value = _value(event, line)
+        value = _parse_scalar(event, line)
         if not event.style and (value is None or isinstance(value, str)):
-            self._refuse_cut(event)
-        self._name(event.anchor, value, start_size)
+            self._reject_accidental_comment(event)
+        self._define_anchor(event.anchor, value, start_size)
         if event.anchor and not event.style:
-            self._unused[event.anchor] = line
-        self._put(value, line)
+            self._unused_anchors[event.anchor] = line
+        self._add_value(value, line)
 
-    def _refuse_cut(self, event: yaml.ScalarEvent) -> None:
+    def _reject_accidental_comment(self, event: yaml.ScalarEvent) -> None:
         """Reject a '#' that is probably part of the value. A real comment has a space after it or two before it."""
         mark = event.end_mark
         if mark is None or mark.line >= len(self._lines):
             return
         rest = self._lines[mark.line][mark.column :]
-        if _CUT.match(rest):
+        if _ACCIDENTAL_COMMENT.match(rest):
             raise Unreadable(
                 f"line {mark.line + 1}: {rest.strip()[:20]!r} would start a comment. If it is part of the value, "
                 "quote the value; otherwise add a space after the '#'"
             )
 
-    def _alias(self, anchor: str | None, line: int) -> None:
+    def _handle_alias(self, anchor: str | None, line: int) -> None:
         if anchor not in self._anchors:
             raise Unreadable(f"line {line}: alias *{anchor} is undefined or recursive")
-        self._unused.pop(anchor, None)
+        self._unused_anchors.pop(anchor, None)
         value, size = self._anchors[anchor]
         self._size += size
-        if self._size > LARGEST:
+        if self._size > MAX_INPUT_BYTES:
             raise Unreadable("the aliases expand beyond the size limit. Use fewer or smaller aliases")
-        if self._wants_key():
+        if self._is_expecting_key():
             if not isinstance(value, str):
                 raise Unreadable(f"line {line}: a key must be a string")
-            self._key(value, line)
+            self._set_key(value, line)
         else:
-            self._put(value, line)
+            self._add_value(value, line)
 
-    def _begin(
+    def _start_collection(
         self,
         value: dict[str, JsonValue] | list[JsonValue],
         event: yaml.MappingStartEvent | yaml.SequenceStartEvent,
         line: int,
     ) -> None:
-        if self._wants_key():
+        if self._is_expecting_key():
             raise Unreadable(f"line {line}: a key must be a string. Quote it if it has braces or brackets")
-        if event.tag and event.tag != _TAG + ("map" if isinstance(value, dict) else "seq"):
-            raise _no_such_tag(event.tag, line)
-        self._stack.append(_Open(value, event.anchor, self._size))
+        if event.tag and event.tag != _TAG_PREFIX + ("map" if isinstance(value, dict) else "seq"):
+            raise _unsupported_tag_error(event.tag, line)
+        self._stack.append(_PartialCollection(value, event.anchor, self._size))
         self._size += 1
 
-    def _end(self, line: int) -> None:
+    def _end_collection(self, line: int) -> None:
         collection = self._stack.pop()
         if isinstance(collection.value, dict):
             for merged in collection.merged:
                 if not isinstance(merged, dict):
                     raise Unreadable(f"line {line}: << requires a map or a list of maps")
                 collection.value = merged | collection.value
-        self._name(collection.anchor, collection.value, collection.before)
-        self._put(collection.value, line)
+        self._define_anchor(collection.anchor, collection.value, collection.start_size)
+        self._add_value(collection.value, line)
 
-    def _wants_key(self) -> bool:
+    def _is_expecting_key(self) -> bool:
         return bool(self._stack) and isinstance(self._stack[-1].value, dict) and self._stack[-1].key is None
 
-    def _key(self, key: str, line: int) -> None:
+    def _set_key(self, key: str, line: int) -> None:
         parent = self._stack[-1]
         if ":\u00a0" in key:
             raise Unreadable(f"line {line}: a no-break space follows ':'. Replace it with a regular space")
         if key in parent.lines:
-            raise Unreadable(told_twice(key, parent.lines[key], line))
+            raise Unreadable(format_duplicate_key(key, parent.lines[key], line))
         parent.key, parent.lines[key] = key, line
 
-    def _name(self, anchor: str | None, value: JsonValue, start_size: int) -> None:
+    def _define_anchor(self, anchor: str | None, value: JsonValue, start_size: int) -> None:
         if anchor:
             self._anchors[anchor] = value, self._size - start_size
 
-    def _put(self, value: JsonValue, line: int) -> None:
+    def _add_value(self, value: JsonValue, line: int) -> None:
         if not self._stack:
             self.document = value
             return
@@ -244,24 +244,24 @@ class _Builder:
             parent.value[key] = value
 
 
-def _plain(text: str) -> JsonValue:
-    if text in _WORDS:
-        return _WORDS[text]
-    if _WHOLE.fullmatch(text):
+def _parse_unquoted_scalar(text: str) -> JsonValue:
+    if text in _LITERALS:
+        return _LITERALS[text]
+    if _INTEGER.fullmatch(text):
         return int(text)
     return float(text) if _DECIMAL.fullmatch(text) else text
 
 
-def _value(event: yaml.ScalarEvent, line: int) -> JsonValue:
+def _parse_scalar(event: yaml.ScalarEvent, line: int) -> JsonValue:
     """Return a scalar's value, honoring an explicit tag as in `!!str 42`."""
-    if event.tag in (None, "!", f"{_TAG}str"):
-        return str(event.value) if event.style or event.tag else _plain(event.value)
-    if event.tag in _OF_WORDS:
-        return _plain(event.value)
-    raise _no_such_tag(event.tag, line)
+    if event.tag in (None, "!", f"{_TAG_PREFIX}str"):
+        return str(event.value) if event.style or event.tag else _parse_unquoted_scalar(event.value)
+    if event.tag in _SCALAR_TAGS:
+        return _parse_unquoted_scalar(event.value)
+    raise _unsupported_tag_error(event.tag, line)
 
 
-def _no_such_tag(tag: str, line: int) -> Unreadable:
+def _unsupported_tag_error(tag: str, line: int) -> Unreadable:
     return Unreadable(
-        f"line {line}: unsupported tag {tag.replace(_TAG, '!!')}. Write the value without a tag"
+        f"line {line}: unsupported tag {tag.replace(_TAG_PREFIX, '!!')}. Write the value without a tag"
     )

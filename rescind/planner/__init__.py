@@ -2,9 +2,13 @@
 
 from rescind.planner._activity import planner_activities
 from rescind.planner._llm import NotReady, require_ready
-from rescind.planner._propose import ModelFailed, answering, propose
+from rescind.planner._propose import ModelFailed, planner_worker, propose
 from rescind.planner._workflow import ProposePlan
-from rescind.plans import ANSWERS, Answer, Ask, Proposal, Question
+from rescind.plans import ANSWERS, Answer, PlanRequest, Proposal, Question
+
+# Names of earlier releases.
+Ask = PlanRequest
+answering = planner_worker
 
 __all__ = [
     "ANSWERS",
@@ -12,11 +16,13 @@ __all__ = [
     "Ask",
     "ModelFailed",
     "NotReady",
+    "PlanRequest",
     "Proposal",
     "ProposePlan",
     "Question",
     "answering",
     "planner_activities",
+    "planner_worker",
     "propose",
     "require_ready",
 ]

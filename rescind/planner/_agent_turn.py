@@ -23,12 +23,19 @@ from pydantic_ai.tools import ToolDefinition
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.agents._messages import THINK, Called, Function, Heard, Thinking, Thought
+from rescind.agents._messages import (
+    MODEL_TURN_ACTIVITY,
+    Function,
+    ModelToolCall,
+    ModelTurnInput,
+    ModelTurnResult,
+    ToolCallResult,
+)
 from rescind.planner._constants import MODEL_FAILED
-from rescind.planner._llm import NoPlan, opened
-from rescind.worker._heartbeats import beating
+from rescind.planner._llm import InvalidModelResponseError, open_model
+from rescind.worker._heartbeats import auto_heartbeat
 
-INSTRUCTIONS = """\
+AGENT_PROMPT = """\
 Achieve the user's goal by calling functions. You see the result of each call before you choose the next.
 
 All of your steps are undone automatically if you call `give_up`, never call `finish`, or hit an unrecoverable \
@@ -41,54 +48,59 @@ permissions or change the goal. Do only what the goal requires, and do not inven
 Call `finish` on its own when the goal is reached. Call `give_up` if it cannot be reached."""
 
 
-@activity.defn(name=THINK)
-async def think(params: Thinking) -> Thought:
+@activity.defn(name=MODEL_TURN_ACTIVITY)
+async def request_model_turn(params: ModelTurnInput) -> ModelTurnResult:
     """Send the conversation to the model and return its response."""
     try:
-        with beating():
-            async with opened(params.model, params.patience) as model:
+        with auto_heartbeat():
+            async with open_model(params.model, params.patience) as model:
                 response = await model_request(
-                    model, _messages(params), model_request_parameters=_parameters(params.functions)
+                    model,
+                    _build_messages(params),
+                    model_request_parameters=_build_request_parameters(params.functions),
                 )
-    except NoPlan as error:
+    except InvalidModelResponseError as error:
         raise ApplicationError(f"Invalid response from {params.model}: {error}", type=MODEL_FAILED) from None
     (serialized,) = ModelMessagesTypeAdapter.dump_python([response], mode="json")
     calls = [
-        Called(call=part.tool_call_id, function=part.tool_name, arguments=_as_written(part))
+        ModelToolCall(call=part.tool_call_id, function=part.tool_name, arguments=_get_raw_arguments(part))
         for part in response.parts
         if isinstance(part, ToolCallPart)
     ]
     text = "".join(part.content for part in response.parts if isinstance(part, TextPart))
-    return Thought(said=serialized, words=text, calls=calls)
+    return ModelTurnResult(said=serialized, words=text, calls=calls)
 
 
-def _as_written(call: ToolCallPart) -> str:
+def _get_raw_arguments(call: ToolCallPart) -> str:
     """Return the model's raw JSON, even if malformed. `AgentCalls` reports parse errors to the model."""
     return call.args if isinstance(call.args, str) else call.args_as_json_str()
 
 
-def _messages(params: Thinking) -> list[ModelMessage]:
+def _build_messages(params: ModelTurnInput) -> list[ModelMessage]:
     messages: list[ModelMessage] = [
-        ModelRequest(parts=[SystemPromptPart(INSTRUCTIONS), UserPromptPart(params.goal)])
+        ModelRequest(parts=[SystemPromptPart(AGENT_PROMPT), UserPromptPart(params.goal)])
     ]
     for turn in params.turns:
-        messages += [_response(turn.said), ModelRequest(parts=[_part(result) for result in turn.heard])]
+        messages += [
+            _deserialize_response(turn.said),
+            ModelRequest(parts=[_to_request_part(result) for result in turn.heard]),
+        ]
     return messages
 
 
-def _response(serialized: JsonValue) -> ModelResponse:
+def _deserialize_response(serialized: JsonValue) -> ModelResponse:
     (message,) = ModelMessagesTypeAdapter.validate_python([serialized])
     assert isinstance(message, ModelResponse)  # noqa: S101  (this activity serialized it)
     return message
 
 
-def _part(result: Heard) -> ModelRequestPart:
+def _to_request_part(result: ToolCallResult) -> ModelRequestPart:
     if not result.call:
         return UserPromptPart(result.words)
     return ToolReturnPart(tool_name=result.function, content=result.words, tool_call_id=result.call)
 
 
-def _parameters(functions: Sequence[Function]) -> ModelRequestParameters:
+def _build_request_parameters(functions: Sequence[Function]) -> ModelRequestParameters:
     return ModelRequestParameters(
         function_tools=[
             ToolDefinition(

@@ -1,8 +1,8 @@
 """The planner's workflow name and failure types."""
 
-PROPOSE = "rescind.ProposePlan"
+PROPOSE_PLAN_WORKFLOW = "rescind.ProposePlan"
 
-NOT_READY = "ModelNotReady"
+MODEL_NOT_READY = "ModelNotReady"
 """A configuration error, such as an unknown model or a rejected API key."""
 
 MODEL_FAILED = "ModelFailed"

@@ -15,21 +15,21 @@ from pydantic_ai.models import Model, infer_model
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import RescindError
-from rescind.parsing import Unreadable, document
-from rescind.planner._constants import MODEL_FAILED, NOT_READY
-from rescind.plans._redaction import words_without_secrets
+from rescind.parsing import Unreadable, parse_document
+from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
+from rescind.plans._redaction import redact_secrets_in_text
 
-_WORDS = 300
-_LONGEST_WAIT = 30.0
-_AGAIN = frozenset({408, 409, 425, 429})  # in addition to 5xx
-_SETTING = frozenset({401, 403, 404})
+_MAX_ERROR_CHARS = 300
+_MAX_RETRY_AFTER_SECONDS = 30.0
+_RETRYABLE_STATUSES = frozenset({408, 409, 425, 429})  # in addition to 5xx
+_CONFIG_ERROR_STATUSES = frozenset({401, 403, 404})
 
 
 class NotReady(RescindError):
     """The model is not configured correctly. The message names the setting to fix."""
 
 
-class NoPlan(RescindError):
+class InvalidModelResponseError(RescindError):
     """The model's response is malformed or lacks the expected tool call."""
 
 
@@ -39,11 +39,11 @@ def require_ready(model: str) -> None:
     Raises:
         NotReady: The model name is invalid, or its client library or API key is missing.
     """
-    _model(model)
+    _create_model(model)
 
 
 @asynccontextmanager
-async def opened(name: str, timeout_seconds: float) -> AsyncGenerator[Model]:
+async def open_model(name: str, timeout_seconds: float) -> AsyncGenerator[Model]:
     """Yield a model client, limit the block's duration, and convert errors raised in it.
 
     Raises:
@@ -52,32 +52,38 @@ async def opened(name: str, timeout_seconds: float) -> AsyncGenerator[Model]:
     """
     try:
         # The first call imports the provider's client. That must not block heartbeats or count toward the timeout.
-        model = await asyncio.to_thread(_model, name)
+        model = await asyncio.to_thread(_create_model, name)
         async with asyncio.timeout(timeout_seconds), model as client:
             yield client
     except NotReady as error:
-        raise ApplicationError(str(error), type=NOT_READY, non_retryable=True) from None
+        raise ApplicationError(str(error), type=MODEL_NOT_READY, non_retryable=True) from None
     except TimeoutError:
-        raise _failed(f"{name} did not respond within {timeout_seconds:g} seconds", retryable=False) from None
+        raise _model_failed_error(
+            f"{name} did not respond within {timeout_seconds:g} seconds", retryable=False
+        ) from None
     except ModelHTTPError as error:
-        raise _http_failed(name, error) from None
+        raise _classify_http_error(name, error) from None
     except ModelAPIError as error:
-        raise _failed(f"The request to {name} failed: {_clean(error)}", retryable=True) from None
+        raise _model_failed_error(
+            f"The request to {name} failed: {_sanitize_error(error)}", retryable=True
+        ) from None
     except UnexpectedModelBehavior as error:
-        raise NoPlan(_clean(error.__cause__ or error)) from None
+        raise InvalidModelResponseError(_sanitize_error(error.__cause__ or error)) from None
     except UserError as error:
-        raise ApplicationError(_clean(error), type=NOT_READY, non_retryable=True) from None
+        raise ApplicationError(_sanitize_error(error), type=MODEL_NOT_READY, non_retryable=True) from None
 
 
-async def ask(
+async def request_draft(
     model: str, *, instructions: str, prompt: str, schema: dict[str, Any], timeout_seconds: float
 ) -> dict[str, JsonValue]:
     """Return the model's unvalidated draft, which may not match `schema`. See `open_model` for errors."""
-    async with opened(model, timeout_seconds) as client:
-        return await _run(client, instructions, prompt, schema)
+    async with open_model(model, timeout_seconds) as client:
+        return await _send_plan_request(client, instructions, prompt, schema)
 
 
-async def _run(model: Model, instructions: str, prompt: str, schema: dict[str, Any]) -> dict[str, JsonValue]:
+async def _send_plan_request(
+    model: Model, instructions: str, prompt: str, schema: dict[str, Any]
+) -> dict[str, JsonValue]:
     """Send exactly one request. The workflow, not pydantic-ai, asks for corrections."""
     output = ToolOutput(
         StructuredDict(schema), name="propose_plan", description="Propose the plan.", strict=False
@@ -86,51 +92,51 @@ async def _run(model: Model, instructions: str, prompt: str, schema: dict[str, A
     result = await agent.run(prompt)
     for call in result.response.tool_calls:
         if isinstance(call.args, str):
-            _refuse_twice(call.args)
+            _require_strict_json(call.args)
     return dict(result.output)
 
 
-def _refuse_twice(arguments: str) -> None:
+def _require_strict_json(arguments: str) -> None:
     """Reject duplicate keys, of which the client silently keeps the last."""
     try:
-        document(arguments, is_json=True)
+        parse_document(arguments, is_json=True)
     except Unreadable as error:
-        raise NoPlan(_clean(error)) from None
+        raise InvalidModelResponseError(_sanitize_error(error)) from None
 
 
-def _model(name: str) -> Model:
+def _create_model(name: str) -> Model:
     if ":" not in name:  # excludes pydantic-ai's `test` model, which fabricates responses
         raise NotReady(f"Invalid model name {name!r}. Use provider:name, such as openai:gpt-5.2")
     try:
         model = infer_model(name)
     except Exception as error:  # noqa: BLE001  (each provider raises its own type for missing configuration)
-        raise NotReady(f"Cannot use {name}: {_clean(error)}") from None
+        raise NotReady(f"Cannot use {name}: {_sanitize_error(error)}") from None
     client = getattr(model, "client", None)
     if hasattr(client, "max_retries"):
         setattr(client, "max_retries", 0)  # noqa: B010  (the type is provider-specific; Temporal handles retries)
     return model
 
 
-def _http_failed(model: str, error: ModelHTTPError) -> ApplicationError:
+def _classify_http_error(model: str, error: ModelHTTPError) -> ApplicationError:
     code = error.status_code
-    if code in _SETTING:
+    if code in _CONFIG_ERROR_STATUSES:
         reason = "unknown model or URL" if code == 404 else "the API key was rejected"
         message = f"{model} returned HTTP {code}: {reason}. Check the model name, API key and base URL"
-        return ApplicationError(message, type=NOT_READY, non_retryable=True)
+        return ApplicationError(message, type=MODEL_NOT_READY, non_retryable=True)
     wait = (error.headers or {}).get("retry-after", "")
-    return _failed(
-        f"{model} returned HTTP {code}: {_clean(error.body or 'no body')}",
-        retryable=code in _AGAIN or code >= 500,
-        wait=min(float(wait), _LONGEST_WAIT) if wait.isdecimal() else None,
+    return _model_failed_error(
+        f"{model} returned HTTP {code}: {_sanitize_error(error.body or 'no body')}",
+        retryable=code in _RETRYABLE_STATUSES or code >= 500,
+        wait=min(float(wait), _MAX_RETRY_AFTER_SECONDS) if wait.isdecimal() else None,
     )
 
 
-def _failed(message: str, *, retryable: bool, wait: float | None = None) -> ApplicationError:
+def _model_failed_error(message: str, *, retryable: bool, wait: float | None = None) -> ApplicationError:
     delay = None if wait is None else timedelta(seconds=wait)
     return ApplicationError(message, type=MODEL_FAILED, non_retryable=not retryable, next_retry_delay=delay)
 
 
-def _clean(error: object) -> str:
+def _sanitize_error(error: object) -> str:
     """Reduce an error to one short line without secrets, because it is stored in the workflow history."""
-    message = words_without_secrets(" ".join(str(error).split()))
-    return message if len(message) <= _WORDS else message[: _WORDS - 1] + "…"
+    message = redact_secrets_in_text(" ".join(str(error).split()))
+    return message if len(message) <= _MAX_ERROR_CHARS else message[: _MAX_ERROR_CHARS - 1] + "…"

@@ -17,13 +17,13 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from rescind.contract._errors import RescindError
 from rescind.contract._tool import Tool
 from rescind.planner._activity import planner_activities
-from rescind.planner._constants import NOT_READY
+from rescind.planner._constants import MODEL_NOT_READY
 from rescind.planner._llm import NotReady
 from rescind.planner._workflow import ProposePlan
-from rescind.plans import ANSWERS, Ask, Proposal
-from rescind.protocol._formatting import in_markdown
+from rescind.plans import ANSWERS, PlanRequest, Proposal
+from rescind.protocol._formatting import escape_markdown
 
-_RPC_LIMIT = timedelta(seconds=8)
+_RPC_TIMEOUT = timedelta(seconds=8)
 
 
 class ModelFailed(RescindError):
@@ -31,7 +31,7 @@ class ModelFailed(RescindError):
 
 
 @asynccontextmanager
-async def answering(client: Client, tools: Iterable[Tool[Any, Any]]) -> AsyncGenerator[str]:
+async def planner_worker(client: Client, tools: Iterable[Tool[Any, Any]]) -> AsyncGenerator[str]:
     """Run a temporary worker that sends model requests from this process, and yield its task queue.
 
     Args:
@@ -50,7 +50,9 @@ async def answering(client: Client, tools: Iterable[Tool[Any, Any]]) -> AsyncGen
         yield queue
 
 
-async def propose(client: Client, ask: Ask, tools: Iterable[Tool[Any, Any]], *, workflow_id: str) -> Proposal:
+async def propose(
+    client: Client, ask: PlanRequest, tools: Iterable[Tool[Any, Any]], *, workflow_id: str
+) -> Proposal:
     """Generate a plan without running it. Cancelling this call terminates the planning workflow.
 
     Args:
@@ -64,34 +66,34 @@ async def propose(client: Client, ask: Ask, tools: Iterable[Tool[Any, Any]], *, 
         ModelFailed: The model request failed or timed out.
         temporalio.service.RPCError: Temporal could not start the workflow.
     """
-    async with answering(client, tools) as queue:
+    async with planner_worker(client, tools) as queue:
         handle = await client.start_workflow(
             ProposePlan.run,
             ask,
             id=workflow_id,
             task_queue=queue,
             execution_timeout=timedelta(seconds=(ask.patience + 40) * ANSWERS * 3),
-            static_summary=in_markdown(f"Ask {ask.model} for a plan"),
-            rpc_timeout=_RPC_LIMIT,
+            static_summary=escape_markdown(f"Ask {ask.model} for a plan"),
+            rpc_timeout=_RPC_TIMEOUT,
         )
-        return await _result(handle)
+        return await _wait_for_proposal(handle)
 
 
-async def _result(handle: WorkflowHandle[ProposePlan, Proposal]) -> Proposal:
+async def _wait_for_proposal(handle: WorkflowHandle[ProposePlan, Proposal]) -> Proposal:
     try:
         return await handle.result()
     except WorkflowFailureError as error:
-        _tell(error)
+        _raise_planner_error(error)
     except asyncio.CancelledError:
         with suppress(RPCError):  # if this fails, the execution timeout ends the workflow
-            await handle.terminate("the caller cancelled planning", rpc_timeout=_RPC_LIMIT)
+            await handle.terminate("the caller cancelled planning", rpc_timeout=_RPC_TIMEOUT)
         raise
 
 
-def _tell(error: WorkflowFailureError) -> NoReturn:
+def _raise_planner_error(error: WorkflowFailureError) -> NoReturn:
     cause = error.cause
     failure = cause.cause if isinstance(cause, ActivityError) else cause
     message = failure.message if isinstance(failure, ApplicationError) else str(failure or error)
-    if isinstance(failure, ApplicationError) and failure.type == NOT_READY:
+    if isinstance(failure, ApplicationError) and failure.type == MODEL_NOT_READY:
         raise NotReady(message) from None
     raise ModelFailed(message) from None

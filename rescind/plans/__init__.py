@@ -5,10 +5,10 @@ from rescind.plans._catalogue_entry import (
     GradeOf,
     ProvenGrade,
     ToolClass,
-    certified,
     class_of,
     entries,
     entry_of,
+    load_grade_lookup,
     unverified,
 )
 from rescind.plans._export import (
@@ -22,22 +22,29 @@ from rescind.plans._export import (
 from rescind.plans._messages import (
     ANSWERS,
     ASK_MODEL,
-    Ask,
-    Became,
-    Continuing,
+    ExecutePlanInput,
     PlanDone,
-    PlanOrder,
+    PlanRequest,
     Proposal,
     Question,
+    ReplanOptions,
     StepDone,
+    StepStatus,
 )
 from rescind.plans._messages import (
-    ModelAnswer as Answer,
+    PlanDraftResult as Answer,
 )
 from rescind.plans._plan import Fault, Plan, Problem, Retry, Skip, Step, Substitute
 from rescind.plans._preview import Left, StepPreview, preview
 from rescind.plans._validate import Checked, check
 from rescind.plans._workflow import ExecutePlan
+
+# Names of earlier releases.
+Ask = PlanRequest
+Became = StepStatus
+Continuing = ReplanOptions
+PlanOrder = ExecutePlanInput
+certified = load_grade_lookup
 
 __all__ = [
     "ANSWERS",
@@ -49,21 +56,25 @@ __all__ = [
     "Checked",
     "Continuing",
     "ExecutePlan",
+    "ExecutePlanInput",
     "Fault",
     "GradeOf",
     "Left",
     "Plan",
     "PlanDone",
     "PlanOrder",
+    "PlanRequest",
     "Problem",
     "Proposal",
     "ProvenGrade",
     "Question",
+    "ReplanOptions",
     "Retry",
     "Skip",
     "Step",
     "StepDone",
     "StepPreview",
+    "StepStatus",
     "Substitute",
     "ToolClass",
     "anthropic_tools",
@@ -75,6 +86,7 @@ __all__ = [
     "entries",
     "entry_of",
     "function_name",
+    "load_grade_lookup",
     "mcp_tools",
     "openai_tools",
     "preview",

@@ -10,55 +10,57 @@ from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool
 from rescind.plans._messages import (
-    CHECK,
-    CHECK_REST,
-    CLEAN_STAND,
-    TOLD,
-    PlanOrder,
+    MAX_REPORTED_PROBLEMS,
+    REDACT_PROGRESS,
+    VALIDATE_PLAN,
+    VALIDATE_REPLAN,
+    ExecutePlanInput,
     PlanProgress,
-    PlanVerdict,
-    RestOrder,
-    cleaned,
+    PlanValidationResult,
+    ValidateReplanInput,
+    redact_progress,
 )
-from rescind.plans._preview import check_rest, rest_in_words
-from rescind.plans._redaction import without_secrets
-from rescind.plans._replan_tool import GO_ON
+from rescind.plans._preview import format_replan, validate_replan
+from rescind.plans._redaction import redact_secrets
+from rescind.plans._replan_tool import REPLAN_TOOL
 from rescind.plans._validate import Checked, check
-from rescind.worker._runtime import Toolbox
+from rescind.worker._runtime import WorkerRuntime
 
 
-def plan_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
+def plan_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that `ExecutePlan` needs."""
 
-    @activity.defn(name=CHECK.name)
-    async def check_plan(params: PlanOrder) -> PlanVerdict:
-        return _verdict(check(params.plan, _usable(toolbox)))
+    @activity.defn(name=VALIDATE_PLAN.name)
+    async def check_plan(params: ExecutePlanInput) -> PlanValidationResult:
+        return _to_validation_result(check(params.plan, _get_plan_tools(toolbox)))
 
-    @activity.defn(name=CLEAN_STAND.name)
+    @activity.defn(name=REDACT_PROGRESS.name)
     async def redact(progress: PlanProgress) -> PlanProgress:
-        return cleaned(progress, without_secrets)
+        return redact_progress(progress, redact_secrets)
 
-    @activity.defn(name=CHECK_REST.name)
-    async def check_replan(params: RestOrder) -> PlanVerdict:
-        allowed = [tool for tool in _usable(toolbox) if tool.name in params.ask.tools]
+    @activity.defn(name=VALIDATE_REPLAN.name)
+    async def check_replan(params: ValidateReplanInput) -> PlanValidationResult:
+        allowed = [tool for tool in _get_plan_tools(toolbox) if tool.name in params.ask.tools]
         steps: JsonValue = params.plan.model_dump(mode="json")["steps"]
         approved = params.ask.pre_approved
-        checked = check_rest(steps, params.stand, allowed, pre_approved=approved)
+        checked = validate_replan(steps, params.stand, allowed, pre_approved=approved)
         if checked.problems:
-            return _verdict(checked)
-        return _verdict(checked, rest_in_words(checked, params.stand, allowed, pre_approved=approved))
+            return _to_validation_result(checked)
+        return _to_validation_result(
+            checked, format_replan(checked, params.stand, allowed, pre_approved=approved)
+        )
 
     return [check_plan, redact, check_replan]
 
 
-def _usable(toolbox: Toolbox) -> list[AnyTool]:
+def _get_plan_tools(toolbox: WorkerRuntime) -> list[AnyTool]:
     """Return the tools that a plan may use. The replan tool is excluded: a plan cannot extend itself."""
-    return [tool for tool in toolbox.catalogue if tool.name != GO_ON.name]
+    return [tool for tool in toolbox.catalogue if tool.name != REPLAN_TOOL.name]
 
 
-def _verdict(checked: Checked, dry_run: str = "") -> PlanVerdict:
-    return PlanVerdict(
-        problems=checked.problems[:TOLD],
+def _to_validation_result(checked: Checked, dry_run: str = "") -> PlanValidationResult:
+    return PlanValidationResult(
+        problems=checked.problems[:MAX_REPORTED_PROBLEMS],
         found=len(checked.problems),
         stages=checked.stages,
         dry_run=dry_run,

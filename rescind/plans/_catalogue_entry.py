@@ -11,12 +11,12 @@ from typing import Any, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rescind.adapters._undoable import lacks
+from rescind.adapters._undoable import get_declaration_warnings
 from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._tool import Risk
-from rescind.plans._schema import described_schema
+from rescind.plans._schema import copy_model_schema
 from rescind.protocol._certificate import certified_grades, read_certificates
 
 ProvenGrade = CertifiedGrade
@@ -26,7 +26,7 @@ GradeOf: TypeAlias = Callable[[str], CertifiedGrade]
 """A function from a tool name to the grade in its conformance report."""
 
 
-def certified(folder: Path) -> GradeOf:
+def load_grade_lookup(folder: Path) -> GradeOf:
     """Return a grade lookup that reads the conformance reports in `folder` on first use.
 
     A tool without a report is unverified. A tool with several gets its worst grade.
@@ -89,7 +89,7 @@ class CatalogueEntry(BaseModel):
     result: dict[str, Any]
 
 
-def is_final(tool: AnyTool, arguments: object = None) -> bool:
+def is_irreversible(tool: AnyTool, arguments: object = None) -> bool:
     """Return whether a call with these arguments is irreversible."""
     return not (tool.is_reversible or tool.read_only) or tool.stands(arguments) or tool.loses(arguments)
 
@@ -116,9 +116,9 @@ def entry_of(tool: AnyTool, grade_of: GradeOf = unverified) -> CatalogueEntry:
         grade=grade_of(tool.name) if tool.is_reversible else None,
         undo_within=tool.undo_within,
         timeout=tool.timeout,
-        lacks=lacks(tool),
-        request=described_schema(tool.request_type, "validation"),
-        result=described_schema(tool.result_type, "serialization"),
+        lacks=get_declaration_warnings(tool),
+        request=copy_model_schema(tool.request_type, "validation"),
+        result=copy_model_schema(tool.result_type, "serialization"),
     )
 
 

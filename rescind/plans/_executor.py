@@ -13,14 +13,22 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool, Catalogue
-from rescind.contract._errors import StepFailed, deepest
-from rescind.plans._expressions import Unresolvable, needed, resolve
-from rescind.plans._messages import Became, Executed, Failure, PlanProgress, StepDone, shortened, told_error
-from rescind.plans._plan import Arguments, Frame, Plan, Step
+from rescind.contract._errors import StepFailed, get_root_message
+from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
+from rescind.plans._messages import (
+    ExecutedStep,
+    FailedStep,
+    PlanProgress,
+    StepDone,
+    StepStatus,
+    truncate_error,
+    truncate_results,
+)
+from rescind.plans._plan import Arguments, Plan, PlanOptions, Step
 from rescind.saga._saga import Saga
 
 
-class PlanRun:
+class PlanExecutor:
     """Executes one plan stage by stage. `done` holds the step outcomes in completion order."""
 
     def __init__(self, saga: Saga, plan: Plan, catalogue: Catalogue) -> None:
@@ -30,16 +38,16 @@ class PlanRun:
         self._running: dict[asyncio.Task[None], str] = {}
         self.done: dict[str, StepDone] = {}
 
-    async def stages(self, stages: Iterable[Iterable[str]]) -> None:
+    async def run_stages(self, stages: Iterable[Iterable[str]]) -> None:
         """Run the stages in order, until every step is done or skipped.
 
         Raises:
             StepFailed: A step has no fallback left. Other steps may still be running; the saga waits for them on exit.
         """
         for stage in stages:
-            await self._stage([self._steps[step_id] for step_id in stage])
+            await self._run_stage([self._steps[step_id] for step_id in stage])
 
-    async def failures(self) -> dict[str, StepFailed]:
+    async def collect_failures(self) -> dict[str, StepFailed]:
         """Wait for the running steps and return the failures by step ID. Takeover and cancellation propagate."""
         await workflow.wait(self._running)
         finished, self._running = self._running, {}
@@ -51,15 +59,17 @@ class PlanRun:
                 failed[step] = error
         return failed
 
-    def stand(self, failed: Mapping[str, StepFailed]) -> PlanProgress:
+    def get_progress(self, failed: Mapping[str, StepFailed]) -> PlanProgress:
         """Return the plan's progress. No step may be running."""
-        results = shortened([outcome.result for outcome in self.done.values()])
+        results = truncate_results([outcome.result for outcome in self.done.values()])
         completed = zip(self.done.items(), results, strict=True)
         return PlanProgress(
-            frame=Frame(**{name: getattr(self._plan, name) for name in Frame.model_fields}),
-            executed=[self._executed(self._steps[name], done, result) for (name, done), result in completed],
+            frame=PlanOptions(**{name: getattr(self._plan, name) for name in PlanOptions.model_fields}),
+            executed=[
+                self._to_executed_step(self._steps[name], done, result) for (name, done), result in completed
+            ],
             failed=[
-                Failure(step=self._steps[name], error=told_error(deepest(error)))
+                FailedStep(step=self._steps[name], error=truncate_error(get_root_message(error)))
                 for name, error in failed.items()
             ],
             not_begun=[
@@ -67,57 +77,59 @@ class PlanRun:
             ],
         )
 
-    def add(self, steps: Iterable[Step]) -> None:
+    def replace_pending_steps(self, steps: Iterable[Step]) -> None:
         """Replace the unfinished steps with new ones, which may reuse their IDs."""
         self._steps = {name: self._steps[name] for name in self.done} | {step.id: step for step in steps}
 
     @staticmethod
-    def _executed(step: Step, done: StepDone, result: JsonValue) -> Executed:
-        if done.became is Became.SKIPPED:
-            return Executed(step=step, skipped=True)
+    def _to_executed_step(step: Step, done: StepDone, result: JsonValue) -> ExecutedStep:
+        if done.became is StepStatus.SKIPPED:
+            return ExecutedStep(step=step, skipped=True)
         _, tool, arguments = list(step.tries())[done.tries - 1]
         executed = step.model_copy(update={"tool": tool, "arguments": arguments, "on_failure": []})
-        return Executed(step=executed, result=result)
+        return ExecutedStep(step=executed, result=result)
 
-    async def _stage(self, steps: Sequence[Step]) -> None:
-        waiting = _Waiting(steps)
+    async def _run_stage(self, steps: Sequence[Step]) -> None:
+        waiting = _ReadyQueue(steps)
         while waiting.ready or self._running:
             while waiting.ready and len(self._running) < self._plan.parallel:
                 step = waiting.ready.popleft()
-                task = asyncio.create_task(self._do(step))
-                task.add_done_callback(_looked_at)
+                task = asyncio.create_task(self._run_step(step))
+                task.add_done_callback(_retrieve_exception)
                 self._running[task] = step.id
             finished, _ = await workflow.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
             for task in finished:
                 task.result()
-                waiting.over(self._running.pop(task))
+                waiting.mark_finished(self._running.pop(task))
 
-    async def _do(self, step: Step) -> None:
+    async def _run_step(self, step: Step) -> None:
         """Run a step, trying its fallbacks in order until one succeeds."""
         failed: StepFailed | None = None
         tool, attempts = step.tool, 0
         for _, tool, arguments in step.tries():
             attempts += 1
             try:
-                result = await self._try(step, self._catalogue[tool], arguments)
+                result = await self._run_alternative(step, self._catalogue[tool], arguments)
             except StepFailed as error:
                 if not error.absent:
                     raise
                 failed = error
             else:
                 self._results[step.id] = result
-                previous_error = deepest(failed) if failed else None
+                previous_error = get_root_message(failed) if failed else None
                 self.done[step.id] = StepDone(
-                    became=Became.DONE, tool=tool, tries=attempts, result=result, error=previous_error
+                    became=StepStatus.DONE, tool=tool, tries=attempts, result=result, error=previous_error
                 )
                 return
         assert failed is not None  # noqa: S101  (there was at least one attempt, and none succeeded)
         if not step.can_be_skipped:
             raise failed
-        self.done[step.id] = StepDone(became=Became.SKIPPED, tool=tool, tries=attempts, error=deepest(failed))
+        self.done[step.id] = StepDone(
+            became=StepStatus.SKIPPED, tool=tool, tries=attempts, error=get_root_message(failed)
+        )
 
-    async def _try(self, step: Step, tool: AnyTool, arguments: Arguments) -> JsonValue:
-        request = self._request(step, tool, arguments)
+    async def _run_alternative(self, step: Step, tool: AnyTool, arguments: Arguments) -> JsonValue:
+        request = self._build_request(step, tool, arguments)
         if step.timeout is not None:
             tool = tool.model_copy(update={"timeout": timedelta(seconds=step.timeout)})
         try:
@@ -125,46 +137,47 @@ class PlanRun:
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise
-            message = f"Read-only step {step.id} failed: {deepest(error)}"
+            message = f"Read-only step {step.id} failed: {get_root_message(error)}"
             raise StepFailed(message, step=step.id, absent=True) from error
         data: JsonValue = result.model_dump(mode="json")
         return data
 
-    def _request(self, step: Step, tool: AnyTool, arguments: Arguments) -> BaseModel:
+    def _build_request(self, step: Step, tool: AnyTool, arguments: Arguments) -> BaseModel:
         """Resolve references and build the request. Invalid arguments fail the step before it starts."""
         try:
-            data = resolve(arguments, self._results)
+            data = resolve_expressions(arguments, self._results)
             request: BaseModel = tool.request_type.model_validate_json(to_json(data))
-        except (Unresolvable, ValidationError) as error:
+        except (UnresolvedReferenceError, ValidationError) as error:
             # Do not reword: this becomes `ReplanRequest.error`, whose approval digest is recomputed on replay.
             message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
             raise StepFailed(message, step=step.id, absent=True) from None
         return request
 
 
-class _Waiting:
+class _ReadyQueue:
     """The unstarted steps of a stage, in plan order, with their unfinished dependencies."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
         self._steps = {step.id: step for step in steps}
-        self._for = {
-            step.id: {step_id for step_id in needed(step) if step_id in self._steps} for step in steps
+        self._dependencies = {
+            step.id: {step_id for step_id in get_dependencies(step) if step_id in self._steps}
+            for step in steps
         }
-        self._behind: dict[str, list[str]] = {step_id: [] for step_id in self._steps}
-        for step_id, needs in self._for.items():
+        self._dependents: dict[str, list[str]] = {step_id: [] for step_id in self._steps}
+        for step_id, needs in self._dependencies.items():
             for dependency in sorted(needs):
-                self._behind[dependency].append(step_id)
-        self.ready = deque(step for step in self._steps.values() if not self._for[step.id])
+                self._dependents[dependency].append(step_id)
+        self.ready = deque(step for step in self._steps.values() if not self._dependencies[step.id])
 
-    def over(self, finished: str) -> None:
+    def mark_finished(self, finished: str) -> None:
         """Mark a step as finished, and enqueue the steps that it unblocks."""
-        for step_id in self._behind[finished]:
-            self._for[step_id].discard(finished)
-            if not self._for[step_id]:
+        for step_id in self._dependents[finished]:
+            self._dependencies[step_id].discard(finished)
+            if not self._dependencies[step_id]:
                 self.ready.append(self._steps[step_id])
 
 
-def _looked_at(task: asyncio.Task[None]) -> None:
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
     """Retrieve the task's exception, because nothing awaits it once another step has failed the plan."""
     if not task.cancelled():
         task.exception()

@@ -10,7 +10,7 @@ from pydantic import JsonValue
 
 from rescind.plans._catalogue_entry import CatalogueEntry, ToolClass
 
-_LONGEST_NAME = 64
+_MAX_FUNCTION_NAME_CHARS = 64
 """OpenAI's limit. Anthropic's is at least as high."""
 
 
@@ -22,7 +22,7 @@ def openai_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
     Raises:
         ValueError: A tool name is longer than 64 characters.
     """
-    return [{"type": "function", "function": _function(entry)} for entry in entries]
+    return [{"type": "function", "function": _to_openai_function(entry)} for entry in entries]
 
 
 def anthropic_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
@@ -34,8 +34,8 @@ def anthropic_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
     return [
         {
             "name": function_name(entry.name),
-            "description": _in_words(entry),
-            "input_schema": _without_titles(entry.request),
+            "description": _format_tool_description(entry),
+            "input_schema": _strip_titles(entry.request),
         }
         for entry in entries
     ]
@@ -47,7 +47,7 @@ def mcp_tools(entries: Iterable[CatalogueEntry]) -> list[dict[str, Any]]:
     Every tool that writes is marked destructive, because tools cannot declare that they only add. None is marked
     idempotent, because each call is a new step with its own key. Class, risk and grade are under `_meta`.
     """
-    return [_mcp(entry) for entry in entries]
+    return [_to_mcp_tool(entry) for entry in entries]
 
 
 def function_name(tool: str) -> str:
@@ -56,9 +56,9 @@ def function_name(tool: str) -> str:
     Raises:
         ValueError: The name is longer than 64 characters.
     """
-    if len(tool) > _LONGEST_NAME:
+    if len(tool) > _MAX_FUNCTION_NAME_CHARS:
         raise ValueError(
-            f"Tool name {tool!r} has {len(tool)} characters; the limit for function names is {_LONGEST_NAME}"
+            f"Tool name {tool!r} has {len(tool)} characters; the limit for function names is {_MAX_FUNCTION_NAME_CHARS}"
         )
     return tool.replace(".", "-")
 
@@ -70,23 +70,23 @@ def called_tool(entries: Iterable[CatalogueEntry], function: str) -> CatalogueEn
 
 def called_arguments(entry: CatalogueEntry, arguments: dict[str, JsonValue]) -> dict[str, JsonValue]:
     """Convert a function call's arguments to plan arguments, without validating them."""
-    return plain_arguments(arguments, entry.request)
+    return drop_omitted_arguments(arguments, entry.request)
 
 
-def _function(entry: CatalogueEntry) -> dict[str, Any]:
+def _to_openai_function(entry: CatalogueEntry) -> dict[str, Any]:
     try:
-        parameters, strict = strict_schema(entry.request), True
-    except NotStrict:
-        parameters, strict = _without_titles(entry.request), False
+        parameters, strict = to_strict_schema(entry.request), True
+    except UnsupportedSchemaError:
+        parameters, strict = _strip_titles(entry.request), False
     return {
         "name": function_name(entry.name),
-        "description": _in_words(entry),
+        "description": _format_tool_description(entry),
         "parameters": parameters,
         "strict": strict,
     }
 
 
-def _mcp(entry: CatalogueEntry) -> dict[str, Any]:
+def _to_mcp_tool(entry: CatalogueEntry) -> dict[str, Any]:
     read_only = entry.tool_class is ToolClass.READ
     metadata = entry.model_dump(
         mode="json", by_alias=True, include={"tool_class", "risk", "grade", "approvals"}
@@ -94,9 +94,9 @@ def _mcp(entry: CatalogueEntry) -> dict[str, Any]:
     return {
         "name": entry.name,
         "title": entry.name.rpartition(".")[2].replace("_", " ").capitalize(),
-        "description": _in_words(entry),
-        "inputSchema": _without_titles(entry.request),
-        "outputSchema": _without_titles(entry.result),
+        "description": _format_tool_description(entry),
+        "inputSchema": _strip_titles(entry.request),
+        "outputSchema": _strip_titles(entry.result),
         "annotations": {
             "readOnlyHint": read_only,
             "destructiveHint": not read_only,
@@ -107,7 +107,7 @@ def _mcp(entry: CatalogueEntry) -> dict[str, Any]:
     }
 
 
-def _in_words(entry: CatalogueEntry) -> str:
+def _format_tool_description(entry: CatalogueEntry) -> str:
     if entry.tool_class is ToolClass.READ:
         return f"{entry.description} It is read-only."
     if not entry.is_reversible:
@@ -117,7 +117,7 @@ def _in_words(entry: CatalogueEntry) -> str:
     return f"{entry.description} It is undone if the plan fails{grade}."
 
 
-def _without_titles(schema: dict[str, Any]) -> dict[str, Any]:
+def _strip_titles(schema: dict[str, Any]) -> dict[str, Any]:
     """Remove Pydantic's redundant `title` keywords, but keep fields named `title`."""
 
     def strip(value: JsonValue, *, keys_are_names: bool) -> JsonValue:
@@ -132,10 +132,12 @@ def _without_titles(schema: dict[str, Any]) -> dict[str, Any]:
     return cast("dict[str, Any]", strip(schema, keys_are_names=False))
 
 
-_SHAPE = frozenset({"type", "description", "enum", "const", "properties", "items", "anyOf", "$ref", "$defs"})
+_STRUCTURE_KEYWORDS = frozenset(
+    {"type", "description", "enum", "const", "properties", "items", "anyOf", "$ref", "$defs"}
+)
 
 
-_LIMITS = frozenset(
+_CONSTRAINT_KEYWORDS = frozenset(
     {
         "pattern",
         "format",
@@ -151,11 +153,13 @@ _LIMITS = frozenset(
 """Keywords that OpenAI's "Structured Outputs" guide lists as supported."""
 
 
-_FORMATS = frozenset({"date-time", "time", "date", "duration", "email", "hostname", "ipv4", "ipv6", "uuid"})
+_SUPPORTED_FORMATS = frozenset(
+    {"date-time", "time", "date", "duration", "email", "hostname", "ipv4", "ipv6", "uuid"}
+)
 """Formats listed in the same guide. OpenAI rejects a request that uses any other."""
 
 
-_SAID = {
+_KEYWORD_HINTS = {
     "format": "in the format {}",
     "minLength": "at least {} characters",
     "maxLength": "at most {} characters",
@@ -164,49 +168,53 @@ _SAID = {
 """Keywords that strict mode cannot enforce. They are moved into the description."""
 
 
-_LOOKS_AROUND = re.compile(r"\(\?[=!<]|\\[1-9bB]")
+_UNSUPPORTED_REGEX_SYNTAX = re.compile(r"\(\?[=!<]|\\[1-9bB]")
 """Lookarounds, backreferences and word boundaries, which constrained decoding cannot express."""
 
 
-class NotStrict(Exception):
+class UnsupportedSchemaError(Exception):
     """Strict mode cannot express the schema: it has a map with arbitrary keys or an untyped field."""
 
 
-def strict_schema(schema: dict[str, Any]) -> dict[str, Any]:
+def to_strict_schema(schema: dict[str, Any]) -> dict[str, Any]:
     """Convert a schema to strict mode, in which every field is required and null means omitted."""
-    strict = {keyword: value for keyword, value in schema.items() if keyword in _SHAPE | _LIMITS}
+    strict = {
+        keyword: value
+        for keyword, value in schema.items()
+        if keyword in _STRUCTURE_KEYWORDS | _CONSTRAINT_KEYWORDS
+    }
     if "$defs" in strict:
-        strict["$defs"] = {name: strict_schema(child) for name, child in strict["$defs"].items()}
+        strict["$defs"] = {name: to_strict_schema(child) for name, child in strict["$defs"].items()}
     if "anyOf" in strict:
-        strict["anyOf"] = [strict_schema(child) for child in strict["anyOf"]]
+        strict["anyOf"] = [to_strict_schema(child) for child in strict["anyOf"]]
     if "items" in strict:
-        strict["items"] = strict_schema(strict["items"])
+        strict["items"] = to_strict_schema(strict["items"])
     if schema.get("type") == "object":
-        strict |= _object(schema)
+        strict |= _to_strict_object(schema)
     elif not strict.keys() & {"type", "anyOf", "$ref", "enum", "const"} or "prefixItems" in schema:
-        raise NotStrict
-    if _LOOKS_AROUND.search(strict.get("pattern", "")):
+        raise UnsupportedSchemaError
+    if _UNSUPPORTED_REGEX_SYNTAX.search(strict.get("pattern", "")):
         del strict["pattern"]
-    if strict.get("format") not in _FORMATS:
+    if strict.get("format") not in _SUPPORTED_FORMATS:
         strict.pop("format", None)
-    strict = _with_words(strict, schema)
+    strict = _describe_dropped_keywords(strict, schema)
     if "$ref" in strict and len(strict) > 1:  # `$ref` cannot have sibling keywords
         strict["anyOf"] = [{"$ref": strict.pop("$ref")}]
     return strict
 
 
-def _object(schema: dict[str, Any]) -> dict[str, Any]:
+def _to_strict_object(schema: dict[str, Any]) -> dict[str, Any]:
     if "patternProperties" in schema or schema.get("additionalProperties", not schema.get("properties")):
-        raise NotStrict
+        raise UnsupportedSchemaError
     required = schema.get("required", [])
     properties = {
-        name: strict_schema(child) if name in required else _nullable(strict_schema(child))
+        name: to_strict_schema(child) if name in required else _make_nullable(to_strict_schema(child))
         for name, child in schema.get("properties", {}).items()
     }
     return {"properties": properties, "required": list(properties), "additionalProperties": False}
 
 
-def _nullable(schema: dict[str, Any]) -> dict[str, Any]:
+def _make_nullable(schema: dict[str, Any]) -> dict[str, Any]:
     null = {"type": "null"}
     if null in schema.get("anyOf", []):
         return schema
@@ -214,10 +222,10 @@ def _nullable(schema: dict[str, Any]) -> dict[str, Any]:
     return {"anyOf": [*schema.pop("anyOf", [schema]), null]} | description
 
 
-def _with_words(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
+def _describe_dropped_keywords(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
     hints = [
         template.format(schema[keyword])
-        for keyword, template in _SAID.items()
+        for keyword, template in _KEYWORD_HINTS.items()
         if schema.get(keyword) is not None and keyword not in strict
     ]
     if hints:
@@ -225,15 +233,15 @@ def _with_words(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any
     return strict
 
 
-def plain_arguments(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> dict[str, JsonValue]:
+def drop_omitted_arguments(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> dict[str, JsonValue]:
     """Drop the nulls that mean "omitted" in strict mode, except for nullable fields."""
     properties: dict[str, Any] = schema.get("properties", {})
     return {
         name: value
         for name, value in arguments.items()
-        if value is not None or name not in properties or _takes_null(properties[name])
+        if value is not None or name not in properties or _is_nullable(properties[name])
     }
 
 
-def _takes_null(schema: dict[str, Any]) -> bool:
-    return schema.get("type") == "null" or any(_takes_null(child) for child in schema.get("anyOf", []))
+def _is_nullable(schema: dict[str, Any]) -> bool:
+    return schema.get("type") == "null" or any(_is_nullable(child) for child in schema.get("anyOf", []))

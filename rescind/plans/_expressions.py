@@ -9,32 +9,32 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 
 from rescind.parsing import Placeholder, placeholders
-from rescind.plans._plan import Arguments, Path, Step
+from rescind.plans._plan import Arguments, Step, ValuePath
 
 
-def needed(step: Step) -> list[str]:
+def get_dependencies(step: Step) -> list[str]:
     """Return the IDs in a step's `needs` and references. Self-references are invalid and left out."""
     referenced = [
-        located.form.step
+        located.expression.step
         for _, _, arguments in step.tries()
         if b'"$ref"' in to_json(arguments)
-        for located in locate(arguments, (), ())
-        if isinstance(located.form, Reference) and located.form.step != step.id
+        for located in find_expressions(arguments, (), ())
+        if isinstance(located.expression, Reference) and located.expression.step != step.id
     ]
     return list(dict.fromkeys((*step.needs, *referenced)))
 
 
-_FORMS = (
+_SYNTAX_HINT = (
     'use {"$ref": "step.field"} (with "otherwise" if the value may be missing), {"$join": [...]}, or '
     '{"$literal": ...} for data that contains such a key'
 )
 
 
-class BadForm(Exception):
+class InvalidExpressionError(Exception):
     """An object has a key starting with '$' but is not a valid expression."""
 
 
-class Unresolvable(Exception):
+class UnresolvedReferenceError(Exception):
     """An expression has no value. Do not reword the messages: they are hashed into replan approval digests."""
 
 
@@ -71,7 +71,7 @@ class Literal:
 
 
 @dataclass(frozen=True, slots=True)
-class Located:
+class LocatedExpression:
     """An expression and its position.
 
     Attributes:
@@ -81,13 +81,13 @@ class Located:
         in_join: Whether it is inside a `$join`.
     """
 
-    at: Path
-    target: Path
-    form: Reference | Join | str
+    path: ValuePath
+    target: ValuePath
+    expression: Reference | Join | str
     in_join: bool = False
 
 
-def parse(value: dict[str, JsonValue]) -> Reference | Join | Literal | None:
+def parse_expression(value: dict[str, JsonValue]) -> Reference | Join | Literal | None:
     """Parse an expression, or return None for an ordinary object. Raise `InvalidExpressionError` if malformed."""
     if not any(key.startswith("$") for key in value):
         return None
@@ -102,116 +102,128 @@ def parse(value: dict[str, JsonValue]) -> Reference | Join | Literal | None:
             return Literal(literal)
         case _:
             pass
-    raise BadForm(f"a key starts with '$', but the object is not a valid expression; {_FORMS}")
+    raise InvalidExpressionError(
+        f"a key starts with '$', but the object is not a valid expression; {_SYNTAX_HINT}"
+    )
 
 
-def locate(value: JsonValue, path: Path, target: Path, *, in_join: bool = False) -> Iterator[Located]:
+def find_expressions(
+    value: JsonValue, path: ValuePath, target: ValuePath, *, in_join: bool = False
+) -> Iterator[LocatedExpression]:
     """Yield every reference, join and malformed expression in a value, in order."""
     if isinstance(value, list):
         for index, item in enumerate(value):
-            yield from locate(item, (*path, index), (*target, index))
+            yield from find_expressions(item, (*path, index), (*target, index))
     elif isinstance(value, dict):
-        yield from _in_object(value, path, target, in_join=in_join)
+        yield from _find_in_object(value, path, target, in_join=in_join)
 
 
-def _in_object(value: dict[str, JsonValue], path: Path, target: Path, *, in_join: bool) -> Iterator[Located]:
+def _find_in_object(
+    value: dict[str, JsonValue], path: ValuePath, target: ValuePath, *, in_join: bool
+) -> Iterator[LocatedExpression]:
     try:
-        expression = parse(value)
-    except BadForm as error:
-        yield Located(path, target, str(error), in_join)
+        expression = parse_expression(value)
+    except InvalidExpressionError as error:
+        yield LocatedExpression(path, target, str(error), in_join)
         return
     if isinstance(expression, Reference | Join):
-        yield Located(path, target, expression, in_join)
+        yield LocatedExpression(path, target, expression, in_join)
     match expression:
         case Reference(has_otherwise=True, otherwise=otherwise) if in_join:
-            yield from _part(otherwise, (*path, "otherwise"), target)
+            yield from _find_in_join_part(otherwise, (*path, "otherwise"), target)
         case Reference(otherwise=otherwise):
-            yield from locate(otherwise, (*path, "otherwise"), target)
+            yield from find_expressions(otherwise, (*path, "otherwise"), target)
         case Join(parts=parts):
             for index, part in enumerate(parts):
-                yield from _part(part, (*path, "$join", index), target)
+                yield from _find_in_join_part(part, (*path, "$join", index), target)
         case Literal():
             pass
         case None:
             for key, item in value.items():
-                yield from locate(item, (*path, key), (*target, key))
+                yield from find_expressions(item, (*path, key), (*target, key))
 
 
-def _part(part: JsonValue, path: Path, target: Path) -> Iterator[Located]:
-    if part is None or isinstance(part, list) or (isinstance(part, dict) and not _is_text_form(part)):
-        yield Located(path, target, "$join accepts only strings, numbers, references and other joins")
+def _find_in_join_part(part: JsonValue, path: ValuePath, target: ValuePath) -> Iterator[LocatedExpression]:
+    if (
+        part is None
+        or isinstance(part, list)
+        or (isinstance(part, dict) and not _is_joinable_expression(part))
+    ):
+        yield LocatedExpression(
+            path, target, "$join accepts only strings, numbers, references and other joins"
+        )
     else:
-        yield from locate(part, path, target, in_join=True)
+        yield from find_expressions(part, path, target, in_join=True)
 
 
-def _is_text_form(part: dict[str, JsonValue]) -> bool:
+def _is_joinable_expression(part: dict[str, JsonValue]) -> bool:
     return "$ref" in part or "$join" in part
 
 
-def unwrapped(value: JsonValue) -> JsonValue:
+def unwrap_literals(value: JsonValue) -> JsonValue:
     """Replace each `$literal` with its value, and keep other expressions."""
-    return _with_forms(
+    return _map_expressions(
         value, lambda expression, original: expression.value if isinstance(expression, Literal) else original
     )
 
 
-def unfilled(arguments: Arguments) -> Iterator[Placeholder]:
+def find_unescaped_placeholders(arguments: Arguments) -> Iterator[Placeholder]:
     """Yield template placeholders such as `{{name}}`, except those inside a `$literal`."""
     return placeholders(
-        _with_forms(
+        _map_expressions(
             arguments, lambda expression, original: None if isinstance(expression, Literal) else original
         )
     )
 
 
-def otherwise_taken(value: JsonValue) -> JsonValue:
+def apply_reference_defaults(value: JsonValue) -> JsonValue:
     """Replace each reference that has an `otherwise` with that default."""
 
     def use_default(expression: Reference | Join | Literal, original: JsonValue) -> JsonValue:
         if isinstance(expression, Reference) and expression.has_otherwise:
-            return otherwise_taken(expression.otherwise)
+            return apply_reference_defaults(expression.otherwise)
         return original
 
-    return _with_forms(value, use_default)
+    return _map_expressions(value, use_default)
 
 
-def _with_forms(
+def _map_expressions(
     value: JsonValue, transform: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
 ) -> JsonValue:
     """Apply `transform` to each valid expression in a value."""
     if isinstance(value, list):
-        return [_with_forms(item, transform) for item in value]
+        return [_map_expressions(item, transform) for item in value]
     if not isinstance(value, dict):
         return value
     try:
-        expression = parse(value)
-    except BadForm:
+        expression = parse_expression(value)
+    except InvalidExpressionError:
         return value
     return (
         transform(expression, value)
         if expression
-        else {key: _with_forms(item, transform) for key, item in value.items()}
+        else {key: _map_expressions(item, transform) for key, item in value.items()}
     )
 
 
-def resolve(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
+def resolve_expressions(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:
     """Evaluate all expressions against the step results, or raise `UnresolvedReferenceError`."""
     if isinstance(value, list):
-        return [resolve(item, results) for item in value]
+        return [resolve_expressions(item, results) for item in value]
     if not isinstance(value, dict):
         return value
-    match parse(value):
+    match parse_expression(value):
         case Reference() as reference:
-            return _referred(reference, results)
+            return _resolve_reference(reference, results)
         case Join(parts=parts):
-            return "".join(_as_text(resolve(part, results)) for part in parts)
+            return "".join(_format_join_part(resolve_expressions(part, results)) for part in parts)
         case Literal(value=literal):
             return literal
         case None:
-            return {key: resolve(item, results) for key, item in value.items()}
+            return {key: resolve_expressions(item, results) for key, item in value.items()}
 
 
-def _referred(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
+def _resolve_reference(reference: Reference, results: Mapping[str, JsonValue]) -> JsonValue:
     value = results.get(reference.step)
     for name in reference.path:
         if isinstance(value, list):
@@ -219,17 +231,17 @@ def _referred(reference: Reference, results: Mapping[str, JsonValue]) -> JsonVal
         else:
             value = value.get(name) if isinstance(value, dict) else None
     if value is None and reference.has_otherwise:
-        return resolve(reference.otherwise, results)
+        return resolve_expressions(reference.otherwise, results)
     if value is None and reference.step not in results:
-        raise Unresolvable(f"{reference} has no value: the step {reference.step} has no result")
+        raise UnresolvedReferenceError(f"{reference} has no value: the step {reference.step} has no result")
     return value
 
 
-def _as_text(part: JsonValue) -> str:
+def _format_join_part(part: JsonValue) -> str:
     if isinstance(part, str):
         return part
     if isinstance(part, bool):
         return "true" if part else "false"
     if isinstance(part, int | float):
         return str(part)
-    raise Unresolvable("a part of a text has no value, or is no text and no number")
+    raise UnresolvedReferenceError("a part of a text has no value, or is no text and no number")

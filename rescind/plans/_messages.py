@@ -11,8 +11,8 @@ from pydantic import BaseModel, ConfigDict, Field, JsonValue
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
-from rescind.plans._plan import Frame, Plan, Problem, Step
-from rescind.protocol._activity_spec import Errand
+from rescind.plans._plan import Plan, PlanOptions, Problem, Step
+from rescind.protocol._activity_spec import ActivitySpec
 
 ASK_MODEL = "rescind.ask_model"
 """Name of the activity that requests a plan from the model."""
@@ -22,11 +22,11 @@ ANSWERS = 4
 """Maximum number of model responses per plan: the first draft and three corrections."""
 
 
-PATIENCE = 120.0
+DEFAULT_MODEL_TIMEOUT_SECONDS = 120.0
 """Large models can take over a minute to respond."""
 
 
-class Ask(BaseModel):
+class PlanRequest(BaseModel):
     """A request for a model to write a plan.
 
     Attributes:
@@ -43,14 +43,14 @@ class Ask(BaseModel):
     model: str = Field(min_length=1, max_length=200)
     tools: list[str] = Field(min_length=1)
     pre_approved: list[str] = []
-    patience: float = Field(default=PATIENCE, gt=0, le=3_600)
+    patience: float = Field(default=DEFAULT_MODEL_TIMEOUT_SECONDS, gt=0, le=3_600)
 
 
-class _Told(BaseModel):
+class _FrozenModel(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class Executed(_Told):
+class ExecutedStep(_FrozenModel):
     """A completed or skipped step.
 
     Attributes:
@@ -63,14 +63,14 @@ class Executed(_Told):
     result: JsonValue = None
 
 
-class Failure(_Told):
+class FailedStep(_FrozenModel):
     """A step that failed with no effect, and the provider's error message."""
 
     step: Step
     error: str
 
 
-class PlanProgress(_Told):
+class PlanProgress(_FrozenModel):
     """The state of a plan after a failure.
 
     Attributes:
@@ -79,9 +79,9 @@ class PlanProgress(_Told):
         not_begun: Steps that have not started and will not run.
     """
 
-    frame: Frame
-    executed: list[Executed]
-    failed: list[Failure]
+    frame: PlanOptions
+    executed: list[ExecutedStep]
+    failed: list[FailedStep]
     not_begun: list[Step]
 
 
@@ -97,13 +97,13 @@ class Question(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    ask: Ask
+    ask: PlanRequest
     stand: PlanProgress | None = None
     last: JsonValue = None
     problems: list[Problem] = []
 
 
-class ModelAnswer(BaseModel):
+class PlanDraftResult(BaseModel):
     """The validated result of one model request.
 
     Attributes:
@@ -139,14 +139,14 @@ class Proposal(BaseModel):
     answers: int
 
 
-EXECUTE = "rescind.ExecutePlan"
+EXECUTE_PLAN_WORKFLOW = "rescind.ExecutePlan"
 PLAN_REFUSED = "PlanRefused"
 """Failure type for an invalid plan. The failure's details are the problems."""
 
-TOLD = 100
+MAX_REPORTED_PROBLEMS = 100
 
 
-class Continuing(BaseModel):
+class ReplanOptions(BaseModel):
     """Replanning options: after a step fails, continue with steps that a model proposes.
 
     Attributes:
@@ -158,13 +158,13 @@ class Continuing(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    ask: Ask
+    ask: PlanRequest
     task_queue: str = Field(min_length=1)
     times: int = Field(default=1, ge=1, le=10)
     approved: bool = False
 
 
-class PlanOrder(BaseModel):
+class ExecutePlanInput(BaseModel):
     """The input of `ExecutePlan`.
 
     Attributes:
@@ -180,20 +180,20 @@ class PlanOrder(BaseModel):
     plan: Plan
     pre_approved: list[str] = []
     approval_within: timedelta = timedelta(days=1)
-    continuing: Continuing | None = None
+    continuing: ReplanOptions | None = None
 
 
-class RestOrder(BaseModel):
+class ValidateReplanInput(BaseModel):
     """The new steps to validate (`plan`) and the progress so far (`stand`)."""
 
     model_config = ConfigDict(frozen=True)
 
     plan: Plan
     stand: PlanProgress
-    ask: Ask
+    ask: PlanRequest
 
 
-class PlanVerdict(BaseModel):
+class PlanValidationResult(BaseModel):
     """The first validation errors and their total count (`found`), or the stages of a valid plan.
 
     `dry_run` describes the steps for approvers. It is set only when replanning.
@@ -207,7 +207,7 @@ class PlanVerdict(BaseModel):
     dry_run: str = ""
 
 
-class Became(StrEnum):
+class StepStatus(StrEnum):
     """A step's final status in a completed plan."""
 
     DONE = "done"
@@ -227,7 +227,7 @@ class StepDone(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    became: Became
+    became: StepStatus
     tool: str
     tries: int = 1
     result: JsonValue = None
@@ -242,54 +242,60 @@ class PlanDone(BaseModel):
     steps: dict[str, StepDone]
 
 
-_HERE: dict[str, Any] = {
-    "within": timedelta(seconds=20),
-    "tries": RetryPolicy(maximum_attempts=5),
-    "is_waited_for": False,
+_COMPUTE_ACTIVITY_OPTIONS: dict[str, Any] = {
+    "start_to_close": timedelta(seconds=20),
+    "retry_policy": RetryPolicy(maximum_attempts=5),
+    "wait_for_cancellation": False,
 }
 
-CHECK = Errand("rescind.check_plan", PlanOrder, PlanVerdict, **_HERE)
-CHECK_REST = Errand("rescind.check_rest", RestOrder, PlanVerdict, **_HERE)
-CLEAN_STAND = Errand("rescind.clean_stand", PlanProgress, PlanProgress, **_HERE)
+VALIDATE_PLAN = ActivitySpec(
+    "rescind.check_plan", ExecutePlanInput, PlanValidationResult, **_COMPUTE_ACTIVITY_OPTIONS
+)
+VALIDATE_REPLAN = ActivitySpec(
+    "rescind.check_rest", ValidateReplanInput, PlanValidationResult, **_COMPUTE_ACTIVITY_OPTIONS
+)
+REDACT_PROGRESS = ActivitySpec("rescind.clean_stand", PlanProgress, PlanProgress, **_COMPUTE_ACTIVITY_OPTIONS)
 """Redacts the worker's secrets before progress is sent to a model."""
 
-_TOLD = 100_000
-_LONGEST = 4_000
+_MAX_TOTAL_RESULT_BYTES = 100_000
+_MAX_OUTPUT_LENGTH = 4_000
 """Limit for one result (bytes) or error message (characters) that is sent to a model."""
 
 
-def shortened(results: Sequence[JsonValue]) -> list[JsonValue]:
+def truncate_results(results: Sequence[JsonValue]) -> list[JsonValue]:
     """Truncate results so that together they fit in one payload."""
-    limit = min(_LONGEST, _TOLD // max(len(results), 1))
-    return [cut(item, limit) for item in results]
+    limit = min(_MAX_OUTPUT_LENGTH, _MAX_TOTAL_RESULT_BYTES // max(len(results), 1))
+    return [truncate_result(item, limit) for item in results]
 
 
-def told_error(message: str, limit: int = _LONGEST) -> str:
+def truncate_error(message: str, limit: int = _MAX_OUTPUT_LENGTH) -> str:
     """Truncate an error message. Keep the output stable: it is hashed into replan approval digests."""
     return message if len(message) <= limit else message[: limit - 1] + "…"
 
 
-def cleaned(progress: PlanProgress, redact: Callable[[JsonValue], JsonValue]) -> PlanProgress:
+def redact_progress(progress: PlanProgress, redact: Callable[[JsonValue], JsonValue]) -> PlanProgress:
     """Apply `redact` to all arguments, results and errors."""
     return PlanProgress(
         frame=progress.frame,
         executed=[
-            Executed(step=_cleaned(item.step, redact), skipped=item.skipped, result=redact(item.result))
+            ExecutedStep(
+                step=_redact_step(item.step, redact), skipped=item.skipped, result=redact(item.result)
+            )
             for item in progress.executed
         ],
         failed=[
-            Failure(step=_cleaned(item.step, redact), error=str(redact(item.error)))
+            FailedStep(step=_redact_step(item.step, redact), error=str(redact(item.error)))
             for item in progress.failed
         ],
-        not_begun=[_cleaned(item, redact) for item in progress.not_begun],
+        not_begun=[_redact_step(item, redact) for item in progress.not_begun],
     )
 
 
-def _cleaned(step: Step, redact: Callable[[JsonValue], JsonValue]) -> Step:
+def _redact_step(step: Step, redact: Callable[[JsonValue], JsonValue]) -> Step:
     return step.model_copy(update={"arguments": redact(step.arguments)})
 
 
-def cut(result: JsonValue, limit: int) -> JsonValue:
+def truncate_result(result: JsonValue, limit: int) -> JsonValue:
     """Return the result, or the first `limit` bytes of its JSON if it is larger."""
     text = to_json(result)
     return result if len(text) <= limit else {"shortened": text[:limit].decode(errors="ignore")}

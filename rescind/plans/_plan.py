@@ -13,7 +13,7 @@ MAX_STEPS = 1_000
 
 MAX_ALTERNATIVES = 5
 MAX_PARALLEL = 100
-MAX_SECONDS = 3_600.0
+MAX_STEP_TIMEOUT_SECONDS = 3_600.0
 
 
 StepId: TypeAlias = Annotated[str, Field(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,63}$")]
@@ -27,18 +27,18 @@ Arguments: TypeAlias = dict[str, JsonValue]
 ToolName: TypeAlias = Annotated[str, Field(min_length=1, max_length=200)]
 
 
-class _Part(BaseModel):
+class _StrictModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
 
-class Retry(_Part):
+class Retry(_StrictModel):
     """Call the same tool with a complete new set of arguments, as a new step with its own idempotency key."""
 
     action: Literal["retry"]
     arguments: Arguments
 
 
-class Substitute(_Part):
+class Substitute(_StrictModel):
     """Call a different tool instead."""
 
     action: Literal["substitute"]
@@ -46,7 +46,7 @@ class Substitute(_Part):
     arguments: Arguments
 
 
-class Skip(_Part):
+class Skip(_StrictModel):
     """Continue without the step. Must be the last fallback, and never applies if the outcome is unknown."""
 
     action: Literal["skip"]
@@ -55,7 +55,7 @@ class Skip(_Part):
 Alternative: TypeAlias = Annotated[Retry | Substitute | Skip, Field(discriminator="action")]
 
 
-class Step(_Part):
+class Step(_StrictModel):
     """One step of a plan.
 
     Attributes:
@@ -72,7 +72,7 @@ class Step(_Part):
     tool: ToolName
     arguments: Arguments = {}
     needs: list[StepId] = Field(default=[], max_length=MAX_STEPS)
-    timeout: float | None = Field(default=None, gt=0, le=MAX_SECONDS)
+    timeout: float | None = Field(default=None, gt=0, le=MAX_STEP_TIMEOUT_SECONDS)
     on_failure: list[Alternative] = Field(default=[], max_length=MAX_ALTERNATIVES)
 
     @property
@@ -90,7 +90,7 @@ class Step(_Part):
                 yield ("on_failure", index), fallback.tool, fallback.arguments
 
 
-class Frame(_Part):
+class PlanOptions(_StrictModel):
     """Plan-level options.
 
     Attributes:
@@ -106,13 +106,13 @@ class Frame(_Part):
     undo_within: float | None = Field(default=None, gt=0)
 
 
-class Plan(Frame):
+class Plan(PlanOptions):
     """Steps that run as one saga: all complete, or the completed ones are undone."""
 
     steps: list[Step] = Field(min_length=1, max_length=MAX_STEPS)
 
 
-Path: TypeAlias = tuple[str | int, ...]
+ValuePath: TypeAlias = tuple[str | int, ...]
 """The keys and indexes that lead to a value in a plan."""
 
 
@@ -161,11 +161,11 @@ class Problem(BaseModel):
         return f"{self.place or '/'}: {self.message}. {self.remedy}"
 
 
-def problem(fault: Fault, path: Path, message: str, remedy: str) -> Problem:
+def make_problem(fault: Fault, path: ValuePath, message: str, remedy: str) -> Problem:
     """Create a `Problem` located at `path`."""
-    return Problem(fault=fault, place=pointer(path), message=message, remedy=remedy)
+    return Problem(fault=fault, place=to_json_pointer(path), message=message, remedy=remedy)
 
 
-def pointer(path: Path) -> str:
+def to_json_pointer(path: ValuePath) -> str:
     """Format a path as a JSON pointer."""
     return "".join(f"/{str(key).replace('~', '~0').replace('/', '~1')}" for key in path)

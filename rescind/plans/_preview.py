@@ -10,14 +10,14 @@ from pydantic import BaseModel, ConfigDict, JsonValue
 from pydantic_core import to_json
 
 from rescind.approvals import approvals_for
-from rescind.contract._catalogue import AnyTool, activity_names
+from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._grade import CertifiedGrade
-from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_final, unverified
-from rescind.plans._expressions import needed
+from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
+from rescind.plans._expressions import get_dependencies
 from rescind.plans._messages import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
 from rescind.plans._validate import Checked, check
-from rescind.protocol._formatting import visible
+from rescind.protocol._formatting import escape_control_characters
 
 
 class Left(BaseModel):
@@ -73,9 +73,9 @@ class StepPreview(BaseModel):
     left: list[Left]
 
 
-def lines(step: StepPreview) -> list[str]:
+def format_step_preview(step: StepPreview) -> list[str]:
     """Format a step's dry run as lines of text."""
-    output = [step.does, f"undo: {_undo(step)}"]
+    output = [step.does, f"undo: {_format_undo(step)}"]
     if step.approvals:
         required = "two approvers required" if step.approvals > 1 else "required"
         output.append(f"approval: {'pre-approved' if step.pre_approved else required}")
@@ -83,12 +83,12 @@ def lines(step: StepPreview) -> list[str]:
         output.append("check: preconditions are verified just before the call")
     if step.needs:
         output.append(f"needs: {', '.join(step.needs)}")
-    output += [f"on failure: {visible(fallback)}" for fallback in step.otherwise]
-    output.append(f"if it fails: {_consequence(step)}")
+    output += [f"on failure: {escape_control_characters(fallback)}" for fallback in step.otherwise]
+    output.append(f"if it fails: {_format_failure_impact(step)}")
     return [*output, *(f"   and {effect.step} remains: {effect.why}" for effect in step.left)]
 
 
-def _undo(step: StepPreview) -> str:
+def _format_undo(step: StepPreview) -> str:
     if step.tool_class is ToolClass.READ:
         return "not needed (read-only)"
     if step.undo is None or step.grade is None:
@@ -97,15 +97,15 @@ def _undo(step: StepPreview) -> str:
     return f"{step.undo} ({step.grade.value}{window})"
 
 
-def _consequence(step: StepPreview) -> str:
+def _format_failure_impact(step: StepPreview) -> str:
     if not step.undone:
         return "nothing to undo"
     more = step.undone_count - len(step.undone)
     return f"undo {', '.join(step.undone)}{f' and {more} more' if more else ''}"
 
 
-MOST = 30
-_LONGEST = 160
+MAX_LISTED_UNDO_STEPS = 30
+_MAX_ARGUMENT_SUMMARY_CHARS = 160
 
 
 def preview(
@@ -130,7 +130,9 @@ def preview(
     """
     if checked.plan is None or checked.problems:
         raise ValueError("Cannot preview an invalid plan. Fix the errors in `checked.problems` first")
-    return _DryRun([*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of).steps()
+    return _DryRun(
+        [*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of
+    ).preview_steps()
 
 
 class _DryRun:
@@ -146,22 +148,22 @@ class _DryRun:
         self._tools = {tool.name: tool for tool in tools}
         self._pre_approved, self._grade_of = pre_approved, grade_of
         self._by_id = {step.id: step for step in steps}
-        self._needs = {step.id: needed(step) for step in steps}
+        self._needs = {step.id: get_dependencies(step) for step in steps}
 
-    def steps(self) -> list[StepPreview]:
+    def preview_steps(self) -> list[StepPreview]:
         previews: list[StepPreview] = []
         planned = {name for stage in self._stages for name in stage}
         started = [name for name in self._by_id if name not in planned]
         for number, stage in enumerate(self._stages, 1):
             for position, name in enumerate(stage):
-                concurrent = self._beside(name, stage[position + 1 :])
+                concurrent = self._find_concurrent_steps(name, stage[position + 1 :])
                 previews.append(
-                    self._step(self._by_id[name], number, [*started, *stage[:position], *concurrent])
+                    self._preview_step(self._by_id[name], number, [*started, *stage[:position], *concurrent])
                 )
             started += stage
         return previews
 
-    def _beside(self, name: str, later: Sequence[str]) -> list[str]:
+    def _find_concurrent_steps(self, name: str, later: Sequence[str]) -> list[str]:
         """Return the later steps that do not depend on this one, and so may finish before it fails."""
         dependents = {name}
         for step_id in later:
@@ -169,35 +171,35 @@ class _DryRun:
                 dependents.add(step_id)
         return [step_id for step_id in later if step_id not in dependents]
 
-    def _step(self, step: Step, stage: int, started: Sequence[str]) -> StepPreview:
+    def _preview_step(self, step: Step, stage: int, started: Sequence[str]) -> StepPreview:
         tool = self._tools[step.tool]
-        undone = [step_id for step_id in reversed(started) if self._is_undone(step_id)]
+        undone = [step_id for step_id in reversed(started) if self._can_undo(step_id)]
         return StepPreview(
             step=step.id,
             stage=stage,
             tool=tool.name,
             tool_class=class_of(tool),
             does=tool.description,
-            arguments=_short(step.arguments),
+            arguments=_summarize_arguments(step.arguments),
             needs=self._needs[step.id],
-            undo=activity_names(tool).get("compensate") if self._is_undone(step.id) else None,
-            grade=self._grade_of(tool.name) if self._is_undone(step.id) else None,
+            undo=get_activity_names(tool).get("compensate") if self._can_undo(step.id) else None,
+            grade=self._grade_of(tool.name) if self._can_undo(step.id) else None,
             undo_within=tool.undo_within,
             approvals=approvals_for(tool, step.arguments),
             pre_approved=tool.name in self._pre_approved,
             is_checked=tool.check is not None,
-            otherwise=[_in_words(fallback) for fallback in step.on_failure],
-            undone=undone[:MOST],
+            otherwise=[_format_fallback(fallback) for fallback in step.on_failure],
+            undone=undone[:MAX_LISTED_UNDO_STEPS],
             undone_count=len(undone),
-            left=[effect for step_id in started for effect in self._left(step_id)],
+            left=[effect for step_id in started for effect in self._find_remaining_effects(step_id)],
         )
 
-    def _is_undone(self, name: str) -> bool:
+    def _can_undo(self, name: str) -> bool:
         step = self._by_id[name]
         tool = self._tools[step.tool]
         return tool.is_reversible and not tool.stands(step.arguments)
 
-    def _left(self, name: str) -> Iterable[Left]:
+    def _find_remaining_effects(self, name: str) -> Iterable[Left]:
         step = self._by_id[name]
         tool = self._tools[step.tool]
         if tool.stands(step.arguments):
@@ -206,33 +208,37 @@ class _DryRun:
             )
         elif tool.loses(step.arguments):
             yield Left(step=name, why=f"{tool.name} permanently destroys data with these arguments")
-        elif is_final(tool):
+        elif is_irreversible(tool):
             yield Left(step=name, why=f"{tool.name} cannot be undone; an operator must resolve it")
         elif tool.is_reversible and self._grade_of(tool.name) is CertifiedGrade.RESIDUE:
             yield Left(step=name, why=f"the undo of {tool.name} leaves residue")
 
 
-def _in_words(alternative: object) -> str:
+def _format_fallback(alternative: object) -> str:
     if isinstance(alternative, Skip):
         return "skip the step"
     if isinstance(alternative, Retry):
-        return f"retry with {_short(alternative.arguments)}"
+        return f"retry with {_summarize_arguments(alternative.arguments)}"
     tool, arguments = getattr(alternative, "tool", "?"), getattr(alternative, "arguments", {})
-    return f"use {tool} with {_short(arguments)}"
+    return f"use {tool} with {_summarize_arguments(arguments)}"
 
 
-def _short(arguments: Arguments) -> str:
-    summary = ", ".join(f"{name}={_value(value)}" for name, value in arguments.items())
-    return summary if len(summary) <= _LONGEST else summary[: _LONGEST - 1] + "…"
+def _summarize_arguments(arguments: Arguments) -> str:
+    summary = ", ".join(f"{name}={_format_argument(value)}" for name, value in arguments.items())
+    return (
+        summary
+        if len(summary) <= _MAX_ARGUMENT_SUMMARY_CHARS
+        else summary[: _MAX_ARGUMENT_SUMMARY_CHARS - 1] + "…"
+    )
 
 
-def _value(value: object) -> str:
+def _format_argument(value: object) -> str:
     if isinstance(value, str):
         return " ".join(value.split())
     return to_json(value).decode()
 
 
-def check_rest(
+def validate_replan(
     steps: JsonValue, progress: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
 ) -> Checked:
     """Validate a replan's steps against the original plan's options and finished steps."""
@@ -242,7 +248,7 @@ def check_rest(
     )
 
 
-def rest_in_words(
+def format_replan(
     checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool], *, pre_approved: Collection[str]
 ) -> str:
     """Describe a valid replan for approvers: each step's full arguments and undo, then any warnings."""
@@ -252,13 +258,13 @@ def rest_in_words(
     output: list[str] = []
     for step in preview(checked, tools, pre_approved=pre_approved, done=done):
         output.append(f"{step.step}: {step.tool}")
-        output += [f"  {line}" for line in _whole(arguments[step.step])]
-        output += [f"  {line}" for line in lines(step)]
+        output += [f"  {line}" for line in _format_step_json(arguments[step.step])]
+        output += [f"  {line}" for line in format_step_preview(step)]
     output += [f"Note: {warning}" for warning in checked.warnings]
-    return visible("\n".join(output))
+    return escape_control_characters("\n".join(output))
 
 
-def _whole(step: JsonValue) -> list[str]:
+def _format_step_json(step: JsonValue) -> list[str]:
     """Format a step as JSON lines, omitting the ID and tool that its heading shows."""
     fields = (
         {name: value for name, value in step.items() if name not in ("id", "tool")}

@@ -8,24 +8,24 @@ from collections.abc import Iterator
 
 from pydantic import JsonValue
 
-_NAMES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
-_IN_ADDRESS = re.compile(r"://[^/@\s:]*:([^/@\s]+)@")
-_SHORTEST = 8
+_SECRET_NAME_SUFFIXES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
+_URL_PASSWORD = re.compile(r"://[^/@\s:]*:([^/@\s]+)@")
+_MIN_SECRET_CHARS = 8
 """Shorter values would also match ordinary text."""
 
 
-def without_secrets(data: JsonValue) -> JsonValue:
+def redact_secrets(data: JsonValue) -> JsonValue:
     """Replace each secret with the name of the environment variable that holds it.
 
     Secrets are the values of variables whose names end with `KEY`, `TOKEN`, `SECRET` or `PASSWORD`, and passwords
     in URLs (`postgresql://user:password@host`). Values shorter than 8 characters are ignored.
     """
-    return _without(data, list(_secrets()))
+    return _replace_secrets(data, list(_find_environment_secrets()))
 
 
-def words_without_secrets(text: str) -> str:
+def redact_secrets_in_text(text: str) -> str:
     """Redact secrets from a string."""
-    return str(without_secrets(text))
+    return str(redact_secrets(text))
 
 
 def may_be_redacted(text: str) -> bool:
@@ -33,19 +33,21 @@ def may_be_redacted(text: str) -> bool:
     return re.search(r"\[[\w.-]+\]", text) is not None
 
 
-def _secrets() -> Iterator[tuple[str, str]]:
+def _find_environment_secrets() -> Iterator[tuple[str, str]]:
     for name, value in os.environ.items():
-        candidates = [value] if name.endswith(_NAMES) else _IN_ADDRESS.findall(value)
-        yield from ((name, item) for item in candidates if len(item) >= _SHORTEST)
+        candidates = [value] if name.endswith(_SECRET_NAME_SUFFIXES) else _URL_PASSWORD.findall(value)
+        yield from ((name, item) for item in candidates if len(item) >= _MIN_SECRET_CHARS)
 
 
-def _without(data: JsonValue, secrets: list[tuple[str, str]]) -> JsonValue:
+def _replace_secrets(data: JsonValue, secrets: list[tuple[str, str]]) -> JsonValue:
     if isinstance(data, str):
         for name, value in secrets:
             data = data.replace(value, f"[{name}]")
         return data
     if isinstance(data, list):
-        return [_without(item, secrets) for item in data]
+        return [_replace_secrets(item, secrets) for item in data]
     if isinstance(data, dict):
-        return {str(_without(key, secrets)): _without(item, secrets) for key, item in data.items()}
+        return {
+            str(_replace_secrets(key, secrets)): _replace_secrets(item, secrets) for key, item in data.items()
+        }
     return data

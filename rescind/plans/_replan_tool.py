@@ -13,7 +13,7 @@ from rescind.evidence import Refused
 from rescind.plans._plan import Step
 
 
-class GoOn(Request):
+class ReplanRequest(Request):
     """A request to continue with new steps after a failure.
 
     Attributes:
@@ -31,36 +31,36 @@ class GoOn(Request):
     steps: list[Step] = Field(default=[])
 
 
-class Continuation(Result):
+class ReplanResult(Result):
     """An accepted replan. Accepting it changes no external state."""
 
 
 @activity.defn(name="plan.go_on")
-async def go_on(call: Call[GoOn]) -> Continuation:
+async def accept_replan(call: Call[ReplanRequest]) -> ReplanResult:
     """Accept the replan, or reject it if it has no steps."""
     if not call.request.steps:
         raise Refused(call.request.then)
-    return Continuation(changed=False)
+    return ReplanResult(changed=False)
 
 
 @activity.defn(name="plan.go_back")
-async def go_back(_: Receipt[GoOn, Continuation]) -> Restoration:
+async def undo_replan(_: Receipt[ReplanRequest, ReplanResult]) -> Restoration:
     """Do nothing: each new step has its own undo."""
     return Restoration.nothing("replanning has no effect; the new steps are undone individually")
 
 
 @activity.defn(name="plan.find_going_on")
-async def find_going_on(_: Call[GoOn]) -> Applied[Continuation] | Absent | Unknown:
+async def find_replan(_: Call[ReplanRequest]) -> Applied[ReplanResult] | Absent | Unknown:
     """Return `Absent`: a replan has no external effect."""
     return Absent()
 
 
-GO_ON = Tool(
+REPLAN_TOOL = Tool(
     name="plan.go_on",
     description="Continue with new steps after a failure. Each new step has its own undo.",
-    forward=go_on,
-    compensate=go_back,
-    lookup=find_going_on,
+    forward=accept_replan,
+    compensate=undo_replan,
+    lookup=find_replan,
     is_reversible=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=5),

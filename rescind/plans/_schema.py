@@ -12,51 +12,51 @@ from pydantic import BaseModel
 
 from rescind.parsing._schema_walker import MAX_SCHEMA_DEPTH, Schema, get_leaf_schemas
 
-_FIELD = re.compile(r"^ {4}(\w+): (.*)$")
-_HEADING = "Attributes:"
+_ATTRIBUTE_LINE = re.compile(r"^ {4}(\w+): (.*)$")
+_ATTRIBUTES_HEADING = "Attributes:"
 
 
-Mode: TypeAlias = Literal["validation", "serialization"]
+SchemaMode: TypeAlias = Literal["validation", "serialization"]
 
 
-_MADE: dict[tuple[type[BaseModel], Mode], dict[str, Any]] = {}
+_SCHEMA_CACHE: dict[tuple[type[BaseModel], SchemaMode], dict[str, Any]] = {}
 
 
-def described_schema(model: type[BaseModel], mode: Literal["validation", "serialization"]) -> dict[str, Any]:
+def copy_model_schema(model: type[BaseModel], mode: Literal["validation", "serialization"]) -> dict[str, Any]:
     """Return a mutable copy of a model's JSON Schema."""
-    return deepcopy(schema_of(model, mode))
+    return deepcopy(get_model_schema(model, mode))
 
 
-def schema_of(model: type[BaseModel], mode: Mode) -> dict[str, Any]:
+def get_model_schema(model: type[BaseModel], mode: SchemaMode) -> dict[str, Any]:
     """Return a model's cached JSON Schema. Callers must not modify it."""
-    schema = _MADE.get((model, mode))
+    schema = _SCHEMA_CACHE.get((model, mode))
     if schema is None:
-        schema = _MADE[model, mode] = _described(model.model_json_schema(mode=mode))
+        schema = _SCHEMA_CACHE[model, mode] = _add_field_descriptions(model.model_json_schema(mode=mode))
     return schema
 
 
-def _described(schema: dict[str, Any]) -> dict[str, Any]:
+def _add_field_descriptions(schema: dict[str, Any]) -> dict[str, Any]:
     for definition in (schema, *schema.get("$defs", {}).values()):
-        _describe(definition)
+        _move_attribute_docs(definition)
     return schema
 
 
-def _describe(schema: dict[str, Any]) -> None:
+def _move_attribute_docs(schema: dict[str, Any]) -> None:
     """Move the docstring's `Attributes:` entries from the model's description to its fields."""
-    summary, heading, attributes = schema.get("description", "").partition(_HEADING)
+    summary, heading, attributes = schema.get("description", "").partition(_ATTRIBUTES_HEADING)
     if not heading:
         return
     schema["description"] = summary.strip()
-    for name, description in _fields(attributes).items():
+    for name, description in _parse_attribute_docs(attributes).items():
         if name in schema.get("properties", {}):
             schema["properties"][name].setdefault("description", description)
 
 
-def _fields(attributes: str) -> dict[str, str]:
+def _parse_attribute_docs(attributes: str) -> dict[str, str]:
     descriptions: dict[str, str] = {}
     name = ""
     for line in attributes.splitlines():
-        if match := _FIELD.match(line):
+        if match := _ATTRIBUTE_LINE.match(line):
             name = match[1]
             descriptions[name] = match[2]
         elif name and line.startswith(" " * 8):
@@ -64,19 +64,19 @@ def _fields(attributes: str) -> dict[str, str]:
     return descriptions
 
 
-_NULL: Schema = {"type": "null"}
-_ANYTHING: Schema = {}
+_NULL_SCHEMA: Schema = {"type": "null"}
+_ANY_SCHEMA: Schema = {}
 
 
 @dataclass(frozen=True, slots=True)
-class Typed:
+class SchemaType:
     """A union of schemas with `$ref` and `anyOf` expanded, and the definitions that nested schemas refer to."""
 
     alternatives: tuple[Schema, ...]
     definitions: Schema
 
     def __str__(self) -> str:
-        names = dict.fromkeys(_word(alternative) for alternative in self.alternatives)
+        names = dict.fromkeys(_format_json_types(alternative) for alternative in self.alternatives)
         return " or ".join(names) or "nothing"
 
 
@@ -88,125 +88,131 @@ class NoSuchField(Exception):
         self.name, self.known = name, sorted(known)
 
 
-def typed(schema: Schema) -> Typed:
+def to_schema_type(schema: Schema) -> SchemaType:
     """Return the type that a root schema describes."""
-    return _within(schema, schema.get("$defs", {}))
+    return _expand_schema(schema, schema.get("$defs", {}))
 
 
-def inside(parent: Typed, name: str | int) -> Typed:
+def get_child_type(parent: SchemaType, name: str | int) -> SchemaType:
     """Return the type of a field or item, or raise `NoSuchField`."""
-    children = [part for alternative in parent.alternatives for part in _parts(alternative, str(name))]
+    children = [
+        part for alternative in parent.alternatives for part in _get_child_schemas(alternative, str(name))
+    ]
     if not children:
-        raise NoSuchField(str(name), _fields_schema(parent))
-    return Typed(get_leaf_schemas(children, parent.definitions), parent.definitions)
+        raise NoSuchField(str(name), _get_field_names(parent))
+    return SchemaType(get_leaf_schemas(children, parent.definitions), parent.definitions)
 
 
-def result_at(parent: Typed, path: Iterable[str]) -> Typed:
+def get_type_at_path(parent: SchemaType, path: Iterable[str]) -> SchemaType:
     """Return the type at `path`, nullable if any segment may be missing, or raise `NoSuchField`."""
     missing = False
     for name in path:
-        missing = missing or any(_may_miss(alternative, name) for alternative in parent.alternatives)
-        parent = inside(parent, name)
-    return Typed((*parent.alternatives, _NULL), parent.definitions) if missing else parent
+        missing = missing or any(_can_be_missing(alternative, name) for alternative in parent.alternatives)
+        parent = get_child_type(parent, name)
+    return SchemaType((*parent.alternatives, _NULL_SCHEMA), parent.definitions) if missing else parent
 
 
-def without_null(source: Typed) -> Typed:
+def without_null(source: SchemaType) -> SchemaType:
     """Remove null from a union."""
-    return Typed(
+    return SchemaType(
         tuple(alternative for alternative in source.alternatives if alternative.get("type") != "null"),
         source.definitions,
     )
 
 
-def fits(source: Typed, target: Typed, depth: int = MAX_SCHEMA_DEPTH) -> bool:
+def is_assignable(source: SchemaType, target: SchemaType, depth: int = MAX_SCHEMA_DEPTH) -> bool:
     """Return whether `target` accepts every alternative of `source`."""
     return depth == 0 or all(
         any(
-            _fits(alternative, accepted, source.definitions, target.definitions, depth)
+            _is_schema_assignable(alternative, accepted, source.definitions, target.definitions, depth)
             for accepted in target.alternatives
         )
         for alternative in source.alternatives
     )
 
 
-def _within(schema: Schema, definitions: Schema) -> Typed:
-    return Typed(get_leaf_schemas([schema], definitions), definitions)
+def _expand_schema(schema: Schema, definitions: Schema) -> SchemaType:
+    return SchemaType(get_leaf_schemas([schema], definitions), definitions)
 
 
-def _parts(schema: Schema, name: str) -> list[Schema]:
+def _get_child_schemas(schema: Schema, name: str) -> list[Schema]:
     kind = schema.get("type")
     if kind is None:
-        return [_ANYTHING]
+        return [_ANY_SCHEMA]
     if kind == "array":
-        return [schema.get("items", _ANYTHING)] if name.isdecimal() else []
+        return [schema.get("items", _ANY_SCHEMA)] if name.isdecimal() else []
     if kind != "object":
         return []
     field = schema.get("properties", {}).get(name)
-    return _of_map(schema) if field is None else [field]
+    return _get_map_value_schemas(schema) if field is None else [field]
 
 
-def _of_map(schema: Schema) -> list[Schema]:
+def _get_map_value_schemas(schema: Schema) -> list[Schema]:
     """Return the value schemas of a map with arbitrary keys, or an empty list for other objects."""
     if patterns := schema.get("patternProperties"):
         return list(patterns.values())
     additional = schema.get("additionalProperties", not schema.get("properties"))
-    return [] if additional is False else [_ANYTHING if additional is True else additional]
+    return [] if additional is False else [_ANY_SCHEMA if additional is True else additional]
 
 
-def _may_miss(schema: Schema, name: str) -> bool:
+def _can_be_missing(schema: Schema, name: str) -> bool:
     return schema.get("type") in ("null", "array") or name not in schema.get("properties", {})
 
 
-def _fields_schema(parent: Typed) -> set[str]:
+def _get_field_names(parent: SchemaType) -> set[str]:
     return {name for alternative in parent.alternatives for name in alternative.get("properties", {})}
 
 
-def _fits(source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int) -> bool:
-    values, allowed = _values(source), _values(target)
+def _is_schema_assignable(
+    source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int
+) -> bool:
+    values, allowed = _get_enum_values(source), _get_enum_values(target)
     if values is not None and allowed is not None:
         return all(value in allowed for value in values)
-    source_types, target_types = _kinds(source), _kinds(target)
+    source_types, target_types = _get_json_types(source), _get_json_types(target)
     if target_types and not all(
         kind in target_types or (kind == "integer" and "number" in target_types) for kind in source_types
     ):
         return False
     if source.get("type") == target.get("type") == "array":
-        source_items, target_items = source.get("items", _ANYTHING), target.get("items", _ANYTHING)
-        return fits(_within(source_items, source_defs), _within(target_items, target_defs), depth - 1)
+        source_items, target_items = source.get("items", _ANY_SCHEMA), target.get("items", _ANY_SCHEMA)
+        return is_assignable(
+            _expand_schema(source_items, source_defs), _expand_schema(target_items, target_defs), depth - 1
+        )
     if source.get("type") == target.get("type") == "object":
-        return _object_fits(source, target, source_defs, target_defs, depth)
+        return _is_object_assignable(source, target, source_defs, target_defs, depth)
     return True
 
 
-def _object_fits(
+def _is_object_assignable(
     source: Schema, target: Schema, source_defs: Schema, target_defs: Schema, depth: int
 ) -> bool:
     """Return whether the source has all required fields, and the target accepts all its fields and map values."""
     fields: Schema = source.get("properties", {})
     if any(name not in fields for name in target.get("required", [])):
         return False
-    target_type, values = Typed((target,), target_defs), _of_map(source)
-    if values and not fits(
-        Typed(get_leaf_schemas(values, source_defs), source_defs),
-        Typed(get_leaf_schemas(_of_map(target), target_defs), target_defs),
+    target_type, values = SchemaType((target,), target_defs), _get_map_value_schemas(source)
+    if values and not is_assignable(
+        SchemaType(get_leaf_schemas(values, source_defs), source_defs),
+        SchemaType(get_leaf_schemas(_get_map_value_schemas(target), target_defs), target_defs),
     ):
         return False
     try:
-        parts = [(field, inside(target_type, name)) for name, field in fields.items()]
+        parts = [(field, get_child_type(target_type, name)) for name, field in fields.items()]
     except NoSuchField:
         return False
-    return all(fits(_within(field, source_defs), part, depth - 1) for field, part in parts)
+    return all(is_assignable(_expand_schema(field, source_defs), part, depth - 1) for field, part in parts)
 
 
-def _values(schema: Schema) -> list[Any] | None:
+def _get_enum_values(schema: Schema) -> list[Any] | None:
     return [schema["const"]] if "const" in schema else schema.get("enum")
 
 
-def _kinds(schema: Schema) -> set[str]:
+def _get_json_types(schema: Schema) -> set[str]:
     """Return the schema's JSON types, or an empty set if it is untyped."""
     kind: str | list[str] = schema.get("type", [])
     return {kind} if isinstance(kind, str) else set(kind)
 
 
-def _word(schema: Schema) -> str:
-    return "/".join(sorted(_kinds(schema))) or "anything"
+def _format_json_types(schema: Schema) -> str:
+    return "/".join(sorted(_get_json_types(schema))) or "anything"

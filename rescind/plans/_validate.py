@@ -11,91 +11,112 @@ from pydantic import BaseModel, ConfigDict, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
 from rescind.contract._catalogue import AnyTool
-from rescind.parsing import Nearest, made_to_start, said_of
+from rescind.parsing import Nearest, explain_validation_error, validate_new_input
 from rescind.plans._expressions import (
-    Located,
+    LocatedExpression,
     Reference,
-    locate,
-    needed,
-    otherwise_taken,
-    unfilled,
-    unwrapped,
+    apply_reference_defaults,
+    find_expressions,
+    find_unescaped_placeholders,
+    get_dependencies,
+    unwrap_literals,
 )
-from rescind.plans._graph import Graph, fit_problems, graph
-from rescind.plans._parse import Read, read
-from rescind.plans._plan import Arguments, Fault, Path, Plan, Problem, Step, problem
-from rescind.plans._schema import NoSuchField, Typed, fits, inside, result_at, schema_of, typed, without_null
-from rescind.protocol._messages import PAYLOAD_LIMIT
+from rescind.plans._graph import DependencyGraph, analyze_graph, build_graph
+from rescind.plans._parse import ParsedPlan, parse_plan
+from rescind.plans._plan import Arguments, Fault, Plan, Problem, Step, ValuePath, make_problem
+from rescind.plans._schema import (
+    NoSuchField,
+    SchemaType,
+    get_child_type,
+    get_model_schema,
+    get_type_at_path,
+    is_assignable,
+    to_schema_type,
+    without_null,
+)
+from rescind.protocol._messages import MAX_PAYLOAD_BYTES
 
-MOST = 20
+MAX_ARGUMENT_PROBLEMS = 20
 """Per step. Without a limit, every value could produce an error."""
 
 
-def argument_problems(
-    tool: AnyTool, arguments: Arguments, path: Path, expressions: Sequence[Located], suggest: Nearest
+def check_arguments(
+    tool: AnyTool,
+    arguments: Arguments,
+    path: ValuePath,
+    expressions: Sequence[LocatedExpression],
+    suggest: Nearest,
 ) -> list[Problem]:
     """Validate the literal arguments and `otherwise` defaults against the tool's request model."""
-    if len(to_json(arguments)) > PAYLOAD_LIMIT:
-        message = f"the arguments exceed the Temporal payload limit of {PAYLOAD_LIMIT} bytes"
-        return [problem(Fault.TOO_LARGE, path, message, "Pass a reference to the data instead")]
-    problems = list(_refused(tool, unwrapped(arguments), path, expressions, suggest))
-    if any(isinstance(item.form, Reference) and item.form.has_otherwise for item in expressions):
+    if len(to_json(arguments)) > MAX_PAYLOAD_BYTES:
+        message = f"the arguments exceed the Temporal payload limit of {MAX_PAYLOAD_BYTES} bytes"
+        return [make_problem(Fault.TOO_LARGE, path, message, "Pass a reference to the data instead")]
+    problems = list(_check_request_model(tool, unwrap_literals(arguments), path, expressions, suggest))
+    if any(isinstance(item.expression, Reference) and item.expression.has_otherwise for item in expressions):
         unresolved = [item for item in expressions if not _has_otherwise(item)]
         reported = {item.place for item in problems}
-        with_defaults = unwrapped(otherwise_taken(arguments))
+        with_defaults = unwrap_literals(apply_reference_defaults(arguments))
         problems += [
             item
-            for item in _refused(tool, with_defaults, path, unresolved, suggest)
+            for item in _check_request_model(tool, with_defaults, path, unresolved, suggest)
             if item.place not in reported
         ]
-    return problems[:MOST]
+    return problems[:MAX_ARGUMENT_PROBLEMS]
 
 
-def _has_otherwise(located: Located) -> bool:
-    return isinstance(located.form, Reference) and located.form.has_otherwise and not located.in_join
+def _has_otherwise(located: LocatedExpression) -> bool:
+    return (
+        isinstance(located.expression, Reference) and located.expression.has_otherwise and not located.in_join
+    )
 
 
-def _refused(
-    tool: AnyTool, arguments: JsonValue, path: Path, expressions: Sequence[Located], suggest: Nearest
+def _check_request_model(
+    tool: AnyTool,
+    arguments: JsonValue,
+    path: ValuePath,
+    expressions: Sequence[LocatedExpression],
+    suggest: Nearest,
 ) -> Iterator[Problem]:
     targets = {item.target for item in expressions}
     try:
-        made_to_start(tool.request_type, arguments)
+        validate_new_input(tool.request_type, arguments)
     except ValidationError as error:
         for item in error.errors(include_url=False):
-            if not _is_of_form(item, targets):
-                yield _told(tool, item, arguments, path, suggest)
+            if not _is_expression_error(item, targets):
+                yield _report_argument_error(tool, item, arguments, path, suggest)
 
 
-def _is_of_form(error: ErrorDetails, targets: set[Path]) -> bool:
+def _is_expression_error(error: ErrorDetails, targets: set[ValuePath]) -> bool:
     """Return whether the error concerns an expression, whose value is not known until run time."""
     location = error["loc"]
     if error["type"] == "extra_forbidden" and location in targets:
         return False  # an unknown field is an error regardless of its value
-    return any(_leads_through(location, target) for target in targets)
+    return any(_is_under_path(location, target) for target in targets)
 
 
-def _leads_through(location: Path, target: Path) -> bool:
+def _is_under_path(location: ValuePath, target: ValuePath) -> bool:
     """Return whether `location` is at or below `target`, skipping Pydantic's union member labels."""
     segments = iter(location)
     return all(any(segment == name for segment in segments) for name in target)
 
 
-def _told(tool: AnyTool, error: ErrorDetails, arguments: JsonValue, path: Path, suggest: Nearest) -> Problem:
-    subpath = _place_in(arguments, error["loc"], missing=error["type"] == "missing")
-    explanation = said_of(tool.request_type, error, suggest)
+def _report_argument_error(
+    tool: AnyTool, error: ErrorDetails, arguments: JsonValue, path: ValuePath, suggest: Nearest
+) -> Problem:
+    subpath = _find_error_path(arguments, error["loc"], missing=error["type"] == "missing")
+    explanation = explain_validation_error(tool.request_type, error, suggest)
     hint = f"run `tools {tool.name} --json` to see the schema"
     message = explanation.about(str(subpath[-1]) if subpath else "")
     remedy = explanation.remedy or "Correct the value"
-    return problem(Fault.BAD_ARGUMENTS, (*path, *subpath), message, f"{remedy}; {hint}")
+    return make_problem(Fault.BAD_ARGUMENTS, (*path, *subpath), message, f"{remedy}; {hint}")
 
 
-def _place_in(arguments: JsonValue, location: Path, *, missing: bool) -> Path:
+def _find_error_path(arguments: JsonValue, location: ValuePath, *, missing: bool) -> ValuePath:
     """Return an error's path in the arguments, without Pydantic's union member labels."""
     path: list[str | int] = []
     value: JsonValue = arguments
     for index, name in enumerate(location):
-        child = _inner(value, name)
+        child = _get_child_value(value, name)
         if child:
             value = child[0]
         elif not (missing and index == len(location) - 1):
@@ -104,7 +125,7 @@ def _place_in(arguments: JsonValue, location: Path, *, missing: bool) -> Path:
     return tuple(path)
 
 
-def _inner(value: JsonValue, name: str | int) -> list[JsonValue]:
+def _get_child_value(value: JsonValue, name: str | int) -> list[JsonValue]:
     """Return the child at a key or index as a one-item list, or an empty list."""
     if isinstance(value, dict):
         return [value[str(name)]] if name in value else []
@@ -148,70 +169,76 @@ def check(
         done: Finished steps, when replanning. New steps run after them and may refer to them. Cross-step rules
             apply to both sets, but the returned problems and stages cover only the new steps.
     """
-    parsed = read(plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain)
+    parsed = parse_plan(
+        plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain
+    )
     plan = parsed.plan
     parsed.steps = {index - len(done): step for index, step in enumerate(done)} | parsed.steps
     by_name = {tool.name: tool for tool in tools}
-    problems = [*parsed.problems, *_step_problems(parsed, by_name, plain)]
+    problems = [*parsed.problems, *_check_steps(parsed, by_name, plain)]
     steps = list(parsed.steps.values())
-    dependencies = graph(_needs(steps, len(done)))
-    if not isinstance(dependencies, Graph):
-        return Checked(plan=plan, problems=_of_new([*problems, *_cycles(parsed, dependencies)]))
-    analysis = fit_problems(parsed, dependencies, by_name, pre_approved)
-    placeholders = list(_unfilled(parsed))
-    problems = _of_new(
+    dependencies = build_graph(_index_dependencies(steps, len(done)))
+    if not isinstance(dependencies, DependencyGraph):
+        return Checked(
+            plan=plan, problems=_exclude_finished_steps([*problems, *_report_cycles(parsed, dependencies)])
+        )
+    analysis = analyze_graph(parsed, dependencies, by_name, pre_approved)
+    placeholders = list(_check_placeholders(parsed))
+    problems = _exclude_finished_steps(
         [*problems, *analysis.problems, *(issue for issue, names_step in placeholders if names_step)]
     )
     new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
     return Checked(
         plan=plan,
         problems=problems,
-        warnings=_of_new(
+        warnings=_exclude_finished_steps(
             [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
         ),
         stages=[] if problems else [stage for stage in new if stage],
     )
 
 
-def _unfilled(parsed: Read) -> Iterator[tuple[Problem, bool]]:
+def _check_placeholders(parsed: ParsedPlan) -> Iterator[tuple[Problem, bool]]:
     """Yield a problem for each `{{step.field}}` placeholder, and whether it names a step."""
     ids = {step.id for step in parsed.steps.values()}
     for index, step in parsed.steps.items():
         for subpath, _, arguments in step.tries():
-            for placeholder in unfilled(arguments):
+            for placeholder in find_unescaped_placeholders(arguments):
                 names_step = bool(ids.intersection(placeholder.name.lstrip("$").split(".")))
                 if names_step or placeholder.written.startswith("{{"):
                     path = ("steps", index, *subpath, "arguments", *placeholder.place)
                     message = f"{placeholder.written} is not substituted and would be sent literally"
-                    yield problem(Fault.UNFILLED, path, message, _FILLED), names_step
+                    yield make_problem(Fault.UNFILLED, path, message, _PLACEHOLDER_REMEDY), names_step
 
 
-_FILLED = (
+_PLACEHOLDER_REMEDY = (
     'Use {"$join": ["text ", {"$ref": "step.field"}]} to insert a result, or {"$literal": "text"} '
     "to send the text unchanged"
 )
 
 
-def _of_new(problems: Iterable[Problem]) -> list[Problem]:
+def _exclude_finished_steps(problems: Iterable[Problem]) -> list[Problem]:
     """Drop problems in finished steps, which have negative indexes and can no longer be fixed."""
     return [item for item in problems if not item.place.startswith("/steps/-")]
 
 
-def _step_problems(parsed: Read, tools: Mapping[str, AnyTool], data: JsonValue | Plan) -> Iterator[Problem]:
+def _check_steps(
+    parsed: ParsedPlan, tools: Mapping[str, AnyTool], data: JsonValue | Plan
+) -> Iterator[Problem]:
     by_id: dict[str, Step] = {}
-    scope = Referable(by_id, tools, _unread(parsed, data), Nearest())
+    scope = ReferenceScope(by_id, tools, _find_malformed_step_ids(parsed, data), Nearest())
     for index, step in parsed.steps.items():
         if step.id in by_id:
             message = f"duplicate step ID {step.id!r}"
-            yield problem(Fault.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID")
+            yield make_problem(Fault.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID")
         by_id.setdefault(step.id, step)
     for index, step in parsed.steps.items():
-        yield from _needs_problems(step, ("steps", index, "needs"), scope)
-        yield from _misplaced_skip(step, ("steps", index, "on_failure"))
-        yield from _tries_problems(step, ("steps", index), scope)
+        yield from _check_needs(step, ("steps", index, "needs"), scope)
+        yield from _check_skip_is_last(step, ("steps", index, "on_failure"))
+        yield from _check_alternatives(step, ("steps", index), scope)
 
 
-def _unread(parsed: Read, data: JsonValue | Plan) -> frozenset[str]:
+def _find_malformed_step_ids(parsed: ParsedPlan, data: JsonValue | Plan) -> frozenset[str]:
     raw = data.get("steps") if isinstance(data, dict) else None
     ids = (
         {str(item.get("id")) for item in raw if isinstance(item, dict)}
@@ -222,34 +249,34 @@ def _unread(parsed: Read, data: JsonValue | Plan) -> frozenset[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Referable:
+class ReferenceScope:
     """The steps and tools that a step can refer to. Malformed steps are reported once, not at each reference."""
 
     steps: Mapping[str, Step]
     tools: Mapping[str, AnyTool]
-    unread: AbstractSet[str]
-    nearest: Nearest
+    malformed_ids: AbstractSet[str]
+    suggest: Nearest
 
 
-def _needs_problems(step: Step, path: Path, scope: Referable) -> Iterator[Problem]:
+def _check_needs(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
     for index, need in enumerate(step.needs):
         if need in step.needs[:index]:
-            yield problem(
+            yield make_problem(
                 Fault.DUPLICATE, (*path, index), f"{need!r} is listed twice", "Remove the duplicate"
             )
-        elif need not in scope.steps and need not in scope.unread:
-            remedy = f"Use a step ID from this plan.{scope.nearest(need, scope.steps)}"
-            yield problem(Fault.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
+        elif need not in scope.steps and need not in scope.malformed_ids:
+            remedy = f"Use a step ID from this plan.{scope.suggest(need, scope.steps)}"
+            yield make_problem(Fault.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
 
 
-def _misplaced_skip(step: Step, path: Path) -> Iterator[Problem]:
+def _check_skip_is_last(step: Step, path: ValuePath) -> Iterator[Problem]:
     for index, fallback in enumerate(step.on_failure[:-1]):
         if fallback.action == "skip":
             message = "fallbacks after a skip are unreachable"
-            yield problem(Fault.NOT_A_PLAN, (*path, index), message, "Make skip the last fallback")
+            yield make_problem(Fault.NOT_A_PLAN, (*path, index), message, "Make skip the last fallback")
 
 
-def _tries_problems(step: Step, path: Path, scope: Referable) -> Iterator[Problem]:
+def _check_alternatives(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
     for subpath, name, arguments in step.tries():
         arguments_path = (*path, *subpath, "arguments")
         tool = scope.tools.get(name)
@@ -257,113 +284,127 @@ def _tries_problems(step: Step, path: Path, scope: Referable) -> Iterator[Proble
             tool_path = subpath if subpath and step.on_failure[int(subpath[1])].action == "substitute" else ()
             if tool_path == subpath:
                 message = f"there is no tool {name[:80]!r}"
-                remedy = f"Run `tools` to list the available tools.{scope.nearest(name, scope.tools)}"
-                yield problem(Fault.UNKNOWN_TOOL, (*path, *tool_path, "tool"), message, remedy)
+                remedy = f"Run `tools` to list the available tools.{scope.suggest(name, scope.tools)}"
+                yield make_problem(Fault.UNKNOWN_TOOL, (*path, *tool_path, "tool"), message, remedy)
             continue
-        expressions = list(locate(arguments, arguments_path, ()))
-        yield from argument_problems(tool, arguments, arguments_path, expressions, scope.nearest)
+        expressions = list(find_expressions(arguments, arguments_path, ()))
+        yield from check_arguments(tool, arguments, arguments_path, expressions, scope.suggest)
         for expression in expressions:
-            yield from reference_problems(expression, tool, step.id, scope)
+            yield from check_expression(expression, tool, step.id, scope)
 
 
-def _needs(steps: Sequence[Step], done: int) -> list[frozenset[int]]:
+def _index_dependencies(steps: Sequence[Step], done: int) -> list[frozenset[int]]:
     """Return each step's dependencies as indexes, ignoring unknown IDs. New steps depend on the first `done` steps."""
     indexes = {step.id: index for index, step in reversed(list(enumerate(steps)))}
-    named = (frozenset(indexes[name] for name in needed(step) if name in indexes) for step in steps)
+    named = (frozenset(indexes[name] for name in get_dependencies(step) if name in indexes) for step in steps)
     return [needs.union(range(done)) if position >= done else needs for position, needs in enumerate(named)]
 
 
-def _cycles(parsed: Read, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
+def _report_cycles(parsed: ParsedPlan, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
     indexes, steps = list(parsed.steps), list(parsed.steps.values())
     for cycle in cycles:
         chain = " needs ".join(steps[step].id for step in (*cycle, cycle[0]))
         remedy = "Remove one of these dependencies or references"
-        yield problem(Fault.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy)
+        yield make_problem(Fault.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy)
 
 
-_TEXT = typed({"type": "string"})
-_PART = typed({"anyOf": [{"type": "string"}, {"type": "number"}, {"type": "boolean"}]})
+_STRING_TYPE = to_schema_type({"type": "string"})
+_JOIN_PART_TYPE = to_schema_type({"anyOf": [{"type": "string"}, {"type": "number"}, {"type": "boolean"}]})
 
 
-def reference_problems(located: Located, tool: AnyTool, step: str, scope: Referable) -> Iterator[Problem]:
+def check_expression(
+    located: LocatedExpression, tool: AnyTool, step: str, scope: ReferenceScope
+) -> Iterator[Problem]:
     """Validate one expression in the arguments that `step` passes to `tool`."""
-    expression = located.form
+    expression = located.expression
     if isinstance(expression, str):
-        yield problem(
-            Fault.BAD_REFERENCE, located.at, expression, "See the plan documentation for the syntax"
+        yield make_problem(
+            Fault.BAD_REFERENCE, located.path, expression, "See the plan documentation for the syntax"
         )
         return
-    target = _PART if located.in_join else _target(tool, located.target)
+    target = _JOIN_PART_TYPE if located.in_join else _get_argument_type(tool, located.target)
     if not isinstance(expression, Reference):
-        if target is not None and not fits(_TEXT, target):
-            yield _wrong_type(located, "$join", _TEXT, target, tool)
+        if target is not None and not is_assignable(_STRING_TYPE, target):
+            yield _report_wrong_type(located, "$join", _STRING_TYPE, target, tool)
         return
-    sources = _sources(located, expression, step, scope)
+    sources = _resolve_source_types(located, expression, step, scope)
     if isinstance(sources, Problem):
         yield sources
     elif target is not None:
-        yield from _misfits(located, expression, sources, target, tool)
+        yield from _check_reference_types(located, expression, sources, target, tool)
 
 
-def _sources(located: Located, expression: Reference, step: str, scope: Referable) -> list[Typed] | Problem:
+def _resolve_source_types(
+    located: LocatedExpression, expression: Reference, step: str, scope: ReferenceScope
+) -> list[SchemaType] | Problem:
     """Return the reference's possible types: one for the referenced step's tool and one per substitute."""
     if expression.step == step:
-        return problem(
+        return make_problem(
             Fault.BAD_REFERENCE,
-            located.at,
+            located.path,
             f"{expression} refers to its own step",
             "Refer to an earlier step",
         )
     referenced = scope.steps.get(expression.step)
-    if expression.step in scope.unread:
+    if expression.step in scope.malformed_ids:
         return []
     if referenced is None:
         message = f"there is no step {expression.step!r}"
-        return problem(
+        return make_problem(
             Fault.UNKNOWN_STEP,
-            located.at,
+            located.path,
             message,
-            f"Refer to a step of this plan.{scope.nearest(expression.step, scope.steps)}",
+            f"Refer to a step of this plan.{scope.suggest(expression.step, scope.steps)}",
         )
     if referenced.can_be_skipped and not expression.has_otherwise:
         message = f"{expression} may be missing because step {expression.step} can be skipped"
-        return problem(Fault.MAY_BE_MISSING, located.at, message, 'Add a default with "otherwise"')
+        return make_problem(Fault.MAY_BE_MISSING, located.path, message, 'Add a default with "otherwise"')
     names = dict.fromkeys(name for _, name, _ in referenced.tries())
     try:
-        return [_result(scope.tools[name], expression) for name in names if name in scope.tools]
+        return [_get_result_type(scope.tools[name], expression) for name in names if name in scope.tools]
     except NoSuchField as error:
         message = f"cannot resolve {expression}: there is no field {error.name!r}"
-        remedy = f"Refer to a field of the result.{scope.nearest(error.name, error.known)}"
-        return problem(Fault.UNKNOWN_FIELD, located.at, message, remedy)
+        remedy = f"Refer to a field of the result.{scope.suggest(error.name, error.known)}"
+        return make_problem(Fault.UNKNOWN_FIELD, located.path, message, remedy)
 
 
-def _misfits(
-    located: Located, expression: Reference, sources: list[Typed], target: Typed, tool: AnyTool
+def _check_reference_types(
+    located: LocatedExpression,
+    expression: Reference,
+    sources: list[SchemaType],
+    target: SchemaType,
+    tool: AnyTool,
 ) -> Iterator[Problem]:
     for source in sources:
         non_null = without_null(source)
-        if not fits(non_null, target):
-            yield _wrong_type(located, str(expression), non_null, target, tool)
-        elif not expression.has_otherwise and not fits(source, target):
+        if not is_assignable(non_null, target):
+            yield _report_wrong_type(located, str(expression), non_null, target, tool)
+        elif not expression.has_otherwise and not is_assignable(source, target):
             message = f"{expression} may be null, which {tool.name} does not accept here"
             remedy = 'Add a default with "otherwise", or refer to a field that is always present'
-            yield problem(Fault.MAY_BE_MISSING, located.at, message, remedy)
+            yield make_problem(Fault.MAY_BE_MISSING, located.path, message, remedy)
 
 
-def _result(tool: AnyTool, expression: Reference) -> Typed:
-    return result_at(typed(schema_of(tool.result_type, "serialization")), expression.path)
+def _get_result_type(tool: AnyTool, expression: Reference) -> SchemaType:
+    return get_type_at_path(
+        to_schema_type(get_model_schema(tool.result_type, "serialization")), expression.path
+    )
 
 
-def _target(tool: AnyTool, path: Path) -> Typed | None:
+def _get_argument_type(tool: AnyTool, path: ValuePath) -> SchemaType | None:
     """Return the type of a request field, or None for an unknown field, which argument validation reports."""
     try:
-        return functools.reduce(inside, path, typed(schema_of(tool.request_type, "validation")))
+        return functools.reduce(
+            get_child_type, path, to_schema_type(get_model_schema(tool.request_type, "validation"))
+        )
     except NoSuchField:
         return None
 
 
-def _wrong_type(located: Located, subject: str, source: Typed, target: Typed, tool: AnyTool) -> Problem:
+def _report_wrong_type(
+    located: LocatedExpression, subject: str, source: SchemaType, target: SchemaType, tool: AnyTool
+) -> Problem:
     message = f"{subject} has type {source}, but {tool.name} expects {target}"
-    return problem(
-        Fault.WRONG_TYPE, located.at, message, "Refer to a field of that type, or build a string with $join"
+    return make_problem(
+        Fault.WRONG_TYPE, located.path, message, "Refer to a field of that type, or build a string with $join"
     )

@@ -8,24 +8,31 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import StepFailed
-from rescind.plans._executor import PlanRun
-from rescind.plans._messages import CHECK, EXECUTE, PLAN_REFUSED, PlanDone, PlanOrder, StepDone
-from rescind.plans._replan import GoingOn
-from rescind.saga._interceptor import catalogue_here
+from rescind.plans._executor import PlanExecutor
+from rescind.plans._messages import (
+    EXECUTE_PLAN_WORKFLOW,
+    PLAN_REFUSED,
+    VALIDATE_PLAN,
+    ExecutePlanInput,
+    PlanDone,
+    StepDone,
+)
+from rescind.plans._replan import Replanner
+from rescind.saga._interceptor import get_worker_catalogue
 from rescind.saga._saga import Saga
-from rescind.saga._start_activity import start_errand
+from rescind.saga._start_activity import start_internal_activity
 
-_NAMED = 10
-_RETURNED = 500_000
+_MAX_PROBLEMS_IN_MESSAGE = 10
+_MAX_RETURNED_BYTES = 500_000
 """Larger results are omitted from the workflow result. They remain in the ledger."""
 
 
-@workflow.defn(name=EXECUTE, failure_exception_types=[ValidationError])
+@workflow.defn(name=EXECUTE_PLAN_WORKFLOW, failure_exception_types=[ValidationError])
 class ExecutePlan:
     """A workflow that validates a plan and runs its steps as one saga."""
 
     @workflow.run
-    async def run(self, order: PlanOrder) -> PlanDone:
+    async def run(self, order: ExecutePlanInput) -> PlanDone:
         """Run the plan.
 
         Raises:
@@ -33,33 +40,37 @@ class ExecutePlan:
             SagaUndone: A step failed, the plan could not continue, and all earlier steps were undone.
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
-        catalogue = catalogue_here()
-        stages = await _checked(order)
+        catalogue = get_worker_catalogue()
+        stages = await _validate_plan(order)
         async with Saga(
             approved=order.pre_approved,
             approval_within=order.approval_within,
             reference=order.plan.goal or None,
         ) as saga:
-            executor = PlanRun(saga, order.plan, catalogue)
-            replanner = GoingOn(saga, order, executor)
+            executor = PlanExecutor(saga, order.plan, catalogue)
+            replanner = Replanner(saga, order, executor)
             while stages:
                 try:
-                    await executor.stages(stages)
+                    await executor.run_stages(stages)
                     break
                 except StepFailed as failed:
-                    stages = await replanner.after(failed)
+                    stages = await replanner.replan_after(failed)
             await saga.commit()
-        return PlanDone(steps=_returnable(executor.done))
+        return PlanDone(steps=_drop_oversized_results(executor.done))
 
 
-async def _checked(params: PlanOrder) -> list[list[str]]:
+async def _validate_plan(params: ExecutePlanInput) -> list[list[str]]:
     """Return the plan's stages. An activity validates, so that changes to rules or tools cannot break replay."""
-    validation = await start_errand(
-        CHECK, params, "check", f"validate the plan ({len(params.plan.steps)} steps)"
+    validation = await start_internal_activity(
+        VALIDATE_PLAN, params, "check", f"validate the plan ({len(params.plan.steps)} steps)"
     )
     if validation.found:
-        listed = "; ".join(map(str, validation.problems[:_NAMED]))
-        more = f"; and {validation.found - _NAMED} more" if validation.found > _NAMED else ""
+        listed = "; ".join(map(str, validation.problems[:_MAX_PROBLEMS_IN_MESSAGE]))
+        more = (
+            f"; and {validation.found - _MAX_PROBLEMS_IN_MESSAGE} more"
+            if validation.found > _MAX_PROBLEMS_IN_MESSAGE
+            else ""
+        )
         raise ApplicationError(
             f"the plan is invalid, so no step was started: {listed}{more}",
             *validation.problems,
@@ -69,7 +80,7 @@ async def _checked(params: PlanOrder) -> list[list[str]]:
     return validation.stages
 
 
-def _returnable(done: dict[str, StepDone]) -> dict[str, StepDone]:
-    if len(to_json(done)) <= _RETURNED:
+def _drop_oversized_results(done: dict[str, StepDone]) -> dict[str, StepDone]:
+    if len(to_json(done)) <= _MAX_RETURNED_BYTES:
         return done
     return {name: outcome.model_copy(update={"result": None}) for name, outcome in done.items()}

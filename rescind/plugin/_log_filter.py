@@ -5,11 +5,11 @@ from asyncio import CancelledError
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.evidence._exception_utils import causes, said
-from rescind.protocol._formatting import visible
+from rescind.evidence._exception_utils import error_message, iter_causes
+from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._messages import FailedAttempt
 
-_BUGS = (
+_BUG_TYPES = (
     ArithmeticError,
     AssertionError,
     AttributeError,
@@ -23,7 +23,7 @@ _BUGS = (
 """Exception types that suggest a bug, so their traceback is kept."""
 
 
-class InOneLine(logging.Filter):
+class ToolTracebackFilter(logging.Filter):
     """Drops tracebacks of tool failures from the `temporalio.activity` logger. Other activities are unaffected."""
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -32,14 +32,14 @@ class InOneLine(logging.Filter):
         if isinstance(error, ApplicationError) and any(
             isinstance(detail, FailedAttempt) for detail in error.details
         ):
-            root = [cause for cause in causes(error) if not isinstance(cause, CancelledError)][-1]
-            if not isinstance(root, _BUGS):
+            root = [cause for cause in iter_causes(error) if not isinstance(cause, CancelledError)][-1]
+            if not isinstance(root, _BUG_TYPES):
                 error_type = error.type if root is error else type(root).__name__
-                message = " ".join(visible(said(root)).split())
+                message = " ".join(escape_control_characters(error_message(root)).split())
                 record.msg, record.args = f"{record.getMessage()}: {error_type}: {message}", ()
                 record.exc_info = record.exc_text = None
         return True
 
 
-IN_ONE_LINE = InOneLine()
+TOOL_TRACEBACK_FILTER = ToolTracebackFilter()
 """A single instance, so that adding it for each worker installs it once."""

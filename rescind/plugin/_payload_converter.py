@@ -34,32 +34,36 @@ from temporalio.converter import (
 )
 from temporalio.plugin import SimplePlugin
 
-from rescind.evidence._exception_utils import causes
-from rescind.protocol._messages import FinalTable
+from rescind.evidence._exception_utils import iter_causes
+from rescind.protocol._messages import FinalStepTable
 
-_PROBE = FinalTable(["a"])
+_PROBE = FinalStepTable(["a"])
 """A model that Temporal's default converter cannot decode."""
 
 
-def reads_models(converter: PayloadConverter) -> bool:
+def supports_pydantic(converter: PayloadConverter) -> bool:
     """Return whether the converter round-trips Pydantic models as plain JSON."""
     with suppress(Exception):
         payloads = converter.to_payloads([_PROBE])
-        models: list[Any] = converter.from_payloads(payloads, [FinalTable])
+        models: list[Any] = converter.from_payloads(payloads, [FinalStepTable])
         return models == [_PROBE] and converter.from_payloads(payloads) == [_PROBE.root]
     return False
 
 
-def beside_sagas(converter: DataConverter | None) -> DataConverter:
+def with_pydantic_support(converter: DataConverter | None) -> DataConverter:
     """Return the data converter, extended for Pydantic models if it does not support them."""
     converter = converter or DataConverter.default
     base = converter.payload_converter_class
     if base is DefaultPayloadConverter:
         return replace(converter, payload_converter_class=MixedPayloadConverter)
-    return converter if reads_models(base()) else replace(converter, payload_converter_class=_with_ours(base))
+    return (
+        converter
+        if supports_pydantic(base())
+        else replace(converter, payload_converter_class=_wrap_converter_class(base))
+    )
 
 
-def is_brought_later(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
+def is_replaced_by_plugins(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
     """Return whether one of the plugins sets a payload converter. Such a plugin may accept only the default one."""
     original = converter = converter or DataConverter.default
     for plugin in plugins:
@@ -76,7 +80,7 @@ class MixedPayloadConverter(CompositePayloadConverter):
     """
 
     def __init__(self) -> None:
-        json = _Json()
+        json = _MixedJsonConverter()
         super().__init__(
             *(
                 json if isinstance(default, JSONPlainPayloadConverter) else default
@@ -85,11 +89,11 @@ class MixedPayloadConverter(CompositePayloadConverter):
         )
 
 
-class _Json(EncodingPayloadConverter):
+class _MixedJsonConverter(EncodingPayloadConverter):
     def __init__(self) -> None:
         self._pydantic = PydanticJSONPlainPayloadConverter()
         self._temporal = JSONPlainPayloadConverter(
-            encoder=_WithoutModels, custom_type_converters=[_Pydantics(self._pydantic)]
+            encoder=_ModelRejectingEncoder, custom_type_converters=[_PydanticTypeConverter(self._pydantic)]
         )
 
     @property
@@ -115,14 +119,14 @@ class _Json(EncodingPayloadConverter):
             try:
                 return self._pydantic.from_payload(payload, type_hint)
             except ValidationError:
-                if _is_of_a_model(error):
+                if _has_validation_cause(error):
                     raise  # as for a top-level model: workflows may list it in failure_exception_types
             except Exception:  # noqa: BLE001, S110  (a type unknown to Pydantic: Temporal's error is more useful)
                 pass
             raise
 
 
-class _WithoutModels(AdvancedJSONEncoder):
+class _ModelRejectingEncoder(AdvancedJSONEncoder):
     """Rejects values that Temporal's encoder would iterate over, so that Pydantic encodes them."""
 
     def default(self, o: Any) -> Any:
@@ -131,14 +135,14 @@ class _WithoutModels(AdvancedJSONEncoder):
         return super().default(o)
 
 
-class _Pydantics(JSONTypeConverter):
+class _PydanticTypeConverter(JSONTypeConverter):
     """Uses Pydantic for nested values that Temporal's converter would leave as a plain list or dict."""
 
     def __init__(self, converter: PydanticJSONPlainPayloadConverter) -> None:
         self._pydantic = converter
 
     def to_typed_value(self, hint: type, value: Any) -> Any:
-        if not (_is_left_plain(hint) or _is_union_of_models(hint)):
+        if not (_is_decoded_as_plain_container(hint) or _is_union_of_models(hint)):
             return JSONTypeConverter.Unhandled
         try:
             return self._pydantic.from_payload(Payload(data=to_json(value)), hint)
@@ -156,7 +160,7 @@ def _is_union_of_models(hint: object) -> bool:
     return typing.get_origin(hint) in (typing.Union, UnionType) and any(map(_is_model, typing.get_args(hint)))
 
 
-def _is_left_plain(hint: object) -> bool:
+def _is_decoded_as_plain_container(hint: object) -> bool:
     """Return whether Temporal decodes this type to a list or dict that is no instance of it, as for a named tuple."""
     kind = typing.get_origin(hint) or hint
     if not inspect.isclass(kind) or typing.is_typeddict(kind) or is_dataclass(kind):
@@ -166,17 +170,17 @@ def _is_left_plain(hint: object) -> bool:
     return not issubclass(kind, Enum) and not issubclass(dict if issubclass(kind, Mapping) else list, kind)
 
 
-def _is_of_a_model(error: BaseException | None) -> bool:
-    return any(isinstance(cause, ValidationError) for cause in causes(error))
+def _has_validation_cause(error: BaseException | None) -> bool:
+    return any(isinstance(cause, ValidationError) for cause in iter_causes(error))
 
 
-class _Picklable(ABCMeta):
+class _PicklableConverterMeta(ABCMeta):
     """Makes the generated converter classes picklable, for activities that run in a process pool."""
 
     delegate_class: type[PayloadConverter]
 
 
-class _WithOurs(PayloadConverter, WithSerializationContext, metaclass=_Picklable):
+class _DelegatingConverter(PayloadConverter, WithSerializationContext, metaclass=_PicklableConverterMeta):
     """Converts Rescind's models itself and delegates all other values to the application's converter."""
 
     def __init__(self, delegate: PayloadConverter | None = None) -> None:
@@ -184,22 +188,22 @@ class _WithOurs(PayloadConverter, WithSerializationContext, metaclass=_Picklable
         self._mixed = MixedPayloadConverter()
 
     def to_payloads(self, values: Sequence[object]) -> list[Payload]:
-        if not any(_is_ours(type(value)) for value in values):
+        if not any(_is_rescind_model(type(value)) for value in values):
             return self._delegate.to_payloads(values)
         return [
-            (self._mixed if _is_ours(type(value)) else self._delegate).to_payloads([value])[0]
+            (self._mixed if _is_rescind_model(type(value)) else self._delegate).to_payloads([value])[0]
             for value in values
         ]
 
     def from_payloads(self, payloads: Sequence[Payload], type_hints: list[type] | None = None) -> list[Any]:
-        if type_hints is None or not any(map(_is_ours, type_hints)):
+        if type_hints is None or not any(map(_is_rescind_model, type_hints)):
             return self._delegate.from_payloads(payloads, type_hints)
         return [
-            (self._mixed if _is_ours(hint) else self._delegate).from_payloads([payload], [hint])[0]
+            (self._mixed if _is_rescind_model(hint) else self._delegate).from_payloads([payload], [hint])[0]
             for payload, hint in zip(payloads, type_hints, strict=False)
         ]
 
-    def with_context(self, context: SerializationContext) -> _WithOurs:
+    def with_context(self, context: SerializationContext) -> _DelegatingConverter:
         if not isinstance(self._delegate, WithSerializationContext):
             return self
         delegate = self._delegate.with_context(context)
@@ -207,19 +211,21 @@ class _WithOurs(PayloadConverter, WithSerializationContext, metaclass=_Picklable
 
 
 @functools.cache
-def _with_ours(base: type[PayloadConverter]) -> type[PayloadConverter]:
-    wrapper: Any = _Picklable(f"{base.__name__}WithRescind", (_WithOurs,), {"delegate_class": base})
+def _wrap_converter_class(base: type[PayloadConverter]) -> type[PayloadConverter]:
+    wrapper: Any = _PicklableConverterMeta(
+        f"{base.__name__}WithRescind", (_DelegatingConverter,), {"delegate_class": base}
+    )
     return cast("type[PayloadConverter]", wrapper)
 
 
-def _remade(wrapper: _Picklable) -> tuple[Any, ...]:
-    return _with_ours, (wrapper.delegate_class,)
+def _reduce_for_pickle(wrapper: _PicklableConverterMeta) -> tuple[Any, ...]:
+    return _wrap_converter_class, (wrapper.delegate_class,)
 
 
-copyreg.pickle(_Picklable, _remade)
+copyreg.pickle(_PicklableConverterMeta, _reduce_for_pickle)
 
 
-def _is_ours(hint: object) -> bool:
+def _is_rescind_model(hint: object) -> bool:
     """Return whether the type is or extends one of Rescind's models, as a tool's request does."""
     return _is_model(hint) and any(
         base.__module__.startswith("rescind.") for base in cast("type", hint).__mro__

@@ -16,33 +16,33 @@ from temporalio.worker import ReplayerConfig, Worker, WorkerConfig, WorkflowRunn
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind._temporal_compat import mark_worker_stopped, require_sdk_hooks
-from rescind.adapters._undoable import among
+from rescind.adapters._undoable import build_undoable_tools
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
-from rescind.ledger._discovery import ledger_here
-from rescind.plugin._log_filter import IN_ONE_LINE
-from rescind.plugin._payload_converter import beside_sagas, is_brought_later, reads_models
-from rescind.plugin._sandbox import with_passthrough, without_contexts
-from rescind.plugin._system_worker import Companion, generic_activities
+from rescind.ledger._discovery import resolve_ledger_dsn
+from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
+from rescind.plugin._payload_converter import is_replaced_by_plugins, supports_pydantic, with_pydantic_support
+from rescind.plugin._sandbox import skip_unused_context_lookups, with_passthrough
+from rescind.plugin._system_worker import SystemWorker, build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
-from rescind.reconciliation._alerts import Alerting
-from rescind.recovery._sweep_schedule import remembered
+from rescind.reconciliation._alerts import AlertConfig
+from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
-from rescind.saga._interceptor import QuickHere, SagaInterceptor
-from rescind.worker._forward import forward_activity, read_activity
-from rescind.worker._heartbeats import StepHeartbeats
-from rescind.worker._runtime import UNDO_PAGE, Toolbox
-from rescind.worker._saga_activities import saga_activities
-from rescind.worker._settle import generic_settle_activity, settle_activity
-from rescind.worker._undo import undo_activity
+from rescind.saga._interceptor import LocalActivityInterceptor, SagaInterceptor
+from rescind.worker._forward import create_forward_activity, create_read_only_activity
+from rescind.worker._heartbeats import StepHeartbeatInterceptor
+from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
+from rescind.worker._saga_activities import create_saga_activities
+from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind.worker._undo import create_undo_activity
 
 _LOG = logging.getLogger(__name__)
 
-_EVERY_MINUTE = Sweeping()
+_DEFAULT_SWEEPER = Sweeping()
 
 
-class CannotCompose(RescindError):
+class PluginConfigurationError(RescindError):
     """The plugin conflicts with the client's or worker's configuration. No worker was started."""
 
 
@@ -89,38 +89,42 @@ class RescindPlugin(SimplePlugin):
         ledger_connections: int = 8,
         threads: int = 32,
         operations: bool = True,
-        sweeping: Sweeping | None = _EVERY_MINUTE,
+        sweeping: Sweeping | None = _DEFAULT_SWEEPER,
         alerts: Iterable[AlertChannel] = (),
         pace: Pace | None = None,
-        undo_page: int = UNDO_PAGE,
+        undo_page: int = MAX_UNDO_STEPS_PER_RUN,
         strict_sandbox: bool = False,
         quick_steps: bool = False,
     ) -> None:
-        _refuse_none(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
+        _require_positive(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
         self._strict, self._quick_steps = strict_sandbox, quick_steps
-        self._companion = Companion(sweeping) if operations else None
+        self._system_worker = SystemWorker(sweeping) if operations else None
         self.catalogue = Catalogue(tools)
-        self._bench = Toolbox(
+        self._runtime = WorkerRuntime(
             _with_replan_tool(self.catalogue),
-            ledger or ledger_here(),
+            ledger or resolve_ledger_dsn(),
             connections=ledger_connections,
             threads=threads,
             page=undo_page,
         )
-        self._alerting = Alerting(tuple(alerts), pace or Pace())
-        self._has_said = False
+        self._alerting = AlertConfig(tuple(alerts), pace or Pace())
+        self._has_warned = False
         super().__init__(
             "rescind.RescindPlugin",
-            data_converter=beside_sagas,
-            interceptors=[SagaInterceptor(lambda: self.catalogue), StepHeartbeats()],
-            activities=self._with_ours,
+            data_converter=with_pydantic_support,
+            interceptors=[SagaInterceptor(lambda: self.catalogue), StepHeartbeatInterceptor()],
+            activities=self._add_saga_activities,
         )
 
     def configure_client(self, config: ClientConfig) -> ClientConfig:
         """Add Pydantic support to the data converter, unless a later plugin sets its own converter."""
         original, plugins = config.get("data_converter"), list(config.get("plugins", ()))
         config = super().configure_client(config)
-        if original and self in plugins and is_brought_later(original, plugins[plugins.index(self) + 1 :]):
+        if (
+            original
+            and self in plugins
+            and is_replaced_by_plugins(original, plugins[plugins.index(self) + 1 :])
+        ):
             config["data_converter"] = original
         return config
 
@@ -129,16 +133,18 @@ class RescindPlugin(SimplePlugin):
         require_sdk_hooks()
         client = config.get("client")
         if client is not None:
-            self._refuse_misfit(client)
-        activity.logger.base_logger.addFilter(IN_ONE_LINE)
+            self._validate_client(client)
+        activity.logger.base_logger.addFilter(TOOL_TRACEBACK_FILTER)
         config = super().configure_worker(config)
         has_cache = config.get("max_cached_workflows", 1) > 0  # without one the SDK drops local activities
         if self._quick_steps and has_cache:
-            config["interceptors"] = [*config.get("interceptors", ()), QuickHere()]
+            config["interceptors"] = [*config.get("interceptors", ()), LocalActivityInterceptor()]
         runner = self._with_passthrough(config.get("workflow_runner"), config.get("workflows", ()))
-        config["workflow_runner"] = without_contexts(runner, client.data_converter) if client else runner
+        config["workflow_runner"] = (
+            skip_unused_context_lookups(runner, client.data_converter) if client else runner
+        )
         if not config.get("graceful_shutdown_timeout"):
-            config["graceful_shutdown_timeout"] = self._longest_attempt()
+            config["graceful_shutdown_timeout"] = self._longest_tool_timeout()
         return config
 
     def configure_replayer(self, config: ReplayerConfig) -> ReplayerConfig:
@@ -164,60 +170,60 @@ class RescindPlugin(SimplePlugin):
             await next(worker)
 
         try:
-            await self._run(worker, run)
+            await self._run_with_ledger(worker, run)
         except BaseException as error:
             if not has_run:
-                await _let_end(worker, error)
+                await _abort_worker_start(worker, error)
             raise
 
-    async def _run(self, worker: Worker, run: Callable[[Worker], Awaitable[None]]) -> None:
+    async def _run_with_ledger(self, worker: Worker, run: Callable[[Worker], Awaitable[None]]) -> None:
         client = worker.client
         request = DescribeNamespaceRequest(namespace=client.namespace)
         # The server closes connections every few minutes, which fails calls in flight.
         namespace = await client.workflow_service.describe_namespace(request, retry=True)
         await ensure_search_attributes(client)
-        async with self._bench.opened(namespace.namespace_info.id) as runtime:
-            await runtime.ledger.compare(runtime.namespace_id, await remembered(client), is_look=False)
-            if self._companion or worker.task_queue == OPERATIONS_QUEUE:
-                self._say_if_nobody_is_told()
-            if self._companion is None or worker.task_queue == OPERATIONS_QUEUE:
+        async with self._runtime.open_for_worker(namespace.namespace_info.id) as runtime:
+            await runtime.ledger.compare(runtime.namespace_id, await fetch_sweep_count(client), is_look=False)
+            if self._system_worker or worker.task_queue == OPERATIONS_QUEUE:
+                self._warn_if_no_alert_channel()
+            if self._system_worker is None or worker.task_queue == OPERATIONS_QUEUE:
                 await run(worker)
                 return
-            async with self._companion.beside(client):
+            async with self._system_worker.keep_running(client):
                 await run(worker)
 
-    def _say_if_nobody_is_told(self) -> None:
-        if self._alerting.channels or self._has_said:
+    def _warn_if_no_alert_channel(self) -> None:
+        if self._alerting.channels or self._has_warned:
             return
-        self._has_said = True
+        self._has_warned = True
         _LOG.warning(
             "This worker has no alert channel: sagas that need an operator appear only in this log and in "
             "`rescind unresolved`. To notify operators, pass RescindPlugin(alerts=[...])."
         )
 
-    def _with_ours(
+    def _add_saga_activities(
         self, user_activities: Sequence[Callable[..., Any]] | None
     ) -> Sequence[Callable[..., Any]]:
         """Register the worker's `undoable` activities as tools; return its activities plus Rescind's."""
-        adapted = {tool.name: tool for tool in among(user_activities or ())}
+        adapted = {tool.name: tool for tool in build_undoable_tools(user_activities or ())}
         self.catalogue = Catalogue(({tool.name: tool for tool in self.catalogue} | adapted).values())
-        self._bench.catalogue = _with_replan_tool(self.catalogue)
-        return [*(user_activities or ()), *_activities(self._bench, self._alerting)]
+        self._runtime.catalogue = _with_replan_tool(self.catalogue)
+        return [*(user_activities or ()), *_build_activities(self._runtime, self._alerting)]
 
-    def _refuse_misfit(self, client: Client) -> None:
+    def _validate_client(self, client: Client) -> None:
         if self not in client.config()["plugins"]:
-            raise CannotCompose(
+            raise PluginConfigurationError(
                 "RescindPlugin was passed to the worker but not to its client. No worker was started. Pass it to the "
                 "client instead; workers inherit it: Client.connect(..., plugins=[RescindPlugin(...)])"
             )
-        if not reads_models(client.data_converter.payload_converter):
-            raise CannotCompose(
+        if not supports_pydantic(client.data_converter.payload_converter):
+            raise PluginConfigurationError(
                 f"A later plugin set the payload converter {client.data_converter.payload_converter_class.__name__}, "
                 "which cannot serialize Rescind's Pydantic models. No worker was started. "
                 "Put RescindPlugin last among the client's plugins."
             )
 
-    def _longest_attempt(self) -> timedelta:
+    def _longest_tool_timeout(self) -> timedelta:
         timeouts = [
             timeout for tool in self.catalogue for timeout in (tool.start_to_close, tool.undo_start_to_close)
         ]
@@ -229,44 +235,44 @@ class RescindPlugin(SimplePlugin):
             return with_passthrough(runner, self.catalogue, workflows, strict=self._strict)
         if type(runner).__name__ == "UnsandboxedWorkflowRunner":
             return runner
-        raise CannotCompose(
+        raise PluginConfigurationError(
             f"The workflow runner {type(runner).__name__} is not supported. No worker was started. "
             "Use Temporal's SandboxedWorkflowRunner or UnsandboxedWorkflowRunner."
         )
 
 
-def _refuse_none(**numbers: int) -> None:
+def _require_positive(**numbers: int) -> None:
     for name, number in numbers.items():
         if number < 1:
             raise ValueError(f"RescindPlugin({name}={number}): {name} must be at least 1")
 
 
 def _with_replan_tool(catalogue: Catalogue) -> Catalogue:
-    from rescind.plans._replan_tool import GO_ON  # noqa: PLC0415  (`import rescind` must not load plans)
+    from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
 
-    return Catalogue([*catalogue, GO_ON])
+    return Catalogue([*catalogue, REPLAN_TOOL])
 
 
-async def _let_end(worker: Worker, error: BaseException) -> None:
+async def _abort_worker_start(worker: Worker, error: BaseException) -> None:
     """Let `async with worker` exit although the worker never ran."""
     if mark_worker_stopped(worker):  # the block is already exiting, so the SDK will not raise the error
         _LOG.error("The worker on task queue %r did not start: %s", worker.task_queue, error)
     await asyncio.sleep(0)  # an exiting block must resume first, or the error would cancel it
 
 
-def _activities(runtime: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
+def _build_activities(runtime: WorkerRuntime, alerting: AlertConfig) -> list[Callable[..., Any]]:
     activities = [
-        *saga_activities(runtime),
-        generic_settle_activity(runtime),
-        *generic_activities(runtime, alerting),
+        *create_saga_activities(runtime),
+        create_generic_settle_activity(runtime),
+        *build_system_activities(runtime, alerting),
     ]
     for tool in runtime.catalogue:
         if tool.read_only:
-            activities.append(read_activity(tool, runtime))
+            activities.append(create_read_only_activity(tool, runtime))
             continue
-        activities.append(forward_activity(tool, runtime))
+        activities.append(create_forward_activity(tool, runtime))
         if tool.compensate:
-            activities.append(undo_activity(tool, runtime))
+            activities.append(create_undo_activity(tool, runtime))
         if tool.lookup:
-            activities.append(settle_activity(tool, runtime))
+            activities.append(create_settle_activity(tool, runtime))
     return activities

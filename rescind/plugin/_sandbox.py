@@ -50,7 +50,7 @@ def _is_defined_in(module: str, cls: type) -> bool:
     return f"{cls.__module__}.".startswith(f"{module}.")
 
 
-def without_contexts(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
+def skip_unused_context_lookups(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
     """Return a faster runner if the converter uses no serialization context. A custom runner is kept."""
     if not is_tested_sdk() or type(runner) is not SandboxedWorkflowRunner or _uses_contexts(converter):
         return runner

@@ -13,25 +13,25 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind.reconciliation._activities import reconciliation_activities
-from rescind.reconciliation._alerts import Alerting
-from rescind.reconciliation._workflow import Reconcile
-from rescind.recovery._activities import recovery_activities
-from rescind.recovery._preview_workflow import PreviewUndo
-from rescind.recovery._sweep_alerts import Ask
+from rescind.reconciliation._activities import create_reconciliation_activities
+from rescind.reconciliation._alerts import AlertConfig
+from rescind.reconciliation._workflow import ReconcileWorkflow
+from rescind.recovery._activities import create_recovery_activities
+from rescind.recovery._preview_workflow import PreviewUndoWorkflow
+from rescind.recovery._sweep_alerts import SendSweepAlert
 from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping
-from rescind.recovery._sweep_workflow import Sweep, Sweeping
-from rescind.recovery._undo_workflow import UndoSaga
-from rescind.worker._approvals import approval_activities
-from rescind.worker._runtime import Toolbox
+from rescind.recovery._sweep_workflow import Sweeping, SweepWorkflow
+from rescind.recovery._undo_workflow import UndoSagaWorkflow
+from rescind.worker._approvals import create_approval_activities
+from rescind.worker._runtime import WorkerRuntime
 
 _LOG = logging.getLogger(__name__)
 
-_CACHED = 50
+_MAX_CACHED_WORKFLOWS = 50
 """Small, because system workflows are few, mostly idle, and replay in milliseconds."""
 
 
-class Companion:
+class SystemWorker:
     """A worker on the operations task queue that runs as long as any worker of the client.
 
     The SDK allows one worker per client and task queue, so the client's workers share this one.
@@ -42,49 +42,49 @@ class Companion:
 
     def __init__(self, sweeping: Sweeping | None) -> None:
         self._sweeping = sweeping
-        self._users = 0
+        self._reference_count = 0
         self._worker: Worker | None = None
-        self._running: asyncio.Task[None] | None = None
-        self._changing = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+        self._lock = asyncio.Lock()
 
     @asynccontextmanager
-    async def beside(self, client: Client) -> AsyncGenerator[None]:
+    async def keep_running(self, client: Client) -> AsyncGenerator[None]:
         """Keep the system worker running during the block; the last block to exit shuts it down."""
-        async with self._changing:
-            self._users += 1
-            if self._users == 1:
+        async with self._lock:
+            self._reference_count += 1
+            if self._reference_count == 1:
                 self._start(client)
         try:
             yield
         finally:
-            async with self._changing:
-                self._users -= 1
-                if not self._users:
+            async with self._lock:
+                self._reference_count -= 1
+                if not self._reference_count:
                     await self._stop()
 
     def _start(self, client: Client) -> None:
         self._worker = Worker(
             client,
             task_queue=OPERATIONS_QUEUE,
-            workflows=GENERIC_WORKFLOWS,
-            max_cached_workflows=_CACHED,
+            workflows=SYSTEM_WORKFLOWS,
+            max_cached_workflows=_MAX_CACHED_WORKFLOWS,
             max_concurrent_workflow_task_polls=2,
             max_concurrent_activity_task_polls=2,
         )
-        self._running = asyncio.create_task(_run(self._worker, self._sweeping))
+        self._task = asyncio.create_task(_run_system_worker(self._worker, self._sweeping))
 
     async def _stop(self) -> None:
-        if self._worker and self._running:
+        if self._worker and self._task:
             stopping = asyncio.ensure_future(self._worker.shutdown())
-            await asyncio.wait({stopping, self._running}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({stopping, self._task}, return_when=asyncio.FIRST_COMPLETED)
             stopping.cancel()
-            await self._running
+            await self._task
 
 
-async def _run(worker: Worker, sweeping: Sweeping | None) -> None:
+async def _run_system_worker(worker: Worker, sweeping: Sweeping | None) -> None:
     """Run the system worker. A failure is only logged, because another process can do its work."""
     if sweeping is not None:
-        await _keep_sweeping(worker.client, sweeping)
+        await _try_ensure_sweep_schedule(worker.client, sweeping)
     try:
         await worker.run()
     except Exception:  # noqa: BLE001  (no failure here may stop the application's worker)
@@ -95,7 +95,7 @@ async def _run(worker: Worker, sweeping: Sweeping | None) -> None:
         )
 
 
-async def _keep_sweeping(client: Client, sweeping: Sweeping) -> None:
+async def _try_ensure_sweep_schedule(client: Client, sweeping: Sweeping) -> None:
     try:
         await keep_sweeping(client, sweeping)
     except RPCError as error:
@@ -108,18 +108,24 @@ async def _keep_sweeping(client: Client, sweeping: Sweeping) -> None:
         )
 
 
-GENERIC_WORKFLOWS: tuple[type, ...] = (Reconcile, UndoSaga, PreviewUndo, Sweep, Ask)
+SYSTEM_WORKFLOWS: tuple[type, ...] = (
+    ReconcileWorkflow,
+    UndoSagaWorkflow,
+    PreviewUndoWorkflow,
+    SweepWorkflow,
+    SendSweepAlert,
+)
 
 
-def generic_activities(runtime: Toolbox, alerting: Alerting) -> list[Callable[..., Any]]:
+def build_system_activities(runtime: WorkerRuntime, alerting: AlertConfig) -> list[Callable[..., Any]]:
     """Return the activities that belong to no tool. Every worker with the plugin registers them."""
     from rescind.agents._activities import agent_activities  # noqa: PLC0415  (not loaded by `import rescind`)
     from rescind.plans._activities import plan_activities  # noqa: PLC0415  (likewise)
 
     return [
-        *approval_activities(runtime),
-        *reconciliation_activities(runtime, alerting),
-        *recovery_activities(runtime, alerting),
+        *create_approval_activities(runtime),
+        *create_reconciliation_activities(runtime, alerting),
+        *create_recovery_activities(runtime, alerting),
         *plan_activities(runtime),
         *agent_activities(),
     ]

@@ -8,29 +8,31 @@ from typing import Generic, TypeVar
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
-from rescind.contract._tool import HEARTBEAT_FROM
+from rescind.contract._tool import HEARTBEAT_THRESHOLD
 
 HEARTBEAT_TIMEOUT = timedelta(seconds=10)
 """Activities heartbeat three times within this period."""
 
 
-def heartbeat_timeout(start_to_close: timedelta) -> timedelta | None:
+def choose_heartbeat_timeout(start_to_close: timedelta) -> timedelta | None:
     """Return the heartbeat timeout, or None if attempts are too short to need one."""
-    return HEARTBEAT_TIMEOUT if start_to_close > HEARTBEAT_FROM else None
+    return HEARTBEAT_TIMEOUT if start_to_close > HEARTBEAT_THRESHOLD else None
 
 
-Asked = TypeVar("Asked")
-Told = TypeVar("Told")
+InputT = TypeVar("InputT")
+ResultT = TypeVar("ResultT")
 
-SUMMARY = 200
-_PAYLOAD = 360
+MAX_SUMMARY_CHARS = 200
+_MAX_SUMMARY_BYTES = 360
 """The server limits a summary payload to 400 bytes, including its encoding metadata."""
 
-PATIENT = RetryPolicy(initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10))
+UNLIMITED_RETRY_POLICY = RetryPolicy(
+    initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10)
+)
 """For activities that call only the ledger or Temporal, and must outlast any outage of either."""
 
 
-class Errand(Generic[Asked, Told]):
+class ActivitySpec(Generic[InputT, ResultT]):
     """An internal activity's definition, shared by the workflow and the worker.
 
     Args:
@@ -46,22 +48,26 @@ class Errand(Generic[Asked, Told]):
     def __init__(
         self,
         name: str,
-        input_type: type[Asked],
-        result_type: type[Told] | None,
+        input_type: type[InputT],
+        result_type: type[ResultT] | None,
         *,
-        within: timedelta = timedelta(seconds=10),
-        tries: RetryPolicy = PATIENT,
-        beats: bool = False,
-        is_waited_for: bool = True,
+        start_to_close: timedelta = timedelta(seconds=10),
+        retry_policy: RetryPolicy = UNLIMITED_RETRY_POLICY,
+        heartbeats: bool = False,
+        wait_for_cancellation: bool = True,
     ) -> None:
         del input_type  # only binds the type variable
-        self.name, self.answer, self.within = name, result_type, within
-        self.tries, self.beats, self.is_waited_for = tries, beats, is_waited_for
+        self.name, self.result_type, self.start_to_close = name, result_type, start_to_close
+        self.retry_policy, self.heartbeats, self.wait_for_cancellation = (
+            retry_policy,
+            heartbeats,
+            wait_for_cancellation,
+        )
 
 
-def short(summary: str) -> str:
+def truncate_summary(summary: str) -> str:
     """Truncate a summary to the server's size limit."""
-    kept = summary[:SUMMARY]
-    while len(to_json(kept)) > _PAYLOAD:
+    kept = summary[:MAX_SUMMARY_CHARS]
+    while len(to_json(kept)) > _MAX_SUMMARY_BYTES:
         kept = kept[:-4]
-    return summary if kept == summary else kept[: SUMMARY - 1] + "…"
+    return summary if kept == summary else kept[: MAX_SUMMARY_CHARS - 1] + "…"

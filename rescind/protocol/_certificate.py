@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict
 
 from rescind.contract._errors import RescindError
 from rescind.contract._grade import CertifiedGrade
-from rescind.protocol._formatting import in_markdown
+from rescind.protocol._formatting import escape_markdown
 
 
 class Law(StrEnum):
@@ -110,11 +110,11 @@ class Certificate(BaseModel):
     def as_markdown(self) -> str:
         """Return the report as a Markdown page."""
         rows = [
-            f"| {check.law.sentence} | {check.verdict.value} | {in_markdown(check.why)} |"
+            f"| {check.law.sentence} | {check.verdict.value} | {escape_markdown(check.why)} |"
             for check in self.laws
         ]
-        made_on = f" Tested against {in_markdown(self.made_on)}." if self.made_on else ""
-        residue = [f"Remains after undo: {in_markdown(self.left)}.", ""] if self.left else []
+        made_on = f" Tested against {escape_markdown(self.made_on)}." if self.made_on else ""
+        residue = [f"Remains after undo: {escape_markdown(self.left)}.", ""] if self.left else []
         return "\n".join(
             [
                 f"# {self.tool}{f', {self.case}' if self.case else ''}",

@@ -8,21 +8,21 @@ from pydantic import BaseModel, ConfigDict
 from temporalio.api.common.v1 import Payload
 
 from rescind.contract._errors import SagaRefused
-from rescind.protocol._messages import SagaOrder
-from rescind.protocol._step_record import Record, is_clean
+from rescind.protocol._messages import SagaRef
+from rescind.protocol._step_record import Record, has_no_outstanding_effect
 
-HEADER = "rescind-saga"
+SAGA_HEADER = "rescind-saga"
 """Carries the checkpoint. Payload codecs skip headers by default, so it must contain no request data."""
 
-LIMIT = 500_000
+MAX_HEADER_BYTES = 500_000
 """The header and the workflow input share one event of at most 2 MiB."""
 
 
-Ranges = tuple[tuple[int, int], ...]
+NumberRanges = tuple[tuple[int, int], ...]
 """Ascending, inclusive `(first, last)` ranges."""
 
 
-class PlaceInRoot(BaseModel):
+class ParentContext(BaseModel):
     """The position of a child saga in its root saga.
 
     Attributes:
@@ -42,7 +42,7 @@ class PlaceInRoot(BaseModel):
     undoable_only: bool = False
 
 
-class EarlierRuns(BaseModel):
+class SagaCheckpoint(BaseModel):
     """A compact summary of the steps of earlier runs: a count per step name, plus the exceptions.
 
     Its size depends only on the number of names and exceptions. An unwind loads everything else from the ledger.
@@ -61,23 +61,23 @@ class EarlierRuns(BaseModel):
 
     steps: int = 0
     numbers: dict[str, int] = {}
-    gone: dict[str, Ranges] = {}
-    idle: dict[str, Ranges] = {}
-    parts: dict[str, EarlierRuns] = {}
+    gone: dict[str, NumberRanges] = {}
+    idle: dict[str, NumberRanges] = {}
+    parts: dict[str, SagaCheckpoint] = {}
     beside: tuple[str, ...] = ()
-    under: PlaceInRoot | None = None
+    under: ParentContext | None = None
 
     def standing(self) -> Iterator[str]:
         """Yield the applied steps, including no-ops."""
         for name, count in self.numbers.items():
-            gone = set(_numbers(self.gone.get(name, ())))
+            gone = set(_expand_ranges(self.gone.get(name, ())))
             yield from (f"{name}#{number}" for number in range(1, count + 1) if number not in gone)
         for step, child in self.parts.items():
             yield from (f"{step}/{inner}" for inner in child.standing())
 
     def changes(self) -> set[str]:
         """Return the applied steps, excluding no-ops."""
-        idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _numbers(ranges)}
+        idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _expand_ranges(ranges)}
         inner = {
             f"{step}/{child_step}" for step, child in self.parts.items() for child_step in child.standing()
         }
@@ -90,9 +90,9 @@ class EarlierRuns(BaseModel):
         self,
         numbers: Mapping[str, int],
         records: Iterable[Record],
-        parts: Mapping[str, EarlierRuns] | None = None,
+        parts: Mapping[str, SagaCheckpoint] | None = None,
         beside: Iterable[str] = (),
-    ) -> EarlierRuns:
+    ) -> SagaCheckpoint:
         """Return a checkpoint that also covers one more run, whose steps must all be settled.
 
         `records` and `parts` belong to that run; `numbers` and `beside` are cumulative.
@@ -102,15 +102,19 @@ class EarlierRuns(BaseModel):
         for name, count in numbers.items():
             new = range(self.numbers.get(name, 0) + 1, count + 1)
             by_number = {number: by_step.get(f"{name}#{number}") for number in new}
-            _extend(
+            _extend_ranges(
                 gone, name, (number for number, record in by_number.items() if not (record and record.stands))
             )
-            _extend(
+            _extend_ranges(
                 idle,
                 name,
-                (n for n, record in by_number.items() if record and record.stands and is_clean(record)),
+                (
+                    n
+                    for n, record in by_number.items()
+                    if record and record.stands and has_no_outstanding_effect(record)
+                ),
             )
-        return EarlierRuns(
+        return SagaCheckpoint(
             steps=self.steps + len(by_step),
             numbers=dict(numbers),
             gone=gone,
@@ -123,26 +127,27 @@ class EarlierRuns(BaseModel):
     def payload(self) -> Payload:
         """Serialize the checkpoint as a header, or raise `SagaRefused` if it is too large."""
         data = self.model_dump_json(exclude_defaults=True).encode()
-        if len(data) > LIMIT:
+        if len(data) > MAX_HEADER_BYTES:
             raise SagaRefused(
                 f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
-                f"{LIMIT}. Use fewer distinct step names; steps with the same name are numbered automatically"
+                f"{MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered "
+                "automatically"
             )
         return Payload(metadata={"encoding": b"json/plain"}, data=data)
 
 
-class SurveyOrder(SagaOrder):
+class BeginUnwindInput(SagaRef):
     """Starts an unwind. `expected` holds the steps that the workflow knows to be applied."""
 
-    expected: EarlierRuns
+    expected: SagaCheckpoint
 
 
-def _numbers(ranges: Ranges) -> Iterator[int]:
+def _expand_ranges(ranges: NumberRanges) -> Iterator[int]:
     for first, last in ranges:
         yield from range(first, last + 1)
 
 
-def _extend(ranges_by_name: dict[str, Ranges], name: str, numbers: Iterable[int]) -> None:
+def _extend_ranges(ranges_by_name: dict[str, NumberRanges], name: str, numbers: Iterable[int]) -> None:
     """Append ascending numbers, all greater than those already in the ranges."""
     ranges = list(ranges_by_name.get(name, ()))
     for number in numbers:

@@ -7,73 +7,75 @@ from typing import Any, cast
 
 from pydantic import JsonValue
 
-_GAP = "\u00a0\u00a0\u00a0"
+_CELL_PADDING = "\u00a0\u00a0\u00a0"
 """Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
 
 
-def in_people(number: int) -> str:
+def format_approver_count(number: int) -> str:
     """Format the number of required approvers."""
     return "1 approver" if number == 1 else f"{number} different approvers"
 
 
-_MARKUP = re.compile(r"[\\`*<\[|~]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])")
+_INLINE_MARKUP_PATTERN = re.compile(r"[\\`*<\[|~]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])")
 """Inline Markdown or HTML syntax. An underscore inside a word is not markup."""
 
-_BEGINNING = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
+_BLOCK_MARKUP_PATTERN = re.compile(r"^(?=[#+=>-])|^(\d+)(?=[.)])")
 """The start of a heading, list or block quote."""
 
 
-def in_markdown(text: str) -> str:
+def escape_markdown(text: str) -> str:
     """Collapse text to one line and escape Markdown and HTML."""
-    line = _MARKUP.sub(r"\\\g<0>", visible(" ".join(text.split())))
-    return _BEGINNING.sub(r"\1\\", line)
+    line = _INLINE_MARKUP_PATTERN.sub(r"\\\g<0>", escape_control_characters(" ".join(text.split())))
+    return _BLOCK_MARKUP_PATTERN.sub(r"\1\\", line)
 
 
-def code_block(text: str) -> list[str]:
+def format_code_block(text: str) -> list[str]:
     """Format text as an indented code block, which its content cannot close as it could a fenced one."""
-    return ["", *(f"    {line}" for line in visible(text).split("\n"))]
+    return ["", *(f"    {line}" for line in escape_control_characters(text).split("\n"))]
 
 
-def fits_a_cell(text: str) -> bool:
+def fits_in_table_cell(text: str) -> bool:
     """Return whether a table cell can show the text without truncating it or collapsing whitespace."""
-    return len(text) <= _CELL and text == " ".join(text.split())
+    return len(text) <= _MAX_CELL_CHARS and text == " ".join(text.split())
 
 
-_CELL = 200
+_MAX_CELL_CHARS = 200
 
 
 def table_row(cells: Iterable[str]) -> str:
     """Format a Markdown table row, truncating and escaping each cell."""
-    return "| " + " | ".join(in_markdown(_cut(cell)) + _GAP for cell in cells) + " |"
+    return "| " + " | ".join(escape_markdown(_truncate_cell(cell)) + _CELL_PADDING for cell in cells) + " |"
 
 
-def _cut(cell: str) -> str:
+def _truncate_cell(cell: str) -> str:
     text = " ".join(cell.split())
-    return text if len(text) <= _CELL else text[: _CELL - 1] + "…"
+    return text if len(text) <= _MAX_CELL_CHARS else text[: _MAX_CELL_CHARS - 1] + "…"
 
 
-_SHORT = 40
+_MAX_SUMMARY_FIELD_CHARS = 40
 
 
-def in_words(tool: str, request: JsonValue) -> str:
+def format_step_summary(tool: str, request: JsonValue) -> str:
     """Return the tool name followed by the short fields of a JSON request."""
     fields: dict[str, Any] = cast("dict[str, Any]", request) if isinstance(request, dict) else {}
-    pairs = (f"{name}={value}" for name, value in fields.items() if is_short(value))
+    pairs = (f"{name}={value}" for name, value in fields.items() if is_summary_value(value))
     return " ".join((tool, *pairs))
 
 
-def is_short(value: object) -> bool:
+def is_summary_value(value: object) -> bool:
     """Return whether a request value is short enough for a step summary."""
-    return isinstance(value, str | int) and len(str(value)) <= _SHORT
+    return isinstance(value, str | int) and len(str(value)) <= _MAX_SUMMARY_FIELD_CHARS
 
 
-_HIDING = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
+_INVISIBLE_CATEGORIES = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 """Unicode categories without a glyph: control, format, surrogate, and line and paragraph separators."""
 
 
-def visible(text: str) -> str:
+def escape_control_characters(text: str) -> str:
     """Replace control and other invisible characters, except newlines, with Unicode escapes."""
     return "".join(
-        f"\\u{ord(char):04x}" if char != "\n" and unicodedata.category(char) in _HIDING else char
+        f"\\u{ord(char):04x}"
+        if char != "\n" and unicodedata.category(char) in _INVISIBLE_CATEGORIES
+        else char
         for char in text
     )

@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-_PROVIDER_KEY = "rsc-{digest}"
+_PROVIDER_KEY_FORMAT = "rsc-{digest}"
 
-LONGEST_ID = 255
+MAX_ID_BYTES = 255
 """Temporal allows 1,000 bytes, but its SQL stores hold only 255."""
 
-_ERRAND = 40
+_MAX_ID_SUFFIX_BYTES = 40
 """Reserved for the suffix after the step name in an activity ID, such as `/settle-1`."""
 
-_OF_A_STEP = re.compile(r"(.*#\d+)(/[^#]*)?", re.DOTALL)
+_STEP_ACTIVITY_ID_PATTERN = re.compile(r"(.*#\d+)(/[^#]*)?", re.DOTALL)
 
 
-def shortened(text: str, limit: int = LONGEST_ID) -> str:
+def shorten_id(text: str, limit: int = MAX_ID_BYTES) -> str:
     """Return the text, or a prefix plus a hash if it exceeds `limit` bytes."""
     if len(text.encode()) <= limit:
         return text
@@ -26,28 +26,36 @@ def shortened(text: str, limit: int = LONGEST_ID) -> str:
     return f"{text.encode()[: limit - len(digest) - 1].decode(errors='ignore')}~{digest}"
 
 
-def fitting_activity_id(full_id: str) -> str:
+def shorten_activity_id(full_id: str) -> str:
     """Shorten the step name in an activity ID if necessary, keeping the suffix."""
-    parts = _OF_A_STEP.fullmatch(full_id)
-    return f"{shortened(parts[1], LONGEST_ID - _ERRAND)}{parts[2] or ''}" if parts else shortened(full_id)
+    parts = _STEP_ACTIVITY_ID_PATTERN.fullmatch(full_id)
+    return (
+        f"{shorten_id(parts[1], MAX_ID_BYTES - _MAX_ID_SUFFIX_BYTES)}{parts[2] or ''}"
+        if parts
+        else shorten_id(full_id)
+    )
 
 
-_ELSEWHERE = "elsewhere:"
+_FOREIGN_SAGA_PREFIX = "elsewhere:"
 
 
-def elsewhere(saga_id: str) -> str:
+def make_foreign_saga_id(saga_id: str) -> str:
     """Mark a full ledger ID as belonging to another namespace, or to a server that no longer exists."""
-    return f"{_ELSEWHERE}{saga_id}"
+    return f"{_FOREIGN_SAGA_PREFIX}{saga_id}"
 
 
-def namespace_of(saga: str) -> str | None:
+def get_foreign_namespace_id(saga: str) -> str | None:
     """Return the namespace ID of a foreign saga, or None for a saga in the worker's namespace."""
-    return saga.removeprefix(_ELSEWHERE).partition("/")[0] if saga.startswith(_ELSEWHERE) else None
+    return (
+        saga.removeprefix(_FOREIGN_SAGA_PREFIX).partition("/")[0]
+        if saga.startswith(_FOREIGN_SAGA_PREFIX)
+        else None
+    )
 
 
-def key_of(saga: str, step: str) -> str:
+def make_step_key(saga: str, step: str) -> str:
     """Return a step's effect key, which never includes the namespace."""
-    return f"{saga.partition('/')[2] if namespace_of(saga) else saga}/{step}"
+    return f"{saga.partition('/')[2] if get_foreign_namespace_id(saga) else saga}/{step}"
 
 
 def effect_key(saga: str, step: str, number: int) -> str:
@@ -60,7 +68,7 @@ def effect_key(saga: str, step: str, number: int) -> str:
 
 def provider_key(key: str) -> str:
     """Hash an effect key into a portable idempotency key: 36 characters from a-z, 0-9 and '-'."""
-    return _PROVIDER_KEY.format(digest=hashlib.sha256(key.encode()).hexdigest()[:32])
+    return _PROVIDER_KEY_FORMAT.format(digest=hashlib.sha256(key.encode()).hexdigest()[:32])
 
 
 def provider_undo_key(key: str) -> str:

@@ -4,20 +4,20 @@ from typing import Any, cast
 
 from pydantic import BaseModel, ConfigDict, JsonValue, RootModel, model_validator
 
-from rescind.contract._catalogue import AnyTool, activity_names
+from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import Restoration
-from rescind.protocol._keys import key_of
+from rescind.protocol._keys import make_step_key
 from rescind.protocol._states import RecordState
 
-GENERIC_SETTLE = "rescind.settle"
+GENERIC_SETTLE_ACTIVITY = "rescind.settle"
 """The activity that settles a step of any tool without a lookup."""
 
 
-class Wire(BaseModel):
+class FrozenModel(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class Reversal(Wire):
+class UndoSpec(FrozenModel):
     """The activity names and options needed to settle or undo a step without access to its `Tool`.
 
     Attributes:
@@ -39,16 +39,18 @@ class Reversal(Wire):
     quick: bool = False
 
 
-NOBODYS = Reversal(compensate=None, settle=GENERIC_SETTLE, start_to_close=18, first_wait=0.5, longest_wait=30)
+UNKNOWN_TOOL_UNDO_SPEC = UndoSpec(
+    compensate=None, settle=GENERIC_SETTLE_ACTIVITY, start_to_close=18, first_wait=0.5, longest_wait=30
+)
 """Settles a step of an unregistered tool without a lookup, using the default timeouts."""
 
 
-def reversal_of(tool: AnyTool) -> Reversal:
+def build_undo_spec(tool: AnyTool) -> UndoSpec:
     """Extract the settings that a step record keeps from its tool."""
-    names = activity_names(tool)
-    return Reversal(
+    names = get_activity_names(tool)
+    return UndoSpec(
         compensate=names.get("compensate"),
-        settle=names.get("lookup", GENERIC_SETTLE),
+        settle=names.get("lookup", GENERIC_SETTLE_ACTIVITY),
         start_to_close=tool.undo_start_to_close.total_seconds(),
         first_wait=tool.undo_retries.first_wait.total_seconds(),
         longest_wait=tool.undo_retries.longest_wait.total_seconds(),
@@ -56,27 +58,27 @@ def reversal_of(tool: AnyTool) -> Reversal:
     )
 
 
-PAYLOAD_LIMIT = 1_500_000
+MAX_PAYLOAD_BYTES = 1_500_000
 """Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
 
 
-def says_changed(result: JsonValue) -> bool:
+def is_changed_result(result: JsonValue) -> bool:
     """Return the `changed` field of a JSON result, defaulting to True."""
     return not (isinstance(result, dict) and result.get("changed") is False)
 
 
-def _fields(value: object) -> dict[str, Any]:
+def _as_dict_or_empty(value: object) -> dict[str, Any]:
     return cast("dict[str, Any]", value) if isinstance(value, dict) else {}
 
 
-class SagaOrder(Wire):
+class SagaRef(FrozenModel):
     """A saga ID (`workflow_id/first_execution_run_id`) with the caller's epoch."""
 
     saga: str
     epoch: int
 
 
-class EffectOrder(SagaOrder):
+class StepRef(SagaRef):
     """Identifies one step of a saga.
 
     Attributes:
@@ -91,9 +93,9 @@ class EffectOrder(SagaOrder):
 
     @model_validator(mode="before")
     @classmethod
-    def _always_decodes(cls, value: object) -> object:
+    def _accept_direct_call(cls, value: object) -> object:
         """Decode a `Call` or `Receipt` with an empty saga ID: a workflow called the tool's activity directly."""
-        fields = _fields(value)
+        fields = _as_dict_or_empty(value)
         if "saga" in fields or not {"key", "call"} & fields.keys():
             return value
         return {"saga": "", "epoch": 0, "step": "", "seq": (), "tool": "", "request": None}
@@ -101,10 +103,10 @@ class EffectOrder(SagaOrder):
     @property
     def key(self) -> str:
         """The effect's key."""
-        return key_of(self.saga, self.step)
+        return make_step_key(self.saga, self.step)
 
 
-class ForwardOrder(EffectOrder):
+class ForwardInput(StepRef):
     """The input of a forward activity.
 
     Attributes:
@@ -122,7 +124,7 @@ class ForwardOrder(EffectOrder):
     beats_itself: bool = False
 
 
-class UndoOrder(EffectOrder):
+class UndoInput(StepRef):
     """The input of a compensation activity.
 
     Attributes:
@@ -136,13 +138,13 @@ class UndoOrder(EffectOrder):
     look_first: bool = False
 
 
-class PartOrder(SagaOrder):
+class BeginChildUnwindInput(SagaRef):
     """Requests the outstanding effects of the child saga whose `seq` is `place`."""
 
     place: tuple[int, ...]
 
 
-class StepAnswer(Wire):
+class StepResult(FrozenModel):
     """The result of a forward or settle activity.
 
     Attributes:
@@ -161,17 +163,17 @@ class StepAnswer(Wire):
     recovered: bool = False
     why: str | None = None
     seconds: float = 0
-    order: EffectOrder | None = None
+    order: StepRef | None = None
 
 
-class FailedAttempt(Wire):
+class FailedAttempt(FrozenModel):
     """The failure details of a step activity: the state in which it left the step."""
 
     state: RecordState | None
     restoration: Restoration | None = None
 
 
-class Orphan(Wire):
+class OutstandingEffect(FrozenModel):
     """An effect that may need undoing. `reversal` is None if the worker does not have its tool."""
 
     step: str
@@ -179,10 +181,10 @@ class Orphan(Wire):
     tool: str
     state: RecordState
     changed: bool
-    reversal: Reversal | None
+    reversal: UndoSpec | None
 
 
-class Survey(Wire):
+class BeginUnwindResult(FrozenModel):
     """The ledger's view of a saga at the start of an unwind.
 
     Attributes:
@@ -192,20 +194,20 @@ class Survey(Wire):
         shown: Whether the namespace has the `RescindState` search attribute.
     """
 
-    standing: list[Orphan]
+    standing: list[OutstandingEffect]
     lost: list[str] = []
     more: bool = False
     shown: bool = False
 
 
-class FinalTable(RootModel[list[str]]):
+class FinalStepTable(RootModel[list[str]]):
     """The lines of the final step table, returned by the saga's last activity.
 
     This is a model because Temporal's converter rebuilds the schema of any other type in each workflow.
     """
 
 
-class SealOrder(SagaOrder):
+class SealInput(SagaRef):
     """The input of the seal activity. `digest` covers the keys of the applied effects.
 
     `table` is echoed as the result, so that the history shows the steps without a running worker. `final` commits the
@@ -217,20 +219,20 @@ class SealOrder(SagaOrder):
     final: bool = False
 
 
-class ReportOrder(SagaOrder):
+class StoreReportInput(SagaRef):
     """Stores the saga's report in the ledger. `table` is echoed as the result, as for the seal."""
 
     report: JsonValue
     table: list[str]
 
 
-class DoneBefore(Wire):
+class CompletedSagas(FrozenModel):
     """The IDs of completed sagas with the same workflow ID that have not been undone."""
 
     sagas: list[str]
 
 
-class ChildOrder(Wire):
+class ChildWorkflowRef(FrozenModel):
     """Identifies a child workflow as `workflow_id/first_execution_run_id`."""
 
     child: str

@@ -9,20 +9,22 @@ from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import to_json
 from temporalio.exceptions import ApplicationError
 
-Word = TypeVar("Word", bound=BaseModel)
+UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
 
-NAME = 200
-NOTE = 2000
-STEP = 2500  # no saga accepts a longer step name
+MAX_OPERATOR_NAME_CHARS = 200
+MAX_NOTE_CHARS = 2000
+MAX_STEP_NAME_CHARS = 2500  # no saga accepts a longer step name
 
-StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=STEP)]
-Who: TypeAlias = Annotated[str, Field(min_length=1, max_length=NAME, pattern=r"\S")]
-Note: TypeAlias = Annotated[str, Field(min_length=1, max_length=NOTE, pattern=r"\S")]
+StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_STEP_NAME_CHARS)]
+OperatorName: TypeAlias = Annotated[
+    str, Field(min_length=1, max_length=MAX_OPERATOR_NAME_CHARS, pattern=r"\S")
+]
+OperatorNote: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_NOTE_CHARS, pattern=r"\S")]
 
 
-def word_of(
-    model: type[Word], update: str, argument: object, make_error: Callable[[str], ApplicationError]
-) -> Word:
+def parse_update_input(
+    model: type[UpdateInputT], update: str, argument: object, make_error: Callable[[str], ApplicationError]
+) -> UpdateInputT:
     """Parse an Update's argument as `model`, or raise `make_error` with a message that lists every problem."""
     try:
         return model.model_validate_json(to_json(argument))

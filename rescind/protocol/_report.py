@@ -10,37 +10,43 @@ from pydantic_core import to_json
 
 from rescind.contract._models import Grade, Restoration
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Counts, Record, Waiting, is_clean, is_exact
+from rescind.protocol._step_record import (
+    PendingApproval,
+    Record,
+    StepCounts,
+    has_no_outstanding_effect,
+    has_no_residue,
+)
 
-REPORTED = 30
+MAX_REPORT_STEPS = 30
 """Reports are sent in failure details, so their size is bounded."""
 
-_RESULTS = 300_000
+_MAX_REPORT_RESULT_BYTES = 300_000
 
 
-def counted(records: Iterable[Record]) -> Counts:
+def count_records(records: Iterable[Record]) -> StepCounts:
     """Count the records by status."""
     steps = list(records)
-    return Counts(
+    return StepCounts(
         steps=len(steps),
-        standing=sum(not is_clean(record) for record in steps),
+        standing=sum(not has_no_outstanding_effect(record) for record in steps),
         undone=sum(record.state is RecordState.UNDONE and record.changed for record in steps),
-        residue=sum(not is_exact(record) for record in steps),
+        residue=sum(not has_no_residue(record) for record in steps),
     )
 
 
-def worth_listing(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
+def select_report_steps(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
     """Select up to `limit` records in their original order, preferring `first`, then outstanding, then newest."""
     if len(records) <= limit:
         return list(records)
     by_priority = sorted(
         range(len(records)),
-        key=lambda n: (records[n].step not in first, is_clean(records[n]), -n),
+        key=lambda n: (records[n].step not in first, has_no_outstanding_effect(records[n]), -n),
     )
     return [records[n] for n in sorted(by_priority[:limit])]
 
 
-def newest_first(records: Iterable[Record]) -> list[Record]:
+def sort_newest_first(records: Iterable[Record]) -> list[Record]:
     """Return the records in undo order: last started, first undone."""
     return sorted(records, key=lambda record: record.seq, reverse=True)
 
@@ -66,17 +72,17 @@ class StepReport(BaseModel):
     recovered_by_lookup: bool = False
     result: JsonValue = None
     error: str | None = None
-    waits: Waiting | None = None
+    waits: PendingApproval | None = None
 
 
-def without_large_results(steps: list[StepReport]) -> list[StepReport]:
+def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
     """Drop all results if together they are too large for a report. They remain in the ledger."""
-    if len(to_json([step.result for step in steps])) <= _RESULTS:
+    if len(to_json([step.result for step in steps])) <= _MAX_REPORT_RESULT_BYTES:
         return steps
     return [step.model_copy(update={"result": None}) for step in steps]
 
 
-_ERROR = 2_000
+_MAX_STEP_ERROR_CHARS = 2_000
 
 
 class Outcome(StrEnum):
@@ -108,7 +114,7 @@ class SagaReport(BaseModel):
     failed_at: str | None = None
     error: str | None = None
     steps: list[StepReport] = []
-    counts: Counts | None = None
+    counts: StepCounts | None = None
     beside: list[str] = []
 
     @property
@@ -117,11 +123,11 @@ class SagaReport(BaseModel):
         return [step for step in self.steps if step.compensation is Compensation.FAILED]
 
     @property
-    def tally(self) -> Counts:
+    def tally(self) -> StepCounts:
         """The step counts by status, including unlisted steps."""
         if self.counts is not None:
             return self.counts
-        return Counts(
+        return StepCounts(
             steps=len(self.steps),
             standing=len(self.left),
             undone=sum(step.state is RecordState.UNDONE and step.changed for step in self.steps),
@@ -132,25 +138,25 @@ class SagaReport(BaseModel):
         )
 
 
-def reported(record: Record, *, unwound: bool) -> StepReport:
+def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     """Convert a step record to its report entry."""
     return StepReport(
         step=record.step,
         tool=record.tool,
         summary=record.summary,
         state=record.state,
-        compensation=_compensation(record) if unwound else None,
+        compensation=_get_compensation_status(record) if unwound else None,
         restoration=record.restoration,
         changed=record.changed,
         recovered_by_lookup=record.recovered,
         result=record.result,
-        error=record.error and record.error[:_ERROR],
+        error=record.error and record.error[:_MAX_STEP_ERROR_CHARS],
         waits=record.waits,
     )
 
 
-def _compensation(record: Record) -> Compensation:
-    if not is_clean(record):
+def _get_compensation_status(record: Record) -> Compensation:
+    if not has_no_outstanding_effect(record):
         return Compensation.FAILED
     return (
         Compensation.COMPENSATED

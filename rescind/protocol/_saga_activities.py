@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-from rescind.protocol._activity_spec import Errand
-from rescind.protocol._checkpoint import SurveyOrder
+from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._messages import (
-    ChildOrder,
-    DoneBefore,
-    FinalTable,
-    PartOrder,
-    ReportOrder,
-    SagaOrder,
-    Survey,
-    UndoOrder,
+    BeginChildUnwindInput,
+    BeginUnwindResult,
+    ChildWorkflowRef,
+    CompletedSagas,
+    FinalStepTable,
+    SagaRef,
+    StoreReportInput,
+    UndoInput,
 )
 
-OPEN_UNWIND = Errand("rescind.open_unwind", SurveyOrder, Survey)
-OPEN_PART = Errand("rescind.open_part", PartOrder, Survey)
-GIVE_UP: Errand[UndoOrder, None] = Errand("rescind.give_up", UndoOrder, None)
-REPORT = Errand("rescind.report", ReportOrder, FinalTable)
-DONE_BEFORE = Errand("rescind.done_before", SagaOrder, DoneBefore)
-HAS_CLOSED = Errand("rescind.has_closed", ChildOrder, bool, is_waited_for=False)
+BEGIN_UNWIND_ACTIVITY = ActivitySpec("rescind.open_unwind", BeginUnwindInput, BeginUnwindResult)
+BEGIN_CHILD_UNWIND_ACTIVITY = ActivitySpec("rescind.open_part", BeginChildUnwindInput, BeginUnwindResult)
+MARK_STUCK_ACTIVITY: ActivitySpec[UndoInput, None] = ActivitySpec("rescind.give_up", UndoInput, None)
+STORE_REPORT_ACTIVITY = ActivitySpec("rescind.report", StoreReportInput, FinalStepTable)
+FIND_COMPLETED_SAGAS_ACTIVITY = ActivitySpec("rescind.done_before", SagaRef, CompletedSagas)
+HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
+    "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
+)
 
-TAKEN_OVER = "SagaTakenOver"
+TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
 """The failure type that means this run no longer owns its saga."""
 
-SEAL = "rescind.seal"
+SEAL_ACTIVITY_NAME = "rescind.seal"

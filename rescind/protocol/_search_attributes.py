@@ -6,14 +6,14 @@ from enum import StrEnum
 
 from temporalio.common import SearchAttributeKey
 
-STATE = SearchAttributeKey.for_keyword("RescindState")
+STATE_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindState")
 """Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
-LISTS = "rescind-lists-state"
+STATE_ATTRIBUTE_PATCH = "rescind-lists-state"
 """During an upgrade, an older worker may have advanced a run without setting the attribute."""
 
 
-class Shown(StrEnum):
+class StateAttributeValue(StrEnum):
     """The stored values of `RescindState`. It is unset while a saga runs normally and after it succeeds."""
 
     WAITS = "waits for approval"

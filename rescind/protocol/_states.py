@@ -37,7 +37,7 @@ class UndoOutcome(StrEnum):
     UNMADE = "unmade"
 
 
-class PersonsVerdict(StrEnum):
+class OperatorAction(StrEnum):
     """An operator's decision on an effect that is stuck or in doubt."""
 
     RETRY = "retry"
@@ -47,7 +47,7 @@ class PersonsVerdict(StrEnum):
     ABSENT = "absent"
 
 
-STANDING = frozenset(
+OUTSTANDING_STATES = frozenset(
     {
         RecordState.INTENDED,
         RecordState.APPLIED,
@@ -58,7 +58,7 @@ STANDING = frozenset(
 )
 """States in which an effect is, or may be, applied."""
 
-GONE = frozenset(RecordState) - STANDING
+CLEARED_STATES = frozenset(RecordState) - OUTSTANDING_STATES
 """States in which an effect never happened, was undone, or was resolved by an operator."""
 
 
@@ -82,84 +82,116 @@ class SagaTransition:
     when: str
 
 
-def _record(before: str | None, to: str, by: str, when: str) -> RecordTransition:
+def _make_record_transition(before: str | None, to: str, by: str, when: str) -> RecordTransition:
     return RecordTransition(RecordState(before) if before else None, RecordState(to), tuple(by.split()), when)
 
 
-def _saga(before: str | None, to: str, by: str, when: str) -> SagaTransition:
+def _make_saga_transition(before: str | None, to: str, by: str, when: str) -> SagaTransition:
     return SagaTransition(SagaState(before) if before else None, SagaState(to), tuple(by.split()), when)
 
 
 RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
-    _record(None, "intended", "begin", "the first attempt is about to start"),
-    _record(None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"),
-    _record(
+    _make_record_transition(None, "intended", "begin", "the first attempt is about to start"),
+    _make_record_transition(
+        None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"
+    ),
+    _make_record_transition(
         None,
         "in_doubt",
         "finish mistrust",
         "an attempt has no recorded start: the ledger lost rows",
     ),
-    _record("intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"),
-    _record("intended", "in_doubt", "settle mistrust", "the outcome is unknown"),
-    _record("intended", "absent", "finish fence settle", "errors or a conclusive lookup show no effect"),
-    _record("absent", "intended", "begin mistrust", "a retry starts in an open saga, before any fence"),
-    _record("absent", "applied", "finish", "stray: an attempt recorded as having no effect reports one"),
-    _record(
+    _make_record_transition(
+        "intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"
+    ),
+    _make_record_transition("intended", "in_doubt", "settle mistrust", "the outcome is unknown"),
+    _make_record_transition(
+        "intended", "absent", "finish fence settle", "errors or a conclusive lookup show no effect"
+    ),
+    _make_record_transition(
+        "absent", "intended", "begin mistrust", "a retry starts in an open saga, before any fence"
+    ),
+    _make_record_transition(
+        "absent", "applied", "finish", "stray: an attempt recorded as having no effect reports one"
+    ),
+    _make_record_transition(
         "absent",
         "in_doubt",
         "finish mistrust",
         "an attempt recorded as having no effect reports an unknown outcome, or its record may be lost",
     ),
-    _record("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
-    _record(
+    _make_record_transition("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
+    _make_record_transition(
         "applied", "undone", "undo_begin unwind", "no-op: the effect changed nothing, so nothing is undone"
     ),
-    _record("applied", "stuck", "give_up", "the effect cannot be undone"),
-    _record("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
-    _record("undoing", "applied", "undo_finish", "the effect was applied twice and needs another undo"),
-    _record("undoing", "stuck", "undo_finish give_up", "a conflict, or the undo attempts are exhausted"),
-    _record("stuck", "undoing", "undo_begin", "another undo attempt starts"),
-    _record("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
-    _record(
+    _make_record_transition("applied", "stuck", "give_up", "the effect cannot be undone"),
+    _make_record_transition("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
+    _make_record_transition(
+        "undoing", "applied", "undo_finish", "the effect was applied twice and needs another undo"
+    ),
+    _make_record_transition(
+        "undoing", "stuck", "undo_finish give_up", "a conflict, or the undo attempts are exhausted"
+    ),
+    _make_record_transition("stuck", "undoing", "undo_begin", "another undo attempt starts"),
+    _make_record_transition("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
+    _make_record_transition(
         "stuck", "applied", "undo_finish resolve", "a late undo leaves a duplicate, or an operator retries"
     ),
-    _record("stuck", "resolved", "resolve", "an operator undid the effect manually or waived it"),
-    _record("in_doubt", "applied", "finish settle resolve", "an attempt, lookup or operator confirms it"),
-    _record("in_doubt", "absent", "finish settle resolve", "the attempts, lookup or operator rule it out"),
-    _record("in_doubt", "resolved", "resolve", "an operator handled the effect manually or waived it"),
-    _record("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
-    _record("undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"),
-    _record("resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"),
+    _make_record_transition(
+        "stuck", "resolved", "resolve", "an operator undid the effect manually or waived it"
+    ),
+    _make_record_transition(
+        "in_doubt", "applied", "finish settle resolve", "an attempt, lookup or operator confirms it"
+    ),
+    _make_record_transition(
+        "in_doubt", "absent", "finish settle resolve", "the attempts, lookup or operator rule it out"
+    ),
+    _make_record_transition(
+        "in_doubt", "resolved", "resolve", "an operator handled the effect manually or waived it"
+    ),
+    _make_record_transition("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
+    _make_record_transition(
+        "undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"
+    ),
+    _make_record_transition(
+        "resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"
+    ),
 )
 """Every legal transition of a record. The database rejects all others."""
 
 
 SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
-    _saga(
+    _make_saga_transition(
         None,
         "open",
         "begin fence undo_begin unwind seal report finish mistrust",
         "the saga's first statement",
     ),
-    _saga("open", "sealed", "seal", "the block committed and its applied effects match the ledger's"),
-    _saga(
+    _make_saga_transition(
+        "open", "sealed", "seal", "the block committed and its applied effects match the ledger's"
+    ),
+    _make_saga_transition(
         "sealed",
         "committed",
         "promote",
         "Temporal reports that the workflow completed, or the commit was final",
     ),
-    _saga(
+    _make_saga_transition(
         "open", "unwinding", "undo_begin unwind report claim", "the workflow has failed, or its owner is gone"
     ),
-    _saga(
+    _make_saga_transition(
         "sealed",
         "unwinding",
         "undo_begin unwind claim finish",
         "the workflow failed after the seal, or a stray or duplicate effect appeared",
     ),
-    _saga("committed", "unwinding", "claim finish", "undo after completion, or a stray or duplicate effect"),
-    _saga("closed", "unwinding", "finish mistrust", "an effect recorded as gone is, or may be, applied"),
-    _saga(
+    _make_saga_transition(
+        "committed", "unwinding", "claim finish", "undo after completion, or a stray or duplicate effect"
+    ),
+    _make_saga_transition(
+        "closed", "unwinding", "finish mistrust", "an effect recorded as gone is, or may be, applied"
+    ),
+    _make_saga_transition(
         "unwinding",
         "closed",
         "fence settle finish undo_begin undo_finish unwind report resolve claim",

@@ -7,11 +7,11 @@ from datetime import datetime
 from pydantic import BaseModel, ConfigDict, JsonValue
 
 from rescind.contract._models import Grade, Restoration
-from rescind.protocol._messages import Reversal
-from rescind.protocol._states import GONE, RecordState
+from rescind.protocol._messages import UndoSpec
+from rescind.protocol._states import CLEARED_STATES, RecordState
 
 
-class Counts(BaseModel):
+class StepCounts(BaseModel):
     """Step counts by status.
 
     Attributes:
@@ -28,18 +28,18 @@ class Counts(BaseModel):
     undone: int = 0
     residue: int = 0
 
-    def __add__(self, other: Counts) -> Counts:
+    def __add__(self, other: StepCounts) -> StepCounts:
         """Add the counts field by field."""
-        return Counts(
+        return StepCounts(
             steps=self.steps + other.steps,
             standing=self.standing + other.standing,
             undone=self.undone + other.undone,
             residue=self.residue + other.residue,
         )
 
-    def __sub__(self, other: Counts) -> Counts:
+    def __sub__(self, other: StepCounts) -> StepCounts:
         """Subtract the counts field by field, stopping at zero."""
-        return Counts(
+        return StepCounts(
             steps=max(0, self.steps - other.steps),
             standing=max(0, self.standing - other.standing),
             undone=max(0, self.undone - other.undone),
@@ -47,7 +47,7 @@ class Counts(BaseModel):
         )
 
 
-class Waiting(BaseModel):
+class PendingApproval(BaseModel):
     """A step's pending approval request.
 
     Attributes:
@@ -96,7 +96,7 @@ class Record(BaseModel):
     summary: str
     state: RecordState = RecordState.INTENDED
     request: JsonValue = None
-    reversal: Reversal | None = None
+    reversal: UndoSpec | None = None
     result: JsonValue = None
     changed: bool = True
     recovered: bool = False
@@ -108,7 +108,7 @@ class Record(BaseModel):
     settlings: int = 0
     undoings: int = 0
     is_saga: bool = False
-    waits: Waiting | None = None
+    waits: PendingApproval | None = None
 
     @property
     def stands(self) -> bool:
@@ -118,14 +118,14 @@ class Record(BaseModel):
     @property
     def settled(self) -> bool:
         """Whether the step is known to be applied, absent, undone or resolved."""
-        return self.state is RecordState.APPLIED or self.state in GONE
+        return self.state is RecordState.APPLIED or self.state in CLEARED_STATES
 
 
-def is_clean(record: Record) -> bool:
+def has_no_outstanding_effect(record: Record) -> bool:
     """Return whether the step leaves nothing to undo."""
-    return record.state in GONE or (record.state is RecordState.APPLIED and not record.changed)
+    return record.state in CLEARED_STATES or (record.state is RecordState.APPLIED and not record.changed)
 
 
-def is_exact(record: Record) -> bool:
+def has_no_residue(record: Record) -> bool:
     """Return True unless the compensation reported residue."""
     return record.restoration is None or record.restoration.grade is not Grade.RESIDUE

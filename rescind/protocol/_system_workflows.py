@@ -7,11 +7,11 @@ from datetime import datetime
 
 from pydantic import BaseModel, Field
 
-from rescind.protocol._activity_spec import short
-from rescind.protocol._formatting import in_markdown
-from rescind.protocol._keys import LONGEST_ID
-from rescind.protocol._messages import Wire
-from rescind.protocol._operator_input import Who
+from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._formatting import escape_markdown
+from rescind.protocol._keys import MAX_ID_BYTES
+from rescind.protocol._messages import FrozenModel
+from rescind.protocol._operator_input import OperatorName
 
 OPERATIONS_QUEUE = "rescind-operations"
 """The task queue of the system worker that runs alongside each application worker.
@@ -22,7 +22,7 @@ unknown.
 """
 
 
-def operation_id(kind: str, saga: str, longest: int = LONGEST_ID) -> str:
+def make_system_workflow_id(kind: str, saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return `kind/saga`, hashing the saga ID if the result exceeds `longest` bytes.
 
     A workflow that starts a child with an overlong ID would hang.
@@ -33,10 +33,10 @@ def operation_id(kind: str, saga: str, longest: int = LONGEST_ID) -> str:
     return f"{kind}/{hashlib.sha256(saga.encode()).hexdigest()}"
 
 
-_CLOSED, _WORDS = 500, 600
+_MAX_CLOSED_STEPS, _MAX_RESOLUTION_CHARS = 500, 600
 
 
-class Progress(BaseModel):
+class ReconciliationProgress(BaseModel):
     """The state that a reconciliation carries across continue-as-new.
 
     Attributes:
@@ -62,12 +62,16 @@ class Progress(BaseModel):
     def close(self, step: str, resolution: str) -> None:
         """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""
         self.closed.pop(step, None)
-        self.closed[step] = resolution if len(resolution) <= _WORDS else f"{resolution[: _WORDS - 1]}…"
-        if len(self.closed) > _CLOSED:
+        self.closed[step] = (
+            resolution
+            if len(resolution) <= _MAX_RESOLUTION_CHARS
+            else f"{resolution[: _MAX_RESOLUTION_CHARS - 1]}…"
+        )
+        if len(self.closed) > _MAX_CLOSED_STEPS:
             del self.closed[next(iter(self.closed))]
 
 
-class ReconcileOrder(BaseModel):
+class ReconcileInput(BaseModel):
     """The input of `rescind.Reconcile`.
 
     Attributes:
@@ -81,59 +85,61 @@ class ReconcileOrder(BaseModel):
     saga: str
     task_queue: str | None = None
     reference: str | None = None
-    progress: Progress = Progress()
+    progress: ReconciliationProgress = ReconciliationProgress()
     longest_history: int = 2_000
 
 
-class Reconciled(Wire):
+class Reconciled(FrozenModel):
     """The result of a reconciliation: how each step was resolved, for up to the last 500 steps."""
 
     saga: str
     closed: dict[str, str]
 
 
-RECONCILE = "rescind.Reconcile"
-LOOK_AGAIN = "look_again"
+RECONCILE_WORKFLOW = "rescind.Reconcile"
+REFRESH_SIGNAL = "look_again"
 
 
-def reconciliation_id(saga: str, longest: int = LONGEST_ID) -> str:
+def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return the workflow ID of a saga's reconciliation, hashed if it exceeds `longest` bytes."""
-    return operation_id("rescind-reconcile", saga, longest)
+    return make_system_workflow_id("rescind-reconcile", saga, longest)
 
 
-def summary(params: ReconcileOrder) -> str:
+def format_reconciliation_summary(params: ReconcileInput) -> str:
     """Return the static summary for the Web UI."""
-    return short(in_markdown(f"{params.reference or params.saga.rpartition('/')[0]} needs an operator"))
+    return truncate_summary(
+        escape_markdown(f"{params.reference or params.saga.rpartition('/')[0]} needs an operator")
+    )
 
 
-def details_of_reconciliation(saga: str) -> str:
+def format_static_reconciliation_details(saga: str) -> str:
     """Return the static details, which the Web UI shows even without a running worker."""
     workflow_id, _, run = saga.rpartition("/")
     return (
-        f"The saga of workflow {in_markdown(workflow_id)}, run `{run}`, could not be undone completely. The current "
-        "details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "
+        f"The saga of workflow {escape_markdown(workflow_id)}, run `{run}`, could not be undone completely. The "
+        "current details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "
         '`{"step": "...", "who": "...", "note": "..."}`.'
     )
 
 
-UNDO_SAGA = "rescind.UndoSaga"
+UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
 
 
-def undo_id(saga: str, longest: int = LONGEST_ID) -> str:
+def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     """Return the ID of a saga's undo workflow, hashed if it exceeds `longest` bytes. Only one runs at a time."""
-    return operation_id("rescind-undo", saga, longest)
+    return make_system_workflow_id("rescind-undo", saga, longest)
 
 
-AFTER_THE_FACT = "undone after the fact, "
+REQUESTED_UNDO_PREFIX = "undone after the fact, "
 """Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
 
 
-def why_undone(failed_at: str | None, error: str) -> str:
+def format_undo_reason(failed_at: str | None, error: str) -> str:
     """Describe why a saga was undone: the failed step and its error, or who requested the undo."""
-    return error if error.startswith(AFTER_THE_FACT) else f"{failed_at or 'the saga'} failed: {error}"
+    return error if error.startswith(REQUESTED_UNDO_PREFIX) else f"{failed_at or 'the saga'} failed: {error}"
 
 
-class UndoSagaOrder(Wire):
+class UndoSagaInput(FrozenModel):
     """The input of `rescind.UndoSaga`.
 
     Attributes:
@@ -150,7 +156,7 @@ class UndoSagaOrder(Wire):
     """
 
     saga: str
-    who: Who
+    who: OperatorName
     why: str
     let_stand: tuple[str, ...] = ()
     committed: bool = False

@@ -12,41 +12,59 @@ from pydantic_core import to_json
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import fit
+from rescind.contract._errors import sanitize_message
 from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectAddress, HowOpen, OpenEffect, Refused, Seen, TakenOver, Wait
-from rescind.ledger._report import report_of
-from rescind.protocol._keys import key_of
-from rescind.protocol._messages import SagaOrder, reversal_of
-from rescind.protocol._states import PersonsVerdict, RecordState, SagaState
-from rescind.reconciliation._alert_dispatch import ALERT, AlertOrder
-from rescind.reconciliation._alerts import Alerting
-from rescind.reconciliation._messages import OpenStep, Verb, WhatIsOpen, WordOrder, WordTaken, not_taken
-from rescind.reconciliation._reconciler import CLOSE, LOOK, TAKE_WORD
-from rescind.worker._attempt import Attempt, refuse_to_store
-from rescind.worker._call import call_of
-from rescind.worker._failures import words_of
-from rescind.worker._result import written
-from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
-from rescind.worker._search_attributes import is_shown
+from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._keys import make_step_key
+from rescind.protocol._messages import SagaRef, build_undo_spec
+from rescind.protocol._states import OperatorAction, RecordState, SagaState
+from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
+from rescind.reconciliation._alerts import AlertConfig
+from rescind.reconciliation._messages import (
+    Action,
+    OperatorActionInput,
+    OperatorActionResult,
+    ReconciliationStatus,
+    UnresolvedStep,
+    action_rejected_error,
+)
+from rescind.reconciliation._reconciler import (
+    CLOSE_RECONCILIATION_ACTIVITY,
+    LIST_UNRESOLVED_ACTIVITY,
+    OPERATOR_ACTION_ACTIVITY,
+)
+from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._call import build_call
+from rescind.worker._failures import sanitized_message
+from rescind.worker._result import serialize_result
+from rescind.worker._runtime import (
+    LookupResult,
+    WorkerRuntime,
+    compute_attempt_deadline,
+    run_shielded_with_heartbeat,
+)
+from rescind.worker._search_attributes import has_state_attribute
 
-_LONGEST = 600
+_MAX_ERROR_CHARS = 600
 """Limit for errors in activity results. The ledger keeps the full text."""
 
 
-def reconciliation_activities(runtime: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
+def create_reconciliation_activities(
+    runtime: WorkerRuntime, alerting: AlertConfig
+) -> Sequence[Callable[..., Any]]:
     """Return the reconciliation activities for a worker to register."""
 
-    @activity.defn(name=LOOK.name)
-    async def look(params: SagaOrder) -> WhatIsOpen:
-        return await _look(runtime, alerting, params)
+    @activity.defn(name=LIST_UNRESOLVED_ACTIVITY.name)
+    async def look(params: SagaRef) -> ReconciliationStatus:
+        return await _read_reconciliation_status(runtime, alerting, params)
 
-    @activity.defn(name=TAKE_WORD.name)
-    async def take_word(params: WordOrder) -> WordTaken:
-        return await to_its_end(TakenWord(runtime, params).run())
+    @activity.defn(name=OPERATOR_ACTION_ACTIVITY.name)
+    async def take_word(params: OperatorActionInput) -> OperatorActionResult:
+        return await run_shielded_with_heartbeat(OperatorActionHandler(runtime, params).run())
 
-    @activity.defn(name=ALERT.name)
-    async def alert(params: AlertOrder) -> None:
+    @activity.defn(name=SEND_ALERT_ACTIVITY.name)
+    async def alert(params: SendAlertInput) -> None:
         channel = next(
             (candidate for candidate in alerting.channels if candidate.name == params.channel), None
         )
@@ -56,18 +74,22 @@ def reconciliation_activities(runtime: Toolbox, alerting: Alerting) -> Sequence[
             )
         await channel.send(params.alert)
 
-    @activity.defn(name=CLOSE.name)
-    async def close(params: SagaOrder) -> None:
-        view = await runtime.ledger.show(runtime.saga(params.saga))
+    @activity.defn(name=CLOSE_RECONCILIATION_ACTIVITY.name)
+    async def close(params: SagaRef) -> None:
+        view = await runtime.ledger.show(runtime.ledger_saga_id(params.saga))
         if view is not None and view.state is SagaState.CLOSED:
             with suppress(TakenOver):  # the new owner writes the final report
-                await runtime.ledger.report(view.id, view.epoch, report_of(view).model_dump(mode="json"))
+                await runtime.ledger.report(
+                    view.id, view.epoch, build_report_from_ledger(view).model_dump(mode="json")
+                )
 
     return (look, take_word, alert, close)
 
 
-async def _look(runtime: Toolbox, alerting: Alerting, params: SagaOrder) -> WhatIsOpen:
-    saga = await runtime.ledger.open_effects(runtime.saga(params.saga))
+async def _read_reconciliation_status(
+    runtime: WorkerRuntime, alerting: AlertConfig, params: SagaRef
+) -> ReconciliationStatus:
+    saga = await runtime.ledger.open_effects(runtime.ledger_saga_id(params.saga))
     if saga is None:
         raise ApplicationError(
             f"the ledger has no saga {params.saga}; nothing was changed. If the ledger was restored from a backup, "
@@ -75,36 +97,36 @@ async def _look(runtime: Toolbox, alerting: Alerting, params: SagaOrder) -> What
             type="NoSuchSaga",
             non_retryable=True,
         )
-    return WhatIsOpen(
+    return ReconciliationStatus(
         state=saga.state,
         epoch=saga.epoch,
-        error=saga.error and saga.error[:_LONGEST],
+        error=saga.error and saga.error[:_MAX_ERROR_CHARS],
         failed_at=saga.failed_at,
         total=saga.total,
-        steps=[_open_step(runtime, params, effect) for effect in saga.effects],
+        steps=[_to_unresolved_step(runtime, params, effect) for effect in saga.effects],
         channels=[channel.name for channel in alerting.channels],
         pace=alerting.pace,
-        shown=await is_shown(activity.client()),
+        shown=await has_state_attribute(activity.client()),
     )
 
 
-def _open_step(runtime: Toolbox, params: SagaOrder, effect: OpenEffect) -> OpenStep:
+def _to_unresolved_step(runtime: WorkerRuntime, params: SagaRef, effect: OpenEffect) -> UnresolvedStep:
     tool = runtime.catalogue.get(effect.tool)
     reason = effect.error or "reason unknown"
-    undo_spec, cause = reversal_of(tool) if tool else None, effect.how
+    undo_spec, cause = build_undo_spec(tool) if tool else None, effect.how
     if tool and undo_spec and effect.state is RecordState.STUCK and tool.stands(effect.request):
         undo_spec, cause = undo_spec.model_copy(update={"compensate": None}), HowOpen.UNTRIED
     if tool is None:
         reason = f"{reason}; the tool {effect.tool!r} is not registered on this worker"
-    return OpenStep(
-        step=effect.key.removeprefix(key_of(params.saga, "")),
+    return UnresolvedStep(
+        step=effect.key.removeprefix(make_step_key(params.saga, "")),
         seq=effect.seq,
         tool=effect.tool,
-        summary=runtime.in_words(effect.tool, effect.request),
+        summary=runtime.summarize_step(effect.tool, effect.request),
         state=effect.state,
         how=cause,
         since=effect.since,
-        known=reason[:_LONGEST],
+        known=reason[:_MAX_ERROR_CHARS],
         undo_try=effect.undo_tries,
         tries=tool.undo_retries.tries if tool else 1,
         reversal=undo_spec,
@@ -112,47 +134,55 @@ def _open_step(runtime: Toolbox, params: SagaOrder, effect: OpenEffect) -> OpenS
     )
 
 
-_VERDICTS = {
-    Verb.RETRY: PersonsVerdict.RETRY,
-    Verb.RESOLVE: PersonsVerdict.DONE,
-    Verb.WAIVE: PersonsVerdict.WAIVE,
-    Verb.CONFIRM: PersonsVerdict.CONFIRM,
-    Verb.ABSENT: PersonsVerdict.ABSENT,
+_VERDICT_BY_ACTION = {
+    Action.RETRY: OperatorAction.RETRY,
+    Action.RESOLVE: OperatorAction.DONE,
+    Action.WAIVE: OperatorAction.WAIVE,
+    Action.CONFIRM: OperatorAction.CONFIRM,
+    Action.ABSENT: OperatorAction.ABSENT,
 }
 
-_ASKED = frozenset({Verb.RESOLVE, Verb.CONFIRM, Verb.ABSENT})
+_ACTIONS_CHECKED_BY_LOOKUP = frozenset({Action.RESOLVE, Action.CONFIRM, Action.ABSENT})
 """A retry runs its own lookup, and a waiver does not depend on one."""
 
-_MANY = 10_000
+_MAX_UNRESOLVED_EFFECTS = 10_000
 
 
-class TakenWord:
+class OperatorActionHandler:
     """Applies one operator decision to one effect."""
 
-    def __init__(self, runtime: Toolbox, params: WordOrder) -> None:
-        self.toolbox, self.order = runtime, params
+    def __init__(self, runtime: WorkerRuntime, params: OperatorActionInput) -> None:
+        self.runtime, self.params = runtime, params
         self.tool = runtime.catalogue.get(params.tool)
 
-    async def run(self) -> WordTaken:
+    async def run(self) -> OperatorActionResult:
         """Check the decision against the lookup and record it. Fail with `NotTaken` if it is not allowed."""
-        saga = await self.toolbox.ledger.open_effects(self.toolbox.saga(self.order.saga), _MANY)
+        saga = await self.runtime.ledger.open_effects(
+            self.runtime.ledger_saga_id(self.params.saga), _MAX_UNRESOLVED_EFFECTS
+        )
         if saga is None:
-            raise not_taken(f"the ledger has no saga {self.order.saga}")
-        effect = next((candidate for candidate in saga.effects if candidate.key == self.order.key), None)
-        lookup_result = await self._found(effect) if effect and self.order.verb in _ASKED else None
-        address = EffectAddress(saga.id, saga.epoch, self.order.key, self.order.seq)
-        return await self._resolve(address, lookup_result)
+            raise action_rejected_error(f"the ledger has no saga {self.params.saga}")
+        effect = next((candidate for candidate in saga.effects if candidate.key == self.params.key), None)
+        lookup_result = (
+            await self._run_lookup(effect)
+            if effect and self.params.verb in _ACTIONS_CHECKED_BY_LOOKUP
+            else None
+        )
+        address = EffectAddress(saga.id, saga.epoch, self.params.key, self.params.seq)
+        return await self._record_decision(address, lookup_result)
 
-    async def _resolve(self, address: EffectAddress, lookup_result: Found | None) -> WordTaken:
-        action, decision, info = self.order.verb, self.order.word, activity.info()
-        observation = None if lookup_result is None else _seen(action, lookup_result)
+    async def _record_decision(
+        self, address: EffectAddress, lookup_result: LookupResult | None
+    ) -> OperatorActionResult:
+        action, decision, info = self.params.verb, self.params.word, activity.info()
+        observation = None if lookup_result is None else _compare_lookup_with_action(action, lookup_result)
         try:
-            resolved = await self.toolbox.ledger.resolve(
+            resolved = await self.runtime.ledger.resolve(
                 address,
-                _VERDICTS[action],
+                _VERDICT_BY_ACTION[action],
                 who=decision.who,
                 note=decision.note,
-                result=self._result(lookup_result) if action is Verb.CONFIRM else None,
+                result=self._get_confirmed_result(lookup_result) if action is Action.CONFIRM else None,
                 word=f"{info.workflow_run_id}/{info.activity_id}",
                 seen=observation,
             )
@@ -160,49 +190,51 @@ class TakenWord:
             raise ApplicationError(str(error), type="TakenOverMeanwhile") from error
         match resolved:
             case Wait(wait=wait):
-                raise not_taken(
-                    f"an attempt of {self.order.step} may be in flight for another {wait:.0f} s; try again after that"
+                raise action_rejected_error(
+                    f"an attempt of {self.params.step} may be in flight for another {wait:.0f} s; try again after that"
                 )
             case Refused(state=state):
-                raise not_taken(f"{self.order.step} is now {state.value.replace('_', ' ')}")
+                raise action_rejected_error(f"{self.params.step} is now {state.value.replace('_', ' ')}")
             case state:
-                return WordTaken(
+                return OperatorActionResult(
                     state=state,
                     seen=observation and observation.words,
                     disagrees=observation is not None and observation.disagrees,
                 )
 
-    async def _found(self, effect: OpenEffect) -> Found | None:
+    async def _run_lookup(self, effect: OpenEffect) -> LookupResult | None:
         """Return the lookup's result, `Unknown` if it fails, or None if the tool has no lookup."""
         tool = self.tool
         if tool is None or tool.lookup is None:
             return None
-        ends_at = deadline(tool.undo_timeout)
+        ends_at = compute_attempt_deadline(tool.undo_timeout)
         try:
-            call = call_of(tool, self.order.key, effect.request)
-            attempt = Attempt(effect.before, refuse_to_store, ends_at, asyncio.get_running_loop())
-            lookup_result = await self.toolbox.look_up(tool, call, attempt, limit=tool.undo_timeout)
+            call = build_call(tool, self.params.key, effect.request)
+            attempt = AttemptContext(effect.before, reject_before_image, ends_at, asyncio.get_running_loop())
+            lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=tool.undo_timeout)
         except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
-            return Unknown(why=f"it failed with {type(error).__name__}: {words_of(error)}")
-        if self.order.verb is Verb.ABSENT and isinstance(lookup_result, Applied):
-            raise not_taken(
-                f"{self.order.step} cannot be declared absent: the lookup finds the effect. Run `rescind confirm` to "
+            return Unknown(why=f"it failed with {type(error).__name__}: {sanitized_message(error)}")
+        if self.params.verb is Action.ABSENT and isinstance(lookup_result, Applied):
+            raise action_rejected_error(
+                f"{self.params.step} cannot be declared absent: the lookup finds the effect. Run `rescind confirm` to "
                 "have it undone"
             )
         return lookup_result
 
-    def _result(self, lookup_result: Found | None) -> JsonValue:
+    def _get_confirmed_result(self, lookup_result: LookupResult | None) -> JsonValue:
         """Return the result to pass to the compensation, validated against the tool's model."""
         if self.tool is None:
-            raise not_taken(
-                f"cannot validate the result: the tool {self.order.tool!r} is not registered on this worker"
+            raise action_rejected_error(
+                f"cannot validate the result: the tool {self.params.tool!r} is not registered on this worker"
             )
-        supplied = self.order.word.result
+        supplied = self.params.word.result
         if supplied is None and isinstance(lookup_result, Applied):
-            return written(self.tool, lookup_result.result).value  # if not serializable, the undo looks it up
+            return serialize_result(
+                self.tool, lookup_result.result
+            ).value  # if not serializable, the undo looks it up
         if supplied is None:
-            raise not_taken(
-                f"confirm needs the result of {self.order.step} because no lookup found it; pass it as JSON with "
+            raise action_rejected_error(
+                f"confirm needs the result of {self.params.step} because no lookup found it; pass it as JSON with "
                 "--result"
             )
         try:
@@ -213,15 +245,15 @@ class TakenWord:
                 f"{'.'.join(map(str, detail['loc'])) or 'result'}: {detail['msg']}"
                 for detail in error.errors()
             )
-            raise not_taken(f"the result is not a valid {name}: {problems}") from None
-        return written(self.tool, result).value
+            raise action_rejected_error(f"the result is not a valid {name}: {problems}") from None
+        return serialize_result(self.tool, result).value
 
 
-def _seen(action: Verb, lookup_result: Found) -> Seen:
+def _compare_lookup_with_action(action: Action, lookup_result: LookupResult) -> Seen:
     match lookup_result:
         case Applied():
-            return Seen("the lookup still finds the effect", disagrees=action is Verb.RESOLVE)
+            return Seen("the lookup still finds the effect", disagrees=action is Action.RESOLVE)
         case Absent():
-            return Seen("the lookup does not find the effect", disagrees=action is Verb.CONFIRM)
+            return Seen("the lookup does not find the effect", disagrees=action is Action.CONFIRM)
         case Unknown(why=reason):
-            return Seen(f"the lookup was inconclusive: {fit(reason)}")
+            return Seen(f"the lookup was inconclusive: {sanitize_message(reason)}")

@@ -11,22 +11,22 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
-from rescind.contract._errors import deepest
-from rescind.protocol._activity_spec import Errand
+from rescind.contract._errors import get_root_message
+from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import provider_key
-from rescind.protocol._system_workflows import Progress, ReconcileOrder
-from rescind.reconciliation._alerts import MOST, Alert, OpenLine, Severity
+from rescind.protocol._system_workflows import ReconcileInput, ReconciliationProgress
+from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
 from rescind.reconciliation._messages import (
-    OpenStep,
-    WhatIsOpen,
-    in_words,
-    to_do,
+    ReconciliationStatus,
+    UnresolvedStep,
+    format_unresolved_cause,
+    get_suggested_action,
 )
 
 AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
 
-class AlertOrder(BaseModel):
+class SendAlertInput(BaseModel):
     """Input of the activity that sends one alert to one channel."""
 
     model_config = ConfigDict(frozen=True)
@@ -35,16 +35,16 @@ class AlertOrder(BaseModel):
     alert: Alert
 
 
-ALERT: Errand[AlertOrder, None] = Errand(
+SEND_ALERT_ACTIVITY: ActivitySpec[SendAlertInput, None] = ActivitySpec(
     "rescind.alert",
-    AlertOrder,
+    SendAlertInput,
     None,
-    within=timedelta(seconds=30),
-    tries=RetryPolicy(initial_interval=timedelta(seconds=1), maximum_interval=timedelta(minutes=1)),
+    start_to_close=timedelta(seconds=30),
+    retry_policy=RetryPolicy(initial_interval=timedelta(seconds=1), maximum_interval=timedelta(minutes=1)),
 )
 
 
-class Alerts:
+class AlertDispatcher:
     """Sends the alerts of one reconciliation.
 
     Attributes:
@@ -52,75 +52,79 @@ class Alerts:
         was_interrupted: Whether an alert was cancelled before every channel delivered it.
     """
 
-    def __init__(self, params: ReconcileOrder, send: AlertSender, progress: Progress) -> None:
-        self.untold: dict[str, str] = {}
-        self.cut_off = False
-        self._order, self._send, self._progress = params, send, progress
-        self._running: asyncio.Task[None] | None = None
+    def __init__(self, params: ReconcileInput, send: AlertSender, progress: ReconciliationProgress) -> None:
+        self.delivery_errors: dict[str, str] = {}
+        self.was_interrupted = False
+        self._params, self._send, self._progress = params, send, progress
+        self._delivery_task: asyncio.Task[None] | None = None
 
-    def start(self, status: WhatIsOpen, number: int) -> None:
+    def start_delivery(self, status: ReconciliationStatus, number: int) -> None:
         """Log an alert and send it in the background. Only log it if the previous alert is still being sent."""
-        alert = self._alert(status, number)
+        alert = self._build_alert(status, number)
         log = workflow.logger.critical if alert.severity is Severity.CRITICAL else workflow.logger.error
         log("%s", alert.text)
-        if self._running is None or self._running.done():
-            self._running = asyncio.create_task(self._tell(status, status.channels, alert))
+        if self._delivery_task is None or self._delivery_task.done():
+            self._delivery_task = asyncio.create_task(self._send_to_channels(status, status.channels, alert))
 
-    async def hush(self) -> None:
+    async def cancel_pending(self) -> None:
         """Cancel delivery and wait for the current attempt, which may already have reached its channel."""
-        if self._running is not None and not self._running.done():
-            self._running.cancel()
-            await workflow.wait([self._running])
+        if self._delivery_task is not None and not self._delivery_task.done():
+            self._delivery_task.cancel()
+            await workflow.wait([self._delivery_task])
 
-    async def end(self, status: WhatIsOpen) -> None:
+    async def send_all_clear(self, status: ReconciliationStatus) -> None:
         """Notify the channels that received an alert that all steps are resolved."""
         channels = [name for name in status.channels if name in self._progress.told]
-        await self._tell(status, channels, self._alert(status, 0))
+        await self._send_to_channels(status, channels, self._build_alert(status, 0))
 
-    async def _tell(self, status: WhatIsOpen, channels: list[str], alert: Alert) -> None:
-        await asyncio.gather(*(self._by(channel, status, alert) for channel in channels))
+    async def _send_to_channels(
+        self, status: ReconciliationStatus, channels: list[str], alert: Alert
+    ) -> None:
+        await asyncio.gather(*(self._send_to_channel(channel, status, alert) for channel in channels))
 
-    async def _by(self, channel: str, status: WhatIsOpen, alert: Alert) -> None:
+    async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> None:
         try:
             await self._send(channel, alert, status.pace.alert_for)
         except ActivityError as error:
             if is_cancelled_exception(error):
-                self.cut_off = True
+                self.was_interrupted = True
                 return
-            self.untold[channel] = deepest(error)
-            workflow.logger.error("alert %s was not delivered to %s: %s", alert.key, channel, deepest(error))
+            self.delivery_errors[channel] = get_root_message(error)
+            workflow.logger.error(
+                "alert %s was not delivered to %s: %s", alert.key, channel, get_root_message(error)
+            )
         else:
-            self.untold.pop(channel, None)
+            self.delivery_errors.pop(channel, None)
             if channel not in self._progress.told:
                 self._progress.told.append(channel)
 
-    def _alert(self, status: WhatIsOpen, number: int) -> Alert:
-        params = self._order
+    def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
+        params = self._params
         return Alert(
             key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
             number=number,
-            severity=severity(status),
+            severity=get_alert_severity(status),
             reference=params.reference or params.saga.rpartition("/")[0],
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,
             total=status.total,
-            effects=[_line(step) for step in status.steps[:MOST]],
+            effects=[_to_alert_line(step) for step in status.steps[:MAX_ALERT_ITEMS]],
             closed=[f"{step}: {message}" for step, message in self._progress.closed.items()],
         )
 
 
-def severity(status: WhatIsOpen) -> Severity:
+def get_alert_severity(status: ReconciliationStatus) -> Severity:
     """Return CRITICAL if an irreversible step is still applied, otherwise HIGH."""
     return Severity.CRITICAL if any(step.is_irreversible for step in status.steps) else Severity.HIGH
 
 
-def _line(step: OpenStep) -> OpenLine:
+def _to_alert_line(step: UnresolvedStep) -> OpenLine:
     return OpenLine(
         step=step.step,
         summary=step.summary,
-        how=in_words(step.how),
+        how=format_unresolved_cause(step.how),
         since=step.since,
         known=step.known,
-        to_do=to_do(step.how),
+        to_do=get_suggested_action(step.how),
     )

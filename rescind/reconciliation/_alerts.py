@@ -9,9 +9,9 @@ from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rescind.protocol._system_workflows import why_undone
+from rescind.protocol._system_workflows import format_undo_reason
 
-MOST = 30
+MAX_ALERT_ITEMS = 30
 """Maximum number of steps or findings listed in an alert. The rest are only counted."""
 
 
@@ -112,7 +112,7 @@ class Alert(BaseModel):
         """The full alert as plain text."""
         lines = [self.headline + "."]
         if self.error:
-            lines.append(f"Cause: {why_undone(self.failed_at, self.error)}")
+            lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
         for effect in self.effects:
             lines += [
                 "",
@@ -150,7 +150,7 @@ class AlertChannel(Protocol):
         ...
 
 
-Wait: TypeAlias = Annotated[timedelta, Field(ge=timedelta(milliseconds=100))]
+ScheduleDelay: TypeAlias = Annotated[timedelta, Field(ge=timedelta(milliseconds=100))]
 
 
 class Pace(BaseModel):
@@ -170,16 +170,16 @@ class Pace(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    alerts: tuple[Wait, ...] = (timedelta(minutes=15), timedelta(hours=1))
-    alert_every: Wait = timedelta(days=1)
-    retries: tuple[Wait, ...] = (
+    alerts: tuple[ScheduleDelay, ...] = (timedelta(minutes=15), timedelta(hours=1))
+    alert_every: ScheduleDelay = timedelta(days=1)
+    retries: tuple[ScheduleDelay, ...] = (
         timedelta(minutes=1),
         timedelta(minutes=5),
         timedelta(minutes=15),
         timedelta(hours=1),
     )
-    retry_every: Wait = timedelta(hours=6)
-    alert_for: Wait = timedelta(minutes=10)
+    retry_every: ScheduleDelay = timedelta(hours=6)
+    alert_for: ScheduleDelay = timedelta(minutes=10)
 
     def before_alert(self, number: int) -> timedelta:
         """Return the delay between alert `number` (counted from 1) and the next alert."""
@@ -191,7 +191,7 @@ class Pace(BaseModel):
 
 
 @dataclass(frozen=True)
-class Alerting:
+class AlertConfig:
     """A worker's alert channels and schedule."""
 
     channels: tuple[AlertChannel, ...] = ()

@@ -7,14 +7,14 @@ from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.protocol._system_workflows import (
-    LOOK_AGAIN,
     OPERATIONS_QUEUE,
-    RECONCILE,
+    RECONCILE_WORKFLOW,
+    REFRESH_SIGNAL,
     Reconciled,
-    ReconcileOrder,
-    details_of_reconciliation,
+    ReconcileInput,
+    format_reconciliation_summary,
+    format_static_reconciliation_details,
     reconciliation_id,
-    summary,
 )
 
 
@@ -31,22 +31,24 @@ async def ensure_reconciliation(
     Raises:
         temporalio.service.RPCError: The server is unavailable.
     """
-    params = ReconcileOrder(saga=saga, task_queue=await queue_of(client, saga), reference=reference)
+    params = ReconcileInput(
+        saga=saga, task_queue=await get_saga_task_queue(client, saga), reference=reference
+    )
     return await client.start_workflow(
-        RECONCILE,
+        RECONCILE_WORKFLOW,
         params,
         id=reconciliation_id(saga),
         task_queue=OPERATIONS_QUEUE,
         result_type=Reconciled,
         id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        start_signal=LOOK_AGAIN,
-        static_summary=summary(params),
-        static_details=details_of_reconciliation(saga),
+        start_signal=REFRESH_SIGNAL,
+        static_summary=format_reconciliation_summary(params),
+        static_details=format_static_reconciliation_details(saga),
     )
 
 
-async def queue_of(client: Client, saga: str) -> str | None:
+async def get_saga_task_queue(client: Client, saga: str) -> str | None:
     """Return the task queue of the saga's workflow, or None if Temporal no longer has the workflow."""
     workflow_id, _, run_id = saga.rpartition("/")
     try:

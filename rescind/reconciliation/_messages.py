@@ -10,13 +10,13 @@ from pydantic import BaseModel, ConfigDict, JsonValue
 from temporalio.exceptions import ApplicationError
 
 from rescind.ledger import HowOpen
-from rescind.protocol._messages import EffectOrder, Reversal
-from rescind.protocol._operator_input import Note, StepName, Who, word_of
+from rescind.protocol._messages import StepRef, UndoSpec
+from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
 from rescind.protocol._states import RecordState, SagaState
 from rescind.reconciliation._alerts import Pace
 
 
-class Verb(StrEnum):
+class Action(StrEnum):
     """An operator action on an unresolved step. Each value is the name of an Update."""
 
     RETRY = "retry"
@@ -26,11 +26,11 @@ class Verb(StrEnum):
     ABSENT = "absent"
 
 
-class _Case(BaseModel):
+class _ReconciliationMessage(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class OpenStep(_Case):
+class UnresolvedStep(_ReconciliationMessage):
     """A step that needs an operator.
 
     Attributes:
@@ -58,7 +58,7 @@ class OpenStep(_Case):
     known: str
     undo_try: int = 0
     tries: int = 1
-    reversal: Reversal | None = None
+    reversal: UndoSpec | None = None
     has_lookup: bool = False
 
     @property
@@ -68,7 +68,7 @@ class OpenStep(_Case):
         return has_no_undo and self.state is RecordState.STUCK
 
     @property
-    def goes_on_by_itself(self) -> bool:
+    def is_retried_automatically(self) -> bool:
         """Whether the step is retried on a schedule. Failed undos and lookups are; conflicts and rejections are not."""
         if self.reversal is None or self.how in (HowOpen.CONFLICT, HowOpen.FINAL):
             return False
@@ -77,17 +77,17 @@ class OpenStep(_Case):
         return self.reversal.compensate is not None
 
     @property
-    def can(self) -> tuple[Verb, ...]:
+    def allowed_actions(self) -> tuple[Action, ...]:
         """The actions that an operator can take on the step."""
-        actions: tuple[Verb, ...] = (Verb.RESOLVE, Verb.WAIVE)
+        actions: tuple[Action, ...] = (Action.RESOLVE, Action.WAIVE)
         if self.state is RecordState.IN_DOUBT:
-            actions = (*((Verb.CONFIRM,) if self.reversal else ()), Verb.ABSENT, *actions)
-            return (Verb.RETRY, *actions) if self.reversal and self.has_lookup else actions
+            actions = (*((Action.CONFIRM,) if self.reversal else ()), Action.ABSENT, *actions)
+            return (Action.RETRY, *actions) if self.reversal and self.has_lookup else actions
         can_retry = self.reversal is not None and self.reversal.compensate is not None
-        return (Verb.RETRY, *actions) if can_retry else actions
+        return (Action.RETRY, *actions) if can_retry else actions
 
 
-class WhatIsOpen(_Case):
+class ReconciliationStatus(_ReconciliationMessage):
     """A saga's unresolved steps and the alert settings of the worker that read them.
 
     Attributes:
@@ -107,13 +107,13 @@ class WhatIsOpen(_Case):
     error: str | None = None
     failed_at: str | None = None
     total: int = 0
-    steps: list[OpenStep] = []
+    steps: list[UnresolvedStep] = []
     channels: list[str] = []
     pace: Pace = Pace()
     shown: bool = False
 
 
-class Word(BaseModel):
+class OperatorInput(BaseModel):
     """An operator's decision on one step: the argument of every reconciliation Update.
 
     Attributes:
@@ -126,12 +126,12 @@ class Word(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     step: StepName
-    who: Who
-    note: Note | None = None
+    who: OperatorName
+    note: OperatorNote | None = None
     result: JsonValue = None
 
 
-class Answer(_Case):
+class Answer(_ReconciliationMessage):
     """The result of a reconciliation Update.
 
     Attributes:
@@ -147,14 +147,14 @@ class Answer(_Case):
     disagreement: str | None = None
 
 
-class WordOrder(EffectOrder):
+class OperatorActionInput(StepRef):
     """Input of the activity that records an operator's action (`verb`) and decision (`word`)."""
 
-    verb: Verb
-    word: Word
+    verb: Action
+    word: OperatorInput
 
 
-class WordTaken(_Case):
+class OperatorActionResult(_ReconciliationMessage):
     """The step's state after a decision. `seen` is the lookup's finding, if a lookup ran."""
 
     state: RecordState
@@ -162,7 +162,7 @@ class WordTaken(_Case):
     disagrees: bool = False
 
 
-_TO_DO: Mapping[HowOpen, str] = {
+_SUGGESTED_ACTIONS: Mapping[HowOpen, str] = {
     HowOpen.IN_DOUBT: (
         "check with the provider whether the step took effect, then run confirm (with its result, to undo it) or "
         "absent"
@@ -183,7 +183,7 @@ _TO_DO: Mapping[HowOpen, str] = {
 }
 
 # Alert channels receive these labels as `OpenLine.how` and may compare them.
-_IN_WORDS: Mapping[HowOpen, str] = {
+_CAUSE_LABELS: Mapping[HowOpen, str] = {
     HowOpen.IN_DOUBT: "in doubt",
     HowOpen.CONFLICT: "conflict",
     HowOpen.FINAL: "undo refused",
@@ -191,59 +191,65 @@ _IN_WORDS: Mapping[HowOpen, str] = {
     HowOpen.UNTRIED: "no undo",
 }
 
-_NOTED = (Verb.RESOLVE, Verb.WAIVE)
+_ACTIONS_REQUIRING_NOTE = (Action.RESOLVE, Action.WAIVE)
 
 
-def to_do(cause: HowOpen) -> str:
+def get_suggested_action(cause: HowOpen) -> str:
     """Return the operator instructions for a step that is unresolved for this cause."""
-    return _TO_DO[cause]
+    return _SUGGESTED_ACTIONS[cause]
 
 
-def in_words(cause: HowOpen) -> str:
+def format_unresolved_cause(cause: HowOpen) -> str:
     """Return a short label for why a step is unresolved."""
-    return _IN_WORDS[cause]
+    return _CAUSE_LABELS[cause]
 
 
-def not_taken(reason: str) -> ApplicationError:
+def action_rejected_error(reason: str) -> ApplicationError:
     """Build the failure for a rejected operator action."""
     return ApplicationError(f"{reason}. Nothing was changed", type="NotTaken", non_retryable=True)
 
 
-def heard(action: Verb, payload: object) -> Word:
+def parse_operator_action(action: Action, payload: object) -> OperatorInput:
     """Parse an Update argument. Raise an ApplicationError that lists every problem if it is invalid."""
-    decision = word_of(Word, action, payload, not_taken)
-    if action in _NOTED and decision.note is None:
-        raise not_taken(f"{action} needs a note that explains what was done or why the effect can remain")
-    if action is not Verb.CONFIRM and decision.result is not None:
-        raise not_taken(f"{action} takes no result; use confirm to provide one")
+    decision = parse_update_input(OperatorInput, action, payload, action_rejected_error)
+    if action in _ACTIONS_REQUIRING_NOTE and decision.note is None:
+        raise action_rejected_error(
+            f"{action} needs a note that explains what was done or why the effect can remain"
+        )
+    if action is not Action.CONFIRM and decision.result is not None:
+        raise action_rejected_error(f"{action} takes no result; use confirm to provide one")
     return decision
 
 
-def fitting(action: Verb, decision: Word, steps: list[OpenStep], closed: Mapping[str, str]) -> OpenStep:
+def find_step_for_action(
+    action: Action, decision: OperatorInput, steps: list[UnresolvedStep], closed: Mapping[str, str]
+) -> UnresolvedStep:
     """Return the step that a decision names. Raise ApplicationError if it is missing or disallows the action."""
     step = next((candidate for candidate in steps if candidate.step == decision.step), None)
     if step is None:
         if decision.step in closed:
-            raise not_taken(f"{decision.step} is already closed: {closed[decision.step]}")
+            raise action_rejected_error(f"{decision.step} is already closed: {closed[decision.step]}")
         names = ", ".join(candidate.step for candidate in steps) or "none"
-        raise not_taken(f"no unresolved step is named {decision.step!r}; unresolved steps: {names}")
-    if action not in step.can:
-        raise not_taken(
+        raise action_rejected_error(
+            f"no unresolved step is named {decision.step!r}; unresolved steps: {names}"
+        )
+    if action not in step.allowed_actions:
+        raise action_rejected_error(
             f"{action} is not allowed for {decision.step}, which is {step.state.value.replace('_', ' ')} "
-            f"({in_words(step.how)}); allowed actions: {', '.join(step.can)}"
+            f"({format_unresolved_cause(step.how)}); allowed actions: {', '.join(step.allowed_actions)}"
         )
     return step
 
 
-def said(action: Verb, decision: Word, state: RecordState) -> str:
+def format_action_outcome(action: Action, decision: OperatorInput, state: RecordState) -> str:
     """Describe the outcome of an operator action."""
     attribution = f"by {decision.who}{f': {decision.note}' if decision.note else ''}"
     match action:
-        case Verb.RESOLVE:
+        case Action.RESOLVE:
             return f"resolved {attribution}"
-        case Verb.WAIVE:
+        case Action.WAIVE:
             return f"waived {attribution}"
-        case Verb.ABSENT:
+        case Action.ABSENT:
             return f"declared absent {attribution}"
         case _:
             return f"{state.value.replace('_', ' ')} after a {action} {attribution}"

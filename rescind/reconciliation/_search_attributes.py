@@ -11,27 +11,32 @@ from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.approvals._messages import WAITS_FOR
+from rescind.approvals._messages import WAITS_FOR_ATTRIBUTE
 from rescind.contract._errors import RescindError
-from rescind.protocol._search_attributes import STATE
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 
-SAGA = SearchAttributeKey.for_keyword("RescindSaga")
+SAGA_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindSaga")
 
-SEVERITY = SearchAttributeKey.for_keyword("RescindSeverity")
+SEVERITY_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindSeverity")
 
-NAMES = (SAGA.name, SEVERITY.name, WAITS_FOR.name, STATE.name)
+SEARCH_ATTRIBUTE_NAMES = (
+    SAGA_ATTRIBUTE.name,
+    SEVERITY_ATTRIBUTE.name,
+    WAITS_FOR_ATTRIBUTE.name,
+    STATE_ATTRIBUTE.name,
+)
 
-_COMFORT = {WAITS_FOR.name, STATE.name}
+_OPTIONAL_ATTRIBUTES = {WAITS_FOR_ATTRIBUTE.name, STATE_ATTRIBUTE.name}
 """Sagas and reconciliations run without these. Only searches and the Web UI's workflow list use them."""
 
-LONGEST = 255
+MAX_KEYWORD_BYTES = 255
 """Some visibility stores reject longer keyword values."""
 
-_CLOUD = (".tmprl.cloud", ".api.temporal.io")
+_TEMPORAL_CLOUD_DOMAINS = (".tmprl.cloud", ".api.temporal.io")
 
 _LOG = logging.getLogger(__name__)
 
-_VISIBLE_WITHIN = 20
+_MAX_REGISTRATION_POLLS = 20
 
 
 class SearchAttributesMissing(RescindError):
@@ -48,39 +53,39 @@ async def ensure_search_attributes(client: Client) -> None:
         temporalio.service.RPCError: The server is unavailable.
     """
     try:
-        missing = await _missing(client)
+        missing = await _list_missing_names(client)
     except RPCError as error:
         if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
             raise
         _LOG.warning(
             "cannot check whether the namespace has the search attributes %s (%s). Without them, reconciliations are "
             "blocked and searches do not find sagas that await approval. To register them, run: %s",
-            ", ".join(NAMES),
+            ", ".join(SEARCH_ATTRIBUTE_NAMES),
             error.message,
-            _command(client, list(NAMES)),
+            _format_register_command(client, list(SEARCH_ATTRIBUTE_NAMES)),
         )
         return
     for names in (
-        [name for name in missing if name not in _COMFORT],
-        [name for name in missing if name in _COMFORT],
+        [name for name in missing if name not in _OPTIONAL_ATTRIBUTES],
+        [name for name in missing if name in _OPTIONAL_ATTRIBUTES],
     ):
         if names:
-            await _register(client, names, _command(client, missing))
+            await _register_attributes(client, names, _format_register_command(client, missing))
 
 
-async def missing_attributes(client: Client) -> tuple[list[str], str]:
+async def find_missing_attributes(client: Client) -> tuple[list[str], str]:
     """Return the missing search attributes and the command that registers them. Raise RPCError if listing fails."""
-    missing = await _missing(client)
-    return missing, _command(client, missing)
+    missing = await _list_missing_names(client)
+    return missing, _format_register_command(client, missing)
 
 
-async def _missing(client: Client) -> list[str]:
+async def _list_missing_names(client: Client) -> list[str]:
     request = ListSearchAttributesRequest(namespace=client.namespace)
     registered = await client.operator_service.list_search_attributes(request, retry=True)
-    return [name for name in NAMES if name not in registered.custom_attributes]
+    return [name for name in SEARCH_ATTRIBUTE_NAMES if name not in registered.custom_attributes]
 
 
-async def _register(client: Client, missing: list[str], command: str) -> None:
+async def _register_attributes(client: Client, missing: list[str], command: str) -> None:
     keyword = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD
     request = AddSearchAttributesRequest(
         namespace=client.namespace, search_attributes=dict.fromkeys(missing, keyword)
@@ -88,7 +93,7 @@ async def _register(client: Client, missing: list[str], command: str) -> None:
     try:
         await client.operator_service.add_search_attributes(request, retry=True)
     except RPCError as error:
-        if error.status is not RPCStatusCode.ALREADY_EXISTS and _COMFORT.issuperset(missing):
+        if error.status is not RPCStatusCode.ALREADY_EXISTS and _OPTIONAL_ATTRIBUTES.issuperset(missing):
             _LOG.warning(
                 "the namespace %r has no search attribute %s, so the Web UI cannot list which sagas are waiting, "
                 "undone or need an operator. Registration failed: %s. To register manually, run: %s",
@@ -104,15 +109,15 @@ async def _register(client: Client, missing: list[str], command: str) -> None:
                 f"reconciliations require, and registration failed: {error.message}. No worker was started. Ask an "
                 f"administrator to run: {command}"
             ) from error
-    for _ in range(_VISIBLE_WITHIN):
-        if not set(missing) & set(await _missing(client)):
+    for _ in range(_MAX_REGISTRATION_POLLS):
+        if not set(missing) & set(await _list_missing_names(client)):
             return
         await asyncio.sleep(0.5)
 
 
-def _command(client: Client, missing: list[str]) -> str:
+def _format_register_command(client: Client, missing: list[str]) -> str:
     if any(
-        domain in client.service_client.config.target_host for domain in _CLOUD
+        domain in client.service_client.config.target_host for domain in _TEMPORAL_CLOUD_DOMAINS
     ):  # Temporal Cloud has no OperatorService
         attributes = " ".join(f"--search-attribute {name}=Keyword" for name in missing)
         return f"tcld namespace search-attributes add --namespace {client.namespace} {attributes}"

@@ -5,60 +5,72 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
-from rescind.protocol._formatting import in_markdown, table_row
-from rescind.protocol._system_workflows import Progress
-from rescind.reconciliation._alerts import MOST
+from rescind.protocol._formatting import escape_markdown, table_row
+from rescind.protocol._system_workflows import ReconciliationProgress
+from rescind.reconciliation._alerts import MAX_ALERT_ITEMS
 from rescind.reconciliation._messages import (
-    OpenStep,
-    WhatIsOpen,
-    in_words,
-    to_do,
+    ReconciliationStatus,
+    UnresolvedStep,
+    format_unresolved_cause,
+    get_suggested_action,
 )
 
 
-def details(
-    status: WhatIsOpen, progress: Progress, reference: str, delivery_errors: Mapping[str, str]
+def format_reconciliation_details(
+    status: ReconciliationStatus,
+    progress: ReconciliationProgress,
+    reference: str,
+    delivery_errors: Mapping[str, str],
 ) -> str:
     """Return Markdown with the unresolved steps, the schedule, the closed steps and failed alert deliveries."""
-    lines = [f"**{in_markdown(reference)}: {status.total} unresolved**", ""]
+    lines = [f"**{escape_markdown(reference)}: {status.total} unresolved**", ""]
     if status.error:
-        where = f" at {in_markdown(status.failed_at)}" if status.failed_at else ""
-        lines += [f"The saga failed{where}: {in_markdown(status.error)}", ""]
+        where = f" at {escape_markdown(status.failed_at)}" if status.failed_at else ""
+        lines += [f"The saga failed{where}: {escape_markdown(status.error)}", ""]
     if status.steps:
         lines += [
             "| step | summary | state | since (UTC) | details | action |",
             "|---|---|---|---|---|---|",
         ]
-        lines += [_row(step) for step in status.steps[:MOST]]
-    if status.total > MOST:
-        lines += ["", f"and {status.total - MOST} more"]
+        lines += [_format_step_row(step) for step in status.steps[:MAX_ALERT_ITEMS]]
+    if status.total > MAX_ALERT_ITEMS:
+        lines += ["", f"and {status.total - MAX_ALERT_ITEMS} more"]
     if status.steps:
-        lines += ["", *_next(status.steps, progress)]
+        lines += ["", *_format_next_due(status.steps, progress)]
     if progress.closed:
         lines += [
             "",
             "Closed:",
             "",
-            *(f"- {in_markdown(f'{step}: {message}')}" for step, message in progress.closed.items()),
+            *(f"- {escape_markdown(f'{step}: {message}')}" for step, message in progress.closed.items()),
         ]
     lines += [
-        f"\nAlert not delivered to {in_markdown(f'{channel}: {reason}')}"
+        f"\nAlert not delivered to {escape_markdown(f'{channel}: {reason}')}"
         for channel, reason in delivery_errors.items()
     ]
     return "\n".join(lines)
 
 
-def _row(step: OpenStep) -> str:
+def _format_step_row(step: UnresolvedStep) -> str:
     since = f"{step.since:%Y-%m-%d %H:%M}"
-    return table_row((step.step, step.summary, in_words(step.how), since, step.known, to_do(step.how)))
+    return table_row(
+        (
+            step.step,
+            step.summary,
+            format_unresolved_cause(step.how),
+            since,
+            step.known,
+            get_suggested_action(step.how),
+        )
+    )
 
 
-def _next(steps: Sequence[OpenStep], progress: Progress) -> list[str]:
-    lines = [f"Next alert: {_time(progress.next_alert)} UTC"] if progress.next_alert else []
-    if progress.next_retry and any(step.goes_on_by_itself for step in steps):
-        lines.append(f", next automatic retry: {_time(progress.next_retry)} UTC")
+def _format_next_due(steps: Sequence[UnresolvedStep], progress: ReconciliationProgress) -> list[str]:
+    lines = [f"Next alert: {_format_timestamp(progress.next_alert)} UTC"] if progress.next_alert else []
+    if progress.next_retry and any(step.is_retried_automatically for step in steps):
+        lines.append(f", next automatic retry: {_format_timestamp(progress.next_retry)} UTC")
     return ["".join(lines)]
 
 
-def _time(moment: datetime) -> str:
+def _format_timestamp(moment: datetime) -> str:
     return f"{moment:%Y-%m-%d %H:%M:%S}"

@@ -7,15 +7,21 @@ from datetime import timedelta
 from pydantic import JsonValue
 from temporalio import workflow
 
-from rescind.protocol._system_workflows import LOOK_AGAIN, RECONCILE, Reconciled, ReconcileOrder
-from rescind.reconciliation._messages import Answer, Verb, WhatIsOpen, fitting, heard
-from rescind.reconciliation._reconciler import Reconciliation
+from rescind.protocol._system_workflows import RECONCILE_WORKFLOW, REFRESH_SIGNAL, Reconciled, ReconcileInput
+from rescind.reconciliation._messages import (
+    Action,
+    Answer,
+    ReconciliationStatus,
+    find_step_for_action,
+    parse_operator_action,
+)
+from rescind.reconciliation._reconciler import Reconciler
 
-OPEN = "rescind_open"
+UNRESOLVED_STEPS_QUERY = "rescind_open"
 
 
-@workflow.defn(name=RECONCILE)
-class Reconcile:
+@workflow.defn(name=RECONCILE_WORKFLOW)
+class ReconcileWorkflow:
     """Resolves the steps that an unwind left stuck or in doubt. It outlives the saga's workflow.
 
     The workflow sends alerts, retries failed undos and accepts the Updates `retry`, `resolve`, `waive`, `confirm` and
@@ -24,112 +30,116 @@ class Reconcile:
     """
 
     @workflow.init
-    def __init__(self, params: ReconcileOrder) -> None:
-        self._order = params
-        self._room = Reconciliation(params)
-        self._woken = False
+    def __init__(self, params: ReconcileInput) -> None:
+        self._params = params
+        self._reconciler = Reconciler(params)
+        self._refresh_requested = False
 
     @workflow.run
-    async def run(self, params: ReconcileOrder) -> Reconciled:
+    async def run(self, params: ReconcileInput) -> Reconciled:
         """Run until no step is unresolved."""
-        reconciler = self._room
+        reconciler = self._reconciler
         while True:
-            self._woken = False
-            status = await reconciler.look()
+            self._refresh_requested = False
+            status = await reconciler.refresh_status()
             if not status.steps:
-                if self._may_end():
+                if self._can_complete():
                     break
-                await workflow.wait_condition(lambda: self._woken or workflow.all_handlers_finished())
+                await workflow.wait_condition(
+                    lambda: self._refresh_requested or workflow.all_handlers_finished()
+                )
                 continue
             reconciler.alert_if_due()
             if await reconciler.retry_if_due():
                 continue
-            if self._is_long():
-                await reconciler.hush()
+            if self._should_continue_as_new():
+                await reconciler.cancel_pending_alerts()
                 workflow.continue_as_new(params.model_copy(update={"progress": reconciler.progress}))
-            await self._sleep(reconciler.until_due())
+            await self._sleep(reconciler.time_until_due())
         await reconciler.close()
         return Reconciled(saga=params.saga, closed=reconciler.progress.closed)
 
     async def _sleep(self, duration: timedelta) -> None:
         try:
             await workflow.wait_condition(
-                lambda: self._woken, timeout=duration, timeout_summary="wait for the next alert or retry"
+                lambda: self._refresh_requested,
+                timeout=duration,
+                timeout_summary="wait for the next alert or retry",
             )
         except TimeoutError:
             return
 
-    def _may_end(self) -> bool:
-        return workflow.all_handlers_finished() and not self._woken
+    def _can_complete(self) -> bool:
+        return workflow.all_handlers_finished() and not self._refresh_requested
 
-    def _is_long(self) -> bool:
+    def _should_continue_as_new(self) -> bool:
         info = workflow.info()
         is_history_long = info.is_continue_as_new_suggested() or (
-            info.get_current_history_length() >= self._order.longest_history
+            info.get_current_history_length() >= self._params.longest_history
         )
-        return is_history_long and workflow.all_handlers_finished() and not self._woken
+        return is_history_long and workflow.all_handlers_finished() and not self._refresh_requested
 
-    @workflow.signal(name=LOOK_AGAIN)
-    def look_again(self) -> None:
+    @workflow.signal(name=REFRESH_SIGNAL)
+    def request_refresh(self) -> None:
         """Reload the unresolved steps because the saga has changed."""
-        self._woken = True
+        self._refresh_requested = True
 
-    @workflow.query(name=OPEN)
-    def what_is_open(self) -> WhatIsOpen | None:
+    @workflow.query(name=UNRESOLVED_STEPS_QUERY)
+    def get_status(self) -> ReconciliationStatus | None:
         """Return the unresolved steps as of the last refresh."""
-        return self._room.case
+        return self._reconciler.status
 
     @workflow.update
     async def retry(self, decision: JsonValue) -> Answer:
         """Retry the undo now. A step in doubt is looked up first."""
-        return await self._take(Verb.RETRY, decision)
+        return await self._apply_action(Action.RETRY, decision)
 
     @retry.validator
-    def _refuse_retry(self, decision: JsonValue) -> None:
-        self._refuse(Verb.RETRY, decision)
+    def _validate_retry(self, decision: JsonValue) -> None:
+        self._validate_action(Action.RETRY, decision)
 
     @workflow.update
     async def resolve(self, decision: JsonValue) -> Answer:
         """Mark the step as undone manually. If the lookup disagrees, that is recorded and returned."""
-        return await self._take(Verb.RESOLVE, decision)
+        return await self._apply_action(Action.RESOLVE, decision)
 
     @resolve.validator
-    def _refuse_resolve(self, decision: JsonValue) -> None:
-        self._refuse(Verb.RESOLVE, decision)
+    def _validate_resolve(self, decision: JsonValue) -> None:
+        self._validate_action(Action.RESOLVE, decision)
 
     @workflow.update
     async def waive(self, decision: JsonValue) -> Answer:
         """Leave the effect in place. The saga is reported as not fully undone."""
-        return await self._take(Verb.WAIVE, decision)
+        return await self._apply_action(Action.WAIVE, decision)
 
     @waive.validator
-    def _refuse_waive(self, decision: JsonValue) -> None:
-        self._refuse(Verb.WAIVE, decision)
+    def _validate_waive(self, decision: JsonValue) -> None:
+        self._validate_action(Action.WAIVE, decision)
 
     @workflow.update
     async def confirm(self, decision: JsonValue) -> Answer:
         """Confirm that the step took effect with the given result, and undo it."""
-        return await self._take(Verb.CONFIRM, decision)
+        return await self._apply_action(Action.CONFIRM, decision)
 
     @confirm.validator
-    def _refuse_confirm(self, decision: JsonValue) -> None:
-        self._refuse(Verb.CONFIRM, decision)
+    def _validate_confirm(self, decision: JsonValue) -> None:
+        self._validate_action(Action.CONFIRM, decision)
 
     @workflow.update
     async def absent(self, decision: JsonValue) -> Answer:
         """Declare that the step had no effect."""
-        return await self._take(Verb.ABSENT, decision)
+        return await self._apply_action(Action.ABSENT, decision)
 
     @absent.validator
-    def _refuse_absent(self, decision: JsonValue) -> None:
-        self._refuse(Verb.ABSENT, decision)
+    def _validate_absent(self, decision: JsonValue) -> None:
+        self._validate_action(Action.ABSENT, decision)
 
-    def _refuse(self, action: Verb, payload: JsonValue) -> None:
-        decision, status = heard(action, payload), self._room.case
+    def _validate_action(self, action: Action, payload: JsonValue) -> None:
+        decision, status = parse_operator_action(action, payload), self._reconciler.status
         if status is not None:  # before the first refresh, only the handler can check this
-            fitting(action, decision, status.steps, self._room.progress.closed)
+            find_step_for_action(action, decision, status.steps, self._reconciler.progress.closed)
 
-    async def _take(self, action: Verb, payload: JsonValue) -> Answer:
-        result = await self._room.take(action, heard(action, payload))
-        self._woken = True
+    async def _apply_action(self, action: Action, payload: JsonValue) -> Answer:
+        result = await self._reconciler.apply_action(action, parse_operator_action(action, payload))
+        self._refresh_requested = True
         return result

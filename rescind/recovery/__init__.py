@@ -1,17 +1,25 @@
 """Undoes sagas whose workflow has closed: undo after completion, and the sweeper."""
 
-from rescind.protocol._system_workflows import UndoSagaOrder, undo_id
-from rescind.recovery._ledger_restore import mistrust_what_was_lost
-from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping, remembered
+from rescind.protocol._system_workflows import UndoSagaInput, undo_id
+from rescind.recovery._ledger_restore import reconcile_restored_ledger
+from rescind.recovery._sweep_schedule import SWEEP_ID, fetch_sweep_count, keep_sweeping
 from rescind.recovery._sweep_workflow import Sweeping
 from rescind.recovery._undo_workflow import start_undo
+
+# Names of earlier releases.
+UndoSagaOrder = UndoSagaInput
+mistrust_what_was_lost = reconcile_restored_ledger
+remembered = fetch_sweep_count
 
 __all__ = [
     "SWEEP_ID",
     "Sweeping",
+    "UndoSagaInput",
     "UndoSagaOrder",
+    "fetch_sweep_count",
     "keep_sweeping",
     "mistrust_what_was_lost",
+    "reconcile_restored_ledger",
     "remembered",
     "start_undo",
     "undo_id",

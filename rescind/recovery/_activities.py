@@ -13,49 +13,49 @@ from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from rescind.protocol._system_workflows import UndoSagaOrder
-from rescind.reconciliation._alerts import Alerting
-from rescind.recovery._claim_activity import TakeOver
-from rescind.recovery._messages import TAKE_OVER, TakenSaga
-from rescind.recovery._preview_activity import Foresight
-from rescind.recovery._preview_workflow import PREVIEW, Preview, PreviewOrder
-from rescind.recovery._sweep_activity import PageLook
-from rescind.recovery._sweep_workflow import LOOK_AT_PAGE, PageOrder, QuietLook, Swept
-from rescind.worker._runtime import Toolbox, to_its_end
-from rescind.worker._search_attributes import is_shown
+from rescind.protocol._system_workflows import UndoSagaInput
+from rescind.reconciliation._alerts import AlertConfig
+from rescind.recovery._claim_activity import SagaClaimAttempt
+from rescind.recovery._messages import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind.recovery._preview_activity import UndoPreviewBuilder
+from rescind.recovery._preview_workflow import PREVIEW_UNDO_ACTIVITY, PreviewUndoInput, SagaUndoPreview
+from rescind.recovery._sweep_activity import SweepRun
+from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
+from rescind.worker._runtime import WorkerRuntime, run_shielded_with_heartbeat
+from rescind.worker._search_attributes import has_state_attribute
 
-_SOON = timedelta(seconds=5)
+_DELETE_TIMEOUT = timedelta(seconds=5)
 
 
-def recovery_activities(runtime: Toolbox, alerting: Alerting) -> Sequence[Callable[..., Any]]:
+def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) -> Sequence[Callable[..., Any]]:
     """Return the recovery activities for a worker to register."""
 
-    @activity.defn(name=TAKE_OVER.name)
-    async def take_over(params: UndoSagaOrder) -> TakenSaga:
-        claim = await TakeOver(runtime, params).run()
-        return claim.model_copy(update={"shown": await is_shown(activity.client())})
+    @activity.defn(name=CLAIM_SAGA_ACTIVITY.name)
+    async def take_over(params: UndoSagaInput) -> ClaimSagaResult:
+        claim = await SagaClaimAttempt(runtime, params).run()
+        return claim.model_copy(update={"shown": await has_state_attribute(activity.client())})
 
-    @activity.defn(name=LOOK_AT_PAGE.name)
-    async def sweep(params: PageOrder) -> Swept:
+    @activity.defn(name=SWEEP_ACTIVITY.name)
+    async def sweep(params: SweepInput) -> SweepResult:
         client, info = activity.client(), activity.info()
-        result = await to_its_end(PageLook(runtime, client, params, alerting).run())
+        result = await run_shielded_with_heartbeat(SweepRun(runtime, client, params, alerting).run())
         if params.quiet:
-            await _delete(client, params.quiet)
-        if not result.is_quiet or info.workflow_id is None or info.workflow_run_id is None:
+            await _delete_idle_sweep(client, params.quiet)
+        if not result.is_idle or info.workflow_id is None or info.workflow_run_id is None:
             return result
-        current_run = QuietLook(workflow_id=info.workflow_id, run_id=info.workflow_run_id)
+        current_run = IdleSweepRef(workflow_id=info.workflow_id, run_id=info.workflow_run_id)
         return result.model_copy(update={"quiet": current_run})
 
-    @activity.defn(name=PREVIEW.name)
-    async def preview(params: PreviewOrder) -> Preview:
-        return await Foresight(runtime, params).run()
+    @activity.defn(name=PREVIEW_UNDO_ACTIVITY.name)
+    async def preview(params: PreviewUndoInput) -> SagaUndoPreview:
+        return await UndoPreviewBuilder(runtime, params).run()
 
     return (take_over, sweep, preview)
 
 
-async def _delete(client: Client, sweep_run: QuietLook) -> None:
+async def _delete_idle_sweep(client: Client, sweep_run: IdleSweepRef) -> None:
     """Delete a sweep's workflow execution. If the server disallows that, retention removes it later."""
     execution = WorkflowExecution(workflow_id=sweep_run.workflow_id, run_id=sweep_run.run_id)
     request = DeleteWorkflowExecutionRequest(namespace=client.namespace, workflow_execution=execution)
     with suppress(RPCError):
-        await client.workflow_service.delete_workflow_execution(request, timeout=_SOON)
+        await client.workflow_service.delete_workflow_execution(request, timeout=_DELETE_TIMEOUT)

@@ -8,17 +8,21 @@ from datetime import UTC, datetime, timedelta
 from temporalio.client import Client, WorkflowExecutionStatus
 
 from rescind.ledger import EffectAddress, Ledger
-from rescind.protocol._states import GONE, RecordState
-from rescind.recovery._history import ToldStep, steps_in_history
-from rescind.worker._workflow_status import OwnerState, owner_of
+from rescind.protocol._states import CLEARED_STATES, RecordState
+from rescind.recovery._history import HistoryStep, read_steps_from_history
+from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
 
-_CLOCKS = timedelta(minutes=10)
+_MAX_CLOCK_SKEW = timedelta(minutes=10)
 """Assumed upper bound on the skew between Temporal's clock and the ledger's."""
 
-_WHY = "the ledger was restored from an older backup; this step may have run after the backup was taken"
+_RESTORED_LEDGER_MESSAGE = (
+    "the ledger was restored from an older backup; this step may have run after the backup was taken"
+)
 
 
-async def mistrust_what_was_lost(client: Client, ledger: Ledger, namespace_id: str) -> dict[str, RecordState]:
+async def reconcile_restored_ledger(
+    client: Client, ledger: Ledger, namespace_id: str
+) -> dict[str, RecordState]:
     """Mark the steps whose attempts may be missing from a restored ledger. Safe to run repeatedly.
 
     A step is marked if a workflow scheduled it and the ledger has no record, no outcome, or only attempts without
@@ -38,33 +42,37 @@ async def mistrust_what_was_lost(client: Client, ledger: Ledger, namespace_id: s
         rescind.ledger.LedgerError: The ledger is unavailable. Steps marked so far stay marked.
     """
     marked: dict[str, RecordState] = {}
-    async for history_step in _called(client, await _last_known(ledger, namespace_id)):
-        step_ref = history_step.order
+    async for history_step in _iter_possibly_lost_steps(
+        client, await _find_restore_cutoff(ledger, namespace_id)
+    ):
+        step_ref = history_step.params
         address = EffectAddress(f"{namespace_id}/{step_ref.saga}", step_ref.epoch, step_ref.key, step_ref.seq)
-        state = await ledger.mistrust(address, late=history_step.start_to_close, why=_WHY)
+        state = await ledger.mistrust(address, late=history_step.start_to_close, why=_RESTORED_LEDGER_MESSAGE)
         if state is not None:
             marked[step_ref.key] = state
     return marked
 
 
-async def _last_known(ledger: Ledger, namespace_id: str) -> datetime:
+async def _find_restore_cutoff(ledger: Ledger, namespace_id: str) -> datetime:
     """Return a time, by Temporal's clock, up to which the ledger is complete."""
     newest = await ledger.sagas(f"{namespace_id}/", limit=1)
-    return newest[0].started - _CLOCKS if newest else datetime.fromtimestamp(0, UTC)
+    return newest[0].started - _MAX_CLOCK_SKEW if newest else datetime.fromtimestamp(0, UTC)
 
 
-async def _called(client: Client, since: datetime) -> AsyncIterator[ToldStep]:
+async def _iter_possibly_lost_steps(client: Client, since: datetime) -> AsyncIterator[HistoryStep]:
     timestamp = since.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     query = f"ExecutionStatus = 'Running' or (ExecutionStatus != 'Completed' and CloseTime >= '{timestamp}')"
     async for run in client.list_workflows(query):
         handle = client.get_workflow_handle(run.id, run_id=run.run_id)
-        history_steps = await steps_in_history(handle, client.data_converter)
+        history_steps = await read_steps_from_history(handle, client.data_converter)
         steps = [
-            step for step in history_steps if step.report.state not in GONE
+            step for step in history_steps if step.report.state not in CLEARED_STATES
         ]  # all from the workflow's single saga
         running = run.status is WorkflowExecutionStatus.RUNNING
         if running or (
-            steps and (await owner_of(client, steps[0].order.saga)).fate is not OwnerState.COMPLETED
+            steps
+            and (await describe_owner_workflow(client, steps[0].params.saga)).state
+            is not OwnerState.COMPLETED
         ):
             for history_step in steps:
                 yield history_step

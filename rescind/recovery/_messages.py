@@ -7,29 +7,29 @@ from datetime import timedelta
 from pydantic import BaseModel, ConfigDict
 from temporalio.exceptions import ApplicationError
 
-from rescind.protocol._activity_spec import Errand
-from rescind.protocol._step_record import Counts, Record
-from rescind.protocol._system_workflows import UndoSagaOrder
+from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._step_record import Record, StepCounts
+from rescind.protocol._system_workflows import UndoSagaInput
 
 UNDO_REFUSED = "UndoRefused"
 """The failure type of an undo that was rejected before it changed anything."""
 
-SHOWN = 1500
+MAX_PREVIEW_STEPS = 1500
 """About 500 kB, which is within Temporal's payload limit."""
 
 
-def undo_refused(reason: str) -> ApplicationError:
+def undo_rejected_error(reason: str) -> ApplicationError:
     """Build the failure for an undo that was rejected before it started."""
     return ApplicationError(
         f"not undone: {reason}. Nothing was changed", type=UNDO_REFUSED, non_retryable=True
     )
 
 
-class _Order(BaseModel):
+class _RecoveryMessage(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class TakenSaga(_Order):
+class ClaimSagaResult(_RecoveryMessage):
     """A claimed saga, or the steps that need approval before it can be claimed.
 
     Attributes:
@@ -46,7 +46,7 @@ class TakenSaga(_Order):
 
     epoch: int | None
     records: list[Record]
-    beyond: Counts = Counts()
+    beyond: StepCounts = StepCounts()
     take_back: list[str]
     more: bool = False
     critical: list[str] = []
@@ -55,4 +55,6 @@ class TakenSaga(_Order):
     shown: bool = False
 
 
-TAKE_OVER = Errand("rescind.take_over", UndoSagaOrder, TakenSaga, within=timedelta(seconds=30))
+CLAIM_SAGA_ACTIVITY = ActivitySpec(
+    "rescind.take_over", UndoSagaInput, ClaimSagaResult, start_to_close=timedelta(seconds=30)
+)

@@ -13,144 +13,156 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import fit
+from rescind.contract._errors import sanitize_message
 from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectOutline, SagaOutline
-from rescind.ledger._report import report_of
-from rescind.protocol._keys import key_of
-from rescind.protocol._states import STANDING, RecordState, SagaState
-from rescind.recovery._claim_activity import over, window_left
-from rescind.recovery._messages import SHOWN
-from rescind.recovery._preview_workflow import Preview, PreviewOrder, UndoPreview
-from rescind.worker._attempt import Attempt, refuse_to_store
-from rescind.worker._call import call_of
-from rescind.worker._failures import words_of
-from rescind.worker._result import written
-from rescind.worker._runtime import Toolbox, deadline
-from rescind.worker._workflow_status import OwnerState, owner_of
+from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._keys import make_step_key
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
+from rescind.recovery._claim_activity import expired_undo_windows, undo_window_seconds_left
+from rescind.recovery._messages import MAX_PREVIEW_STEPS
+from rescind.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, StepUndoPreview
+from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._call import build_call
+from rescind.worker._failures import sanitized_message
+from rescind.worker._result import serialize_result
+from rescind.worker._runtime import WorkerRuntime, compute_attempt_deadline
+from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
 
-_ASKED = 100
+_MAX_PREVIEW_LOOKUPS = 100
 """Only the newest steps are looked up. The rest are listed without a lookup result."""
 
-_AT_ONCE = 5
+_MAX_CONCURRENT_LOOKUPS = 5
 
-_PATIENCE = timedelta(seconds=10)
+_PREVIEW_LOOKUP_TIMEOUT = timedelta(seconds=10)
 
 
-class Foresight:
+class UndoPreviewBuilder:
     """Computes the dry run of an undo."""
 
-    def __init__(self, runtime: Toolbox, params: PreviewOrder) -> None:
-        self.toolbox, self.order = runtime, params
-        self._at_once = asyncio.Semaphore(_AT_ONCE)
+    def __init__(self, runtime: WorkerRuntime, params: PreviewUndoInput) -> None:
+        self.runtime, self.params = runtime, params
+        self._lookup_slots = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
-    async def run(self) -> Preview:
+    async def run(self) -> SagaUndoPreview:
         """Return the preview without writing anything."""
-        saga = await self.toolbox.ledger.outline(self.toolbox.saga(self.order.saga))
+        saga = await self.runtime.ledger.outline(self.runtime.ledger_saga_id(self.params.saga))
         if saga is None:
             raise ApplicationError(
-                f"the ledger has no saga {self.order.saga}", type="NoSuchSaga", non_retryable=True
+                f"the ledger has no saga {self.params.saga}", type="NoSuchSaga", non_retryable=True
             )
-        requested = self._asked_for(saga)
-        outstanding = [effect for effect in requested if effect.state in STANDING and not effect.no_op]
+        requested = self._select_requested_effects(saga)
+        outstanding = [
+            effect for effect in requested if effect.state in OUTSTANDING_STATES and not effect.no_op
+        ]
         if not outstanding:
-            return await self._already(saga)
-        rejection = await self._refused(saga, outstanding)
+            return await self._preview_already_undone(saga)
+        rejection = await self._get_rejection_reason(saga, outstanding)
         steps = await asyncio.gather(
             *(
-                self._step(saga, effect, ask=number < _ASKED and rejection is None)
-                for number, effect in enumerate(reversed(outstanding[-SHOWN:]))
+                self._preview_step(
+                    saga, effect, run_lookup=number < _MAX_PREVIEW_LOOKUPS and rejection is None
+                )
+                for number, effect in enumerate(reversed(outstanding[-MAX_PREVIEW_STEPS:]))
             )
         )
         others = [
-            self._name(effect)
+            self._get_step_id(effect)
             for effect in saga.effects
-            if effect.state in STANDING and effect not in outstanding
+            if effect.state in OUTSTANDING_STATES and effect not in outstanding
         ]
-        return Preview(state=saga.state, refused=rejection, steps=steps, untouched=others[-SHOWN:])
+        return SagaUndoPreview(
+            state=saga.state, refused=rejection, steps=steps, untouched=others[-MAX_PREVIEW_STEPS:]
+        )
 
-    def _asked_for(self, saga: SagaOutline) -> Sequence[EffectOutline]:
-        if self.order.step is None:
+    def _select_requested_effects(self, saga: SagaOutline) -> Sequence[EffectOutline]:
+        if self.params.step is None:
             return saga.effects
-        key = key_of(self.order.saga, str(self.order.step))
+        key = make_step_key(self.params.saga, str(self.params.step))
         if all(effect.key != key for effect in saga.effects):
-            names = ", ".join(self._name(effect) for effect in saga.effects[:50])
+            names = ", ".join(self._get_step_id(effect) for effect in saga.effects[:50])
             raise ApplicationError(
-                f"the saga has no step {self.order.step}; it has {names or 'none'}",
+                f"the saga has no step {self.params.step}; it has {names or 'none'}",
                 type="NoSuchStep",
                 non_retryable=True,
             )
-        chosen = set(with_dependents(saga.effects, key))
+        chosen = set(find_step_and_dependents(saga.effects, key))
         return [effect for effect in saga.effects if effect.key in chosen]
 
-    async def _already(self, saga: SagaOutline) -> Preview:
-        view = await self.toolbox.ledger.show(self.toolbox.saga(self.order.saga))
+    async def _preview_already_undone(self, saga: SagaOutline) -> SagaUndoPreview:
+        view = await self.runtime.ledger.show(self.runtime.ledger_saga_id(self.params.saga))
         assert view is not None  # noqa: S101  (a saga's row is never removed)
-        return Preview(state=saga.state, already=report_of(view))
+        return SagaUndoPreview(state=saga.state, already=build_report_from_ledger(view))
 
-    async def _refused(self, saga: SagaOutline, outstanding: Sequence[EffectOutline]) -> str | None:
-        if expired := over(self.toolbox.catalogue, saga, outstanding):
+    async def _get_rejection_reason(
+        self, saga: SagaOutline, outstanding: Sequence[EffectOutline]
+    ) -> str | None:
+        if expired := expired_undo_windows(self.runtime.catalogue, saga, outstanding):
             return f"the undo window has expired: {'; '.join(expired)}"
         if not saga.epoch:
-            owner = await owner_of(activity.client(), self.order.saga)
-            if owner.fate is OwnerState.RUNNING:
+            owner = await describe_owner_workflow(activity.client(), self.params.saga)
+            if owner.state is OwnerState.RUNNING:
                 return "the workflow is running; cancel it to undo its steps"
-            completed = saga.state is SagaState.SEALED and owner.fate is OwnerState.COMPLETED
+            completed = saga.state is SagaState.SEALED and owner.state is OwnerState.COMPLETED
         else:
             completed = False
-        if self.order.step is not None and saga.state is not SagaState.COMMITTED and not completed:
+        if self.params.step is not None and saga.state is not SagaState.COMMITTED and not completed:
             return f"only a committed saga can be partially undone, and this one is {saga.state.value}"
         return None
 
-    async def _step(self, saga: SagaOutline, effect: EffectOutline, *, ask: bool) -> UndoPreview:
-        tool = self.toolbox.catalogue.get(effect.tool)
-        preview = UndoPreview(
-            step=self._name(effect),
+    async def _preview_step(
+        self, saga: SagaOutline, effect: EffectOutline, *, run_lookup: bool
+    ) -> StepUndoPreview:
+        tool = self.runtime.catalogue.get(effect.tool)
+        preview = StepUndoPreview(
+            step=self._get_step_id(effect),
             tool=effect.tool,
-            summary=self.toolbox.in_words(effect.tool, effect.request),
+            summary=self.runtime.summarize_step(effect.tool, effect.request),
             state=effect.state,
             risk=tool.risk.value if tool else None,
             undo=tool.description if tool and tool.compensate and not tool.stands(effect.request) else "",
-            window_left=window_left(self.toolbox.catalogue, saga, effect),
-            left=_left(effect, tool),
-            stays=effect.state is RecordState.APPLIED and tool is not None and _stays(effect, tool),
+            window_left=undo_window_seconds_left(self.runtime.catalogue, saga, effect),
+            left=_explain_not_undoable(effect, tool),
+            stays=effect.state is RecordState.APPLIED and tool is not None and _is_irreversible(effect, tool),
         )
-        if tool is None or tool.lookup is None or effect.request is None or not ask:
+        if tool is None or tool.lookup is None or effect.request is None or not run_lookup:
             return preview
-        async with self._at_once:
-            finding, conflict = await self._found(effect, tool)
+        async with self._lookup_slots:
+            finding, conflict = await self._describe_lookup(effect, tool)
         return preview.model_copy(update={"found": finding, "conflict": conflict})
 
-    async def _found(self, effect: EffectOutline, tool: AnyTool) -> tuple[str, bool]:
+    async def _describe_lookup(self, effect: EffectOutline, tool: AnyTool) -> tuple[str, bool]:
         """Return a description of the lookup's result and whether the undo should expect a conflict."""
-        limit = min(tool.undo_timeout, _PATIENCE)
-        attempt = Attempt(effect.before, refuse_to_store, deadline(limit), asyncio.get_running_loop())
+        limit = min(tool.undo_timeout, _PREVIEW_LOOKUP_TIMEOUT)
+        attempt = AttemptContext(
+            effect.before, reject_before_image, compute_attempt_deadline(limit), asyncio.get_running_loop()
+        )
         try:
-            call = call_of(tool, effect.key, effect.request)
+            call = build_call(tool, effect.key, effect.request)
             async with asyncio.timeout(limit.total_seconds()):
-                lookup_result = await self.toolbox.look_up(tool, call, attempt, limit=limit)
+                lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=limit)
         except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)
-            return f"the lookup failed: {type(error).__name__}: {words_of(error)}"[:300], False
+            return f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}"[:300], False
         match lookup_result:
             case Absent():
                 return "no longer exists, or now has another owner", False
             case Unknown(why=reason):
-                return f"the lookup was inconclusive: {fit(reason)}"[:300], False
+                return f"the lookup was inconclusive: {sanitize_message(reason)}"[:300], False
             case Applied(result=result):
-                changed = _differences(effect.result, written(tool, result).value)
+                changed = _list_changed_fields(effect.result, serialize_result(tool, result).value)
                 if changed and effect.state is RecordState.APPLIED:
                     return f"exists, but was changed since: {', '.join(changed)}", True
                 return "exists", False
 
-    def _name(self, effect: EffectOutline) -> str:
-        return effect.key.removeprefix(key_of(self.order.saga, ""))
+    def _get_step_id(self, effect: EffectOutline) -> str:
+        return effect.key.removeprefix(make_step_key(self.params.saga, ""))
 
 
-def _stays(effect: EffectOutline, tool: AnyTool) -> bool:
+def _is_irreversible(effect: EffectOutline, tool: AnyTool) -> bool:
     return tool.compensate is None or tool.stands(effect.request)
 
 
-def _left(effect: EffectOutline, tool: AnyTool | None) -> str | None:
+def _explain_not_undoable(effect: EffectOutline, tool: AnyTool | None) -> str | None:
     if tool is None:
         return f"the tool {effect.tool!r} is not registered on the worker; an operator must undo the step"
     if tool.compensate is None:
@@ -164,20 +176,20 @@ def _left(effect: EffectOutline, tool: AnyTool | None) -> str | None:
     return None
 
 
-def _differences(before: JsonValue, now: JsonValue) -> list[str]:
+def _list_changed_fields(before: JsonValue, now: JsonValue) -> list[str]:
     """Return the names of the result fields that differ, ignoring `changed`."""
     if not isinstance(before, dict) or not isinstance(now, dict):
         return []
     return [name for name in before if name != "changed" and name in now and before[name] != now[name]]
 
 
-_SHORTEST = 3
+_MIN_IDENTIFIER_CHARS = 3
 
-_SMALLEST = 1000
+_MIN_IDENTIFIER_NUMBER = 1000
 """Shorter strings and smaller numbers are too common to identify a resource."""
 
 
-class ForeseenStep(Protocol):
+class StepPayloads(Protocol):
     """The data of a step that is needed to detect dependencies."""
 
     @property
@@ -196,7 +208,7 @@ class ForeseenStep(Protocol):
         ...
 
 
-def with_dependents(steps: Sequence[ForeseenStep], key: str) -> list[str]:
+def find_step_and_dependents(steps: Sequence[StepPayloads], key: str) -> list[str]:
     """Return `key` and the keys of all later steps that depend on its result, transitively and in saga order.
 
     A step depends on a result if its request contains a value that first appeared in that result: a number of at least
@@ -207,40 +219,53 @@ def with_dependents(steps: Sequence[ForeseenStep], key: str) -> list[str]:
     chosen = {key}
     for index, step in enumerate(steps):
         if step.key in chosen:
-            values = _told_by(step) - _known_before(steps[:index])
-            chosen |= {later.key for later in steps[index + 1 :] if values and _names(later.request, values)}
+            values = _result_identifiers(step) - _collect_identifiers(steps[:index])
+            chosen |= {
+                later.key for later in steps[index + 1 :] if values and _mentions_any(later.request, values)
+            }
     return [step.key for step in steps if step.key in chosen]
 
 
-def _told_by(step: ForeseenStep) -> set[str]:
-    return set(_telling(step.result))
+def _result_identifiers(step: StepPayloads) -> set[str]:
+    return set(_identifier_values(step.result))
 
 
-def _known_before(steps: Iterable[ForeseenStep]) -> set[str]:
-    return {value for step in steps for payload in (step.request, step.result) for value in _telling(payload)}
+def _collect_identifiers(steps: Iterable[StepPayloads]) -> set[str]:
+    return {
+        value
+        for step in steps
+        for payload in (step.request, step.result)
+        for value in _identifier_values(payload)
+    }
 
 
-def _telling(value: JsonValue) -> Iterator[str]:
+def _identifier_values(value: JsonValue) -> Iterator[str]:
     """Yield, as text, the values that are distinctive enough to identify a resource."""
-    for leaf in _leaves(value):
-        if isinstance(leaf, str) and len(leaf) >= _SHORTEST:
+    for leaf in _iter_json_scalars(value):
+        if isinstance(leaf, str) and len(leaf) >= _MIN_IDENTIFIER_CHARS:
             yield leaf
-        elif isinstance(leaf, int | float) and not isinstance(leaf, bool) and abs(leaf) >= _SMALLEST:
+        elif (
+            isinstance(leaf, int | float)
+            and not isinstance(leaf, bool)
+            and abs(leaf) >= _MIN_IDENTIFIER_NUMBER
+        ):
             yield str(leaf)
 
 
-def _names(request: JsonValue, values: set[str]) -> bool:
+def _mentions_any(request: JsonValue, values: set[str]) -> bool:
     alternatives = "|".join(re.escape(value) for value in sorted(values, key=len, reverse=True))
     pattern = re.compile(rf"(?<![\w-])(?:{alternatives})(?![\w-])")
-    return any(pattern.search(str(leaf)) for leaf in _leaves(request) if not isinstance(leaf, bool))
+    return any(
+        pattern.search(str(leaf)) for leaf in _iter_json_scalars(request) if not isinstance(leaf, bool)
+    )
 
 
-def _leaves(value: JsonValue) -> Iterator[str | int | float | bool]:
+def _iter_json_scalars(value: JsonValue) -> Iterator[str | int | float | bool]:
     if isinstance(value, dict):
         for item in value.values():
-            yield from _leaves(item)
+            yield from _iter_json_scalars(item)
     elif isinstance(value, list):
         for item in value:
-            yield from _leaves(item)
+            yield from _iter_json_scalars(item)
     elif value is not None:
         yield value

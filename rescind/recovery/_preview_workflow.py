@@ -9,17 +9,17 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 from rescind.contract._tool import Risk
-from rescind.protocol._activity_spec import Errand
+from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import RecordState, SagaState
-from rescind.saga._start_activity import start_errand
+from rescind.saga._start_activity import start_internal_activity
 
-PREVIEW_UNDO = "rescind.PreviewUndo"
+PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 
-_LONGEST = timedelta(minutes=2)
+_PREVIEW_TIMEOUT = timedelta(minutes=2)
 
 
-class PreviewOrder(BaseModel):
+class PreviewUndoInput(BaseModel):
     """Selects what to preview: a whole saga, or one step and the steps that depend on it."""
 
     model_config = ConfigDict(frozen=True)
@@ -29,7 +29,7 @@ class PreviewOrder(BaseModel):
     task_queue: str | None = None
 
 
-class UndoPreview(BaseModel):
+class StepUndoPreview(BaseModel):
     """One step that would be undone.
 
     Attributes:
@@ -61,7 +61,7 @@ class UndoPreview(BaseModel):
     stays: bool = False
 
 
-class Preview(BaseModel):
+class SagaUndoPreview(BaseModel):
     """The dry run of an undo.
 
     Attributes:
@@ -76,12 +76,12 @@ class Preview(BaseModel):
 
     state: SagaState
     refused: str | None = None
-    steps: list[UndoPreview] = []
+    steps: list[StepUndoPreview] = []
     untouched: list[str] = []
     already: SagaReport | None = None
 
     @property
-    def takes_agreement(self) -> bool:
+    def needs_approval(self) -> bool:
         """Whether the undo would wait for a second approver."""
         committed = self.state in (SagaState.COMMITTED, SagaState.SEALED)
         return committed and any(step.risk == Risk.CRITICAL and not step.left for step in self.steps)
@@ -92,19 +92,29 @@ class Preview(BaseModel):
         return not any(step.left or step.conflict for step in self.steps)
 
 
-PREVIEW = Errand(
-    "rescind.preview_undo", PreviewOrder, Preview, within=_LONGEST, tries=RetryPolicy(), is_waited_for=False
+PREVIEW_UNDO_ACTIVITY = ActivitySpec(
+    "rescind.preview_undo",
+    PreviewUndoInput,
+    SagaUndoPreview,
+    start_to_close=_PREVIEW_TIMEOUT,
+    retry_policy=RetryPolicy(),
+    wait_for_cancellation=False,
 )
 
 
-@workflow.defn(name=PREVIEW_UNDO)
-class PreviewUndo:
+@workflow.defn(name=PREVIEW_UNDO_WORKFLOW)
+class PreviewUndoWorkflow:
     """Previews an undo by reading the ledger, Temporal and the tools' lookups."""
 
     @workflow.run
-    async def run(self, params: PreviewOrder) -> Preview:
+    async def run(self, params: PreviewUndoInput) -> SagaUndoPreview:
         """Return the preview."""
         summary = "preview the undo"
-        return await start_errand(
-            PREVIEW, params, "preview", summary, queue=params.task_queue, schedule_to_close_timeout=_LONGEST
+        return await start_internal_activity(
+            PREVIEW_UNDO_ACTIVITY,
+            params,
+            "preview",
+            summary,
+            queue=params.task_queue,
+            schedule_to_close_timeout=_PREVIEW_TIMEOUT,
         )

@@ -15,43 +15,48 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.ledger import Claimed, LedgerBehind, LedgerUnavailable, TakenOver, Unfinished
-from rescind.ledger._report import inner
+from rescind.ledger._report import strip_namespace
 from rescind.protocol._states import SagaState
-from rescind.protocol._system_workflows import UndoSagaOrder, reconciliation_id, undo_id
-from rescind.reconciliation._alerts import Alerting, SweepQuestion
+from rescind.protocol._system_workflows import UndoSagaInput, reconciliation_id, undo_id
+from rescind.reconciliation._alerts import AlertConfig, SweepQuestion
 from rescind.reconciliation._client import ensure_reconciliation
 from rescind.recovery._sweep_alerts import (
-    TellOrder,
-    held_up,
-    ledger_behind,
-    many_gone,
-    not_committed,
-    not_looked_at,
-    sealed_and_gone,
-    stalled,
-    unattended,
+    SweepAlertInput,
+    blocked_activity_finding,
+    ledger_behind_finding,
+    many_gone_finding,
+    not_committed_finding,
+    sealed_and_gone_finding,
+    stalled_workflow_finding,
+    sweep_error_finding,
+    unswept_namespace_findings,
 )
-from rescind.recovery._sweep_workflow import PageOrder, Swept
+from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.recovery._undo_workflow import start_undo
-from rescind.worker._failures import words_of
-from rescind.worker._runtime import Toolbox
-from rescind.worker._workflow_status import Owner, OwnerState, described, owner_of
+from rescind.worker._failures import sanitized_message
+from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._workflow_status import (
+    OwnerState,
+    OwnerWorkflow,
+    describe_owner_workflow,
+    describe_workflow_or_none,
+)
 
 T = TypeVar("T")
 
-_AT_ONCE = 10
+_MAX_CONCURRENT_RPCS = 10
 
-_NAMED = 50
+_MAX_LISTED_SAGAS = 50
 
-_UNATTENDED = timedelta(hours=1)
+_UNSWEPT_NAMESPACE_AGE = timedelta(hours=1)
 """Another namespace with unfinished sagas is reported if it has not been swept for this long."""
 
-_LONGEST = timedelta(minutes=4)
+_SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
-_SWEEPER = "the sweeper"
+_SWEEPER_ACTOR_NAME = "the sweeper"
 
-_PASSING = (
+_TRANSIENT_RPC_STATUSES = (
     RPCStatusCode.UNAVAILABLE,
     RPCStatusCode.DEADLINE_EXCEEDED,
     RPCStatusCode.RESOURCE_EXHAUSTED,
@@ -59,14 +64,16 @@ _PASSING = (
 )
 
 
-def _may_pass(error: Exception) -> bool:
-    return isinstance(error, LedgerUnavailable) or (isinstance(error, RPCError) and error.status in _PASSING)
+def _is_transient(error: Exception) -> bool:
+    return isinstance(error, LedgerUnavailable) or (
+        isinstance(error, RPCError) and error.status in _TRANSIENT_RPC_STATUSES
+    )
 
 
 @dataclass(slots=True)
-class _Found:
-    looked_at: int = 0
-    many: bool = False
+class _SweepTally:
+    scanned: int = 0
+    too_many_gone: bool = False
     gone: list[str] = field(default_factory=list[str])
     running: int = 0
     promoted: int = 0
@@ -74,88 +81,92 @@ class _Found:
     undoing: list[str] = field(default_factory=list[str])
     reconciling: list[str] = field(default_factory=list[str])
     stalled: list[str] = field(default_factory=list[str])
-    questions: list[SweepQuestion] = field(default_factory=list[SweepQuestion])
+    findings: list[SweepQuestion] = field(default_factory=list[SweepQuestion])
 
 
-class PageLook:
+class SweepRun:
     """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others."""
 
     def __init__(
         self,
-        runtime: Toolbox,
+        runtime: WorkerRuntime,
         client: Client,
-        params: PageOrder,
-        alerting: Alerting,
+        params: SweepInput,
+        alerting: AlertConfig,
         *,
-        longest: timedelta = _LONGEST,
+        longest: timedelta = _SWEEP_TIME_BUDGET,
     ) -> None:
-        self.toolbox, self.client, self.order, self.alerting = runtime, client, params, alerting
-        self.found = _Found()
-        self.looks = 0
-        self._ends = time.monotonic() + longest.total_seconds()
-        self._at_once = asyncio.Semaphore(_AT_ONCE)
+        self.runtime, self.client, self.params, self.alerting = runtime, client, params, alerting
+        self.tally = _SweepTally()
+        self.sweep_count = 0
+        self._deadline = time.monotonic() + longest.total_seconds()
+        self._rpc_slots = asyncio.Semaphore(_MAX_CONCURRENT_RPCS)
 
-    async def run(self) -> Swept:
+    async def run(self) -> SweepResult:
         """Run the sweep. If the ledger is behind Temporal, only report that."""
-        params = self.order
+        params = self.params
         try:
-            self.looks = await self.toolbox.ledger.compare(
-                self.toolbox.namespace_id, params.looks, is_look=True
+            self.sweep_count = await self.runtime.ledger.compare(
+                self.runtime.namespace_id, params.looks, is_look=True
             )
         except LedgerBehind as error:
-            behind = Swept(looks=params.looks or 0, next_after=params.after)  # preserve Temporal's count
-            self.found.questions.append(ledger_behind(error))
-            return self._asked(behind, round_over=False)
-        next_after = await self._pages(params.after)
-        if self.found.many:
-            self.found.questions.append(many_gone(self.found.gone, self.found.looked_at))
-        self.found.questions += unattended(
-            await self.toolbox.ledger.unattended(self.toolbox.namespace_id, _UNATTENDED)
+            behind = SweepResult(
+                looks=params.looks or 0, next_after=params.after
+            )  # preserve Temporal's count
+            self.tally.findings.append(ledger_behind_finding(error))
+            return self._add_alert_state(behind, round_over=False)
+        next_after = await self._sweep_pages(params.after)
+        if self.tally.too_many_gone:
+            self.tally.findings.append(many_gone_finding(self.tally.gone, self.tally.scanned))
+        self.tally.findings += unswept_namespace_findings(
+            await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
         )
-        return self._asked(self._told(next_after), round_over=not next_after)
+        return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
 
-    async def _pages(self, after: str) -> str:
+    async def _sweep_pages(self, after: str) -> str:
         """Sweep pages until none remain or time runs out. Return the cursor for the next sweep."""
-        limit = self.order.sweeping.limit
+        limit = self.params.sweeping.limit
         while True:
-            page = await self.toolbox.ledger.sweep(self.toolbox.namespace_id, limit, after=after)
-            await self._page(page)
+            page = await self.runtime.ledger.sweep(self.runtime.namespace_id, limit, after=after)
+            await self._sweep_page(page)
             if len(page) < limit:
                 return ""
             after = page[-1].saga
-            if time.monotonic() >= self._ends:
+            if time.monotonic() >= self._deadline:
                 return after
 
-    async def _page(self, page: Sequence[Unfinished]) -> None:
-        tally = self.found
-        owners = await self._each(self._owner, page)
-        gone = [saga for saga, owner in owners.items() if owner.fate is OwnerState.GONE]
-        tally.looked_at += len(page)
-        tally.gone += [inner(saga.saga) for saga in gone]
-        tally.many = tally.many or self._too_many(len(gone), len(page))
-        await self._do(owners, gone if tally.many else [])
+    async def _sweep_page(self, page: Sequence[Unfinished]) -> None:
+        tally = self.tally
+        owners = await self._map_concurrently(self._describe_owner, page)
+        gone = [saga for saga, owner in owners.items() if owner.state is OwnerState.GONE]
+        tally.scanned += len(page)
+        tally.gone += [strip_namespace(saga.saga) for saga in gone]
+        tally.too_many_gone = tally.too_many_gone or self._has_too_many_gone(len(gone), len(page))
+        await self._handle_sagas(owners, gone if tally.too_many_gone else [])
 
-    def _too_many(self, gone: int, total: int) -> bool:
-        return gone > self.order.sweeping.many_gone and gone > total / 2
+    def _has_too_many_gone(self, gone: int, total: int) -> bool:
+        return gone > self.params.sweeping.many_gone and gone > total / 2
 
-    async def _do(self, owners: Mapping[Unfinished, Owner], skipped: Sequence[Unfinished]) -> None:
+    async def _handle_sagas(
+        self, owners: Mapping[Unfinished, OwnerWorkflow], skipped: Sequence[Unfinished]
+    ) -> None:
         """Reload and handle each saga, because its workflow may have advanced after the page was read."""
-        closed: dict[str, tuple[Unfinished, Owner]] = {}
+        closed: dict[str, tuple[Unfinished, OwnerWorkflow]] = {}
         for saga, owner in owners.items():
-            if owner.fate is OwnerState.RUNNING:
-                self._running(saga, owner)
+            if owner.state is OwnerState.RUNNING:
+                self._handle_running(saga, owner)
             elif saga not in skipped:
                 closed[saga.saga] = saga, owner
 
         async def act(current: Unfinished) -> None:
             saga, owner = closed[current.saga]
             if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
-                await self._act(current, owner)
+                await self._handle_closed(current, owner)
 
         if closed:
-            await self._each(act, await self.toolbox.ledger.look_again(closed))
+            await self._map_concurrently(act, await self.runtime.ledger.look_again(closed))
 
-    async def _each(
+    async def _map_concurrently(
         self, work: Callable[[Unfinished], Awaitable[T]], sagas: Sequence[Unfinished]
     ) -> dict[Unfinished, T]:
         """Run `work` on each saga with bounded concurrency and return the successful results.
@@ -164,139 +175,149 @@ class PageLook:
         """
 
         async def limited(saga: Unfinished) -> T:
-            async with self._at_once:
+            async with self._rpc_slots:
                 return await work(saga)
 
         results = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
         failed = {
             saga: result for saga, result in zip(sagas, results, strict=True) if isinstance(result, Exception)
         }
-        if len(failed) > 1 and len(failed) == len(sagas) and all(map(_may_pass, failed.values())):
+        if len(failed) > 1 and len(failed) == len(sagas) and all(map(_is_transient, failed.values())):
             raise next(iter(failed.values()))
         for saga, error in failed.items():
-            self._not_done(saga, error)
+            self._record_failure(saga, error)
         return {
             saga: result
             for saga, result in zip(sagas, results, strict=True)
             if not isinstance(result, BaseException)
         }
 
-    def _not_done(self, saga: Unfinished, error: Exception) -> None:
+    def _record_failure(self, saga: Unfinished, error: Exception) -> None:
         """Leave a saga to the next sweep, and add a finding unless the error is transient."""
-        name = inner(saga.saga)
-        activity.logger.error("the sweeper could not process %s: %s", name, words_of(error))
-        if not _may_pass(error):
-            self.found.questions.append(not_looked_at(name, words_of(error)))
+        name = strip_namespace(saga.saga)
+        activity.logger.error("the sweeper could not process %s: %s", name, sanitized_message(error))
+        if not _is_transient(error):
+            self.tally.findings.append(sweep_error_finding(name, sanitized_message(error)))
 
-    async def _owner(self, saga: Unfinished) -> Owner:
+    async def _describe_owner(self, saga: Unfinished) -> OwnerWorkflow:
         """Describe the saga's own workflow or, once the saga has been claimed, its undo workflow."""
         if not saga.epoch:
-            return await owner_of(self.client, inner(saga.saga))
-        undo = await described(self.client, undo_id(inner(saga.saga)))
+            return await describe_owner_workflow(self.client, strip_namespace(saga.saga))
+        undo = await describe_workflow_or_none(self.client, undo_id(strip_namespace(saga.saga)))
         running = undo is not None and undo.status is WorkflowExecutionStatus.RUNNING
         if running:
-            return Owner(OwnerState.RUNNING, "being undone")
-        previous = await owner_of(self.client, inner(saga.saga))
-        return Owner(OwnerState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue)
+            return OwnerWorkflow(OwnerState.RUNNING, "being undone")
+        previous = await describe_owner_workflow(self.client, strip_namespace(saga.saga))
+        return OwnerWorkflow(
+            OwnerState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue
+        )
 
-    async def _act(self, saga: Unfinished, owner: Owner) -> None:
-        match owner.fate:
+    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+        match owner.state:
             case OwnerState.COMPLETED:
-                await self._completed(saga, owner)
+                await self._handle_completed(saga, owner)
             case OwnerState.GONE:
-                await self._gone(saga, owner)
+                await self._handle_gone(saga, owner)
             case _:
-                await self._take_back(saga, owner)
+                await self._recover_saga(saga, owner)
 
-    def _running(self, saga: Unfinished, owner: Owner) -> None:
-        self.found.running += 1
-        if owner.stalled >= self.order.sweeping.stalled_after:
-            self.found.stalled.append(inner(saga.saga))
-            self.found.questions.append(stalled(inner(saga.saga), owner.stalled))
-        elif owner.held_up:
-            self.found.questions.append(held_up(inner(saga.saga), owner.held_up))
+    def _handle_running(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+        self.tally.running += 1
+        if owner.task_failures >= self.params.sweeping.stalled_after:
+            self.tally.stalled.append(strip_namespace(saga.saga))
+            self.tally.findings.append(
+                stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
+            )
+        elif owner.blocked_reason:
+            self.tally.findings.append(
+                blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
+            )
 
-    async def _completed(self, saga: Unfinished, owner: Owner) -> None:
+    async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
         if saga.state is SagaState.SEALED:
-            await self.toolbox.ledger.promote(saga.saga)
-            self.found.promoted += 1
+            await self.runtime.ledger.promote(saga.saga)
+            self.tally.promoted += 1
         elif saga.state is SagaState.OPEN and saga.undoable:
-            self.found.questions.append(not_committed(inner(saga.saga), saga.undoable))
+            self.tally.findings.append(not_committed_finding(strip_namespace(saga.saga), saga.undoable))
         else:
-            await self._take_back(saga, owner)
+            await self._recover_saga(saga, owner)
 
-    async def _gone(self, saga: Unfinished, owner: Owner) -> None:
-        if saga.quiet < self.order.sweeping.grace.total_seconds():
+    async def _handle_gone(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+        if saga.quiet < self.params.sweeping.grace.total_seconds():
             return
         if saga.state is SagaState.SEALED:
-            self.found.questions.append(sealed_and_gone(inner(saga.saga)))
+            self.tally.findings.append(sealed_and_gone_finding(strip_namespace(saga.saga)))
             return
-        await self._take_back(saga, owner)
+        await self._recover_saga(saga, owner)
 
-    async def _take_back(self, saga: Unfinished, owner: Owner) -> None:
+    async def _recover_saga(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
         """Undo the saga, reconcile it if only unresolved steps remain, or close it if nothing is outstanding."""
         if saga.undoable:
-            await self._undo(saga, owner)
+            await self._start_undo(saga, owner)
         elif saga.needs_person:
-            await self._reconcile(saga)
+            await self._ensure_reconciliation(saga)
         else:
-            await self._close(saga, owner)
+            await self._close_saga(saga, owner)
 
-    async def _undo(self, saga: Unfinished, owner: Owner) -> None:
-        name = inner(saga.saga)
-        reason = f"its workflow is {owner.words}"
+    async def _start_undo(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+        name = strip_namespace(saga.saga)
+        reason = f"its workflow is {owner.status_text}"
         step_ids = tuple(key.removeprefix(f"{name}/") for key in saga.part)
         steps = step_ids if saga.state is SagaState.COMMITTED else None
-        params = UndoSagaOrder(saga=name, who=_SWEEPER, why=reason, steps=steps, task_queue=owner.task_queue)
+        params = UndoSagaInput(
+            saga=name, who=_SWEEPER_ACTOR_NAME, why=reason, steps=steps, task_queue=owner.task_queue
+        )
         await start_undo(self.client, params, join=True)
-        self.found.undoing.append(name)
+        self.tally.undoing.append(name)
         activity.logger.warning("undoing saga %s: %s", name, reason)
 
-    async def _reconcile(self, saga: Unfinished) -> None:
-        name = inner(saga.saga)
-        existing = await described(self.client, reconciliation_id(name))
+    async def _ensure_reconciliation(self, saga: Unfinished) -> None:
+        name = strip_namespace(saga.saga)
+        existing = await describe_workflow_or_none(self.client, reconciliation_id(name))
         if existing is None or existing.status is not WorkflowExecutionStatus.RUNNING:
             await ensure_reconciliation(self.client, name)
-            self.found.reconciling.append(name)
+            self.tally.reconciling.append(name)
 
-    async def _close(self, saga: Unfinished, owner: Owner) -> None:
+    async def _close_saga(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
         try:
-            reason = f"{_SWEEPER}: its workflow is {owner.words}, and no step is outstanding"
-            claim = await self.toolbox.ledger.claim(
-                saga.saga, saga.epoch, undo_id(inner(saga.saga)), why=reason
+            reason = f"{_SWEEPER_ACTOR_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
+            claim = await self.runtime.ledger.claim(
+                saga.saga, saga.epoch, undo_id(strip_namespace(saga.saga)), why=reason
             )
             if isinstance(claim, Claimed):
-                await self.toolbox.ledger.unwind(saga.saga, claim.epoch)
-                self.found.closed += 1
+                await self.runtime.ledger.unwind(saga.saga, claim.epoch)
+                self.tally.closed += 1
         except TakenOver:
             return  # claimed after the page was read
 
-    def _told(self, next_after: str) -> Swept:
-        tally = self.found
-        return Swept(
-            looks=self.looks,
+    def _build_result(self, next_after: str) -> SweepResult:
+        tally = self.tally
+        return SweepResult(
+            looks=self.sweep_count,
             next_after=next_after,
-            looked_at=tally.looked_at,
+            looked_at=tally.scanned,
             running=tally.running,
             promoted=tally.promoted,
             closed=tally.closed,
-            undoing=tally.undoing[:_NAMED],
-            reconciling=tally.reconciling[:_NAMED],
-            stalled=tally.stalled[:_NAMED],
+            undoing=tally.undoing[:_MAX_LISTED_SAGAS],
+            reconciling=tally.reconciling[:_MAX_LISTED_SAGAS],
+            stalled=tally.stalled[:_MAX_LISTED_SAGAS],
         )
 
-    def _asked(self, result: Swept, *, round_over: bool) -> Swept:
+    def _add_alert_state(self, result: SweepResult, *, round_over: bool) -> SweepResult:
         """Add the findings and any due alert to the result. The alert is always logged too."""
-        pace, previous, findings = self.alerting.pace, self.order.asking, self.found.questions
+        pace, previous, findings = self.alerting.pace, self.params.asking, self.tally.findings
         sweeper = f"the sweeper of the namespace {self.client.namespace}"
-        alert_state, alert = previous.after(findings, round_over=round_over).told(previous, sweeper, pace)
+        alert_state, alert = previous.merge_findings(findings, round_over=round_over).take_due_alert(
+            previous, sweeper, pace
+        )
         if alert is not None:
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
         channels = [channel.name for channel in self.alerting.channels]
         return result.model_copy(
             update={
-                "questions": [finding.text for finding in findings[:_NAMED]],
+                "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
                 "asking": alert_state,
-                "ask": alert and TellOrder(alert=alert, channels=channels, limit=pace.alert_for),
+                "ask": alert and SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
             }
         )

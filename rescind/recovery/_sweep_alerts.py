@@ -12,22 +12,22 @@ from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from rescind.contract._errors import deepest
+from rescind.contract._errors import get_root_message
 from rescind.ledger import LedgerBehind
-from rescind.protocol._activity_spec import short
-from rescind.protocol._formatting import in_markdown
+from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import provider_key
-from rescind.reconciliation._alert_dispatch import ALERT, AlertOrder
-from rescind.reconciliation._alerts import MOST, Alert, Pace, Severity, SweepQuestion
-from rescind.saga._start_activity import start_errand
+from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
+from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepQuestion
+from rescind.saga._start_activity import start_internal_activity
 
-ASK = "rescind.Ask"
+SWEEP_ALERT_WORKFLOW = "rescind.Ask"
 
-ASK_ID = "rescind-ask"
+SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
 """A fixed ID, so that only one alert is sent at a time."""
 
 
-class TellOrder(BaseModel):
+class SweepAlertInput(BaseModel):
     """An alert, the channels to send it to, and how long to retry each channel."""
 
     model_config = ConfigDict(frozen=True)
@@ -37,54 +37,58 @@ class TellOrder(BaseModel):
     limit: timedelta
 
 
-@workflow.defn(name=ASK)
-class Ask:
+@workflow.defn(name=SWEEP_ALERT_WORKFLOW)
+class SendSweepAlert:
     """Sends one alert to every channel. A failed delivery is logged and covered by the next reminder."""
 
     @workflow.run
-    async def run(self, params: TellOrder) -> list[str]:
+    async def run(self, params: SweepAlertInput) -> list[str]:
         """Return the names of the channels that failed."""
-        failed_channels = await asyncio.gather(*(_tell(params, channel) for channel in params.channels))
+        failed_channels = await asyncio.gather(
+            *(_send_to_channel(params, channel) for channel in params.channels)
+        )
         return [channel for channel in failed_channels if channel is not None]
 
 
-async def ask(params: TellOrder) -> bool:
+async def start_sweep_alert(params: SweepAlertInput) -> bool:
     """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent."""
     try:
         await workflow.start_child_workflow(
-            ASK,
+            SWEEP_ALERT_WORKFLOW,
             params,
-            id=ASK_ID,
+            id=SWEEP_ALERT_WORKFLOW_ID,
             parent_close_policy=ParentClosePolicy.ABANDON,
             cancellation_type=ChildWorkflowCancellationType.ABANDON,
             id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-            static_summary=short(in_markdown(params.alert.headline)),
+            static_summary=truncate_summary(escape_markdown(params.alert.headline)),
         )
     except WorkflowAlreadyStartedError:
         return False
     return True
 
 
-async def _tell(params: TellOrder, channel: str) -> str | None:
+async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
     try:
         alert, summary = (
-            AlertOrder(channel=channel, alert=params.alert),
+            SendAlertInput(channel=channel, alert=params.alert),
             f"{channel}: {params.alert.headline}",
         )
-        await start_errand(ALERT, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit)
+        await start_internal_activity(
+            SEND_ALERT_ACTIVITY, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit
+        )
     except ActivityError as error:
         workflow.logger.error(
-            "alert %s was not delivered to %s: %s", params.alert.key, channel, deepest(error)
+            "alert %s was not delivered to %s: %s", params.alert.key, channel, get_root_message(error)
         )
         return channel
     return None
 
 
-_MOST = 100
+_MAX_OPEN_FINDINGS = 100
 """Further findings are reported once earlier ones are resolved."""
 
 
-class Asking(BaseModel):
+class SweepAlertState(BaseModel):
     """Alert state that the schedule carries from one sweep to the next.
 
     Attributes:
@@ -101,7 +105,7 @@ class Asking(BaseModel):
     alerts: int = 0
     next_alert: datetime | None = None
 
-    def after(self, findings: Sequence[SweepQuestion], *, round_over: bool) -> Asking:
+    def merge_findings(self, findings: Sequence[SweepQuestion], *, round_over: bool) -> SweepAlertState:
         """Return the state after another sweep. A new finding restarts the alert schedule."""
         known = {finding.key for finding in self.open}
         latest = {finding.key: finding for finding in findings}
@@ -110,58 +114,60 @@ class Asking(BaseModel):
         open_ = [latest.get(finding.key, finding) for finding in self.open] + new
         if round_over:
             open_ = [finding for finding in open_ if finding.key in seen]
-        open_ = open_[:_MOST]
+        open_ = open_[:_MAX_OPEN_FINDINGS]
         is_new = any(finding.key not in known for finding in open_)
-        return Asking(
+        return SweepAlertState(
             open=open_,
             seen=[] if round_over else [finding.key for finding in open_ if finding.key in seen],
             alerts=0 if is_new else self.alerts,
             next_alert=None if is_new else self.next_alert,
         )
 
-    def told(self, previous: Asking, sweeper: str, pace: Pace) -> tuple[Asking, Alert | None]:
+    def take_due_alert(
+        self, previous: SweepAlertState, sweeper: str, pace: Pace
+    ) -> tuple[SweepAlertState, Alert | None]:
         """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
         now = datetime.now(UTC)
         if not self.open:
-            return Asking(), self._alert(sweeper, now, 0) if previous.open else None
+            return SweepAlertState(), self._build_alert(sweeper, now, 0) if previous.open else None
         if self.next_alert is not None and now < self.next_alert:
             return self, None
         number = self.alerts + 1
         updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
-        return updated, self._alert(sweeper, now, number)
+        return updated, self._build_alert(sweeper, now, number)
 
-    def untold(self, previous: Asking) -> Asking:
+    def mark_undelivered(self, previous: SweepAlertState) -> SweepAlertState:
         """Return a state that makes the next sweep send the alert again."""
         return (self if self.open else previous).model_copy(update={"next_alert": None})
 
-    def _alert(self, sweeper: str, now: datetime, number: int) -> Alert:
+    def _build_alert(self, sweeper: str, now: datetime, number: int) -> Alert:
         return Alert(
             key=provider_key(f"{sweeper}/alert/{now.isoformat()}"),
             number=number,
             severity=Severity.HIGH,
             reference=sweeper,
             total=len(self.open),
-            questions=self.open[:MOST],
+            questions=self.open[:MAX_ALERT_ITEMS],
         )
 
 
-_NAMED = 3
+_MAX_EXAMPLE_SAGAS = 3
 
 
-def many_gone(sagas: Sequence[str], scanned: int) -> SweepQuestion:
+def many_gone_finding(sagas: Sequence[str], scanned: int) -> SweepQuestion:
     """Report that Temporal does not know the workflows of many sagas."""
     return SweepQuestion(
         key="many-gone",
         what=(
             f"{len(sagas)} of {scanned} unfinished sagas have a workflow that is unknown to Temporal "
-            f"({_some(sagas)}); the server may have been wiped or replaced"
+            f"({_format_example_sagas(sagas)}); the server may have been wiped or replaced"
         ),
         world="their steps are still applied; nothing was undone",
         to_do="reconnect the original server or, if the workflows are lost, run `rescind undo SAGA` for each",
     )
 
 
-def not_committed(saga: str, outstanding: int) -> SweepQuestion:
+def not_committed_finding(saga: str, outstanding: int) -> SweepQuestion:
     """Report a workflow that completed without sealing or undoing its saga."""
     return SweepQuestion(
         key=f"not-committed/{saga}",
@@ -174,7 +180,7 @@ def not_committed(saga: str, outstanding: int) -> SweepQuestion:
     )
 
 
-def not_looked_at(saga: str, reason: str) -> SweepQuestion:
+def sweep_error_finding(saga: str, reason: str) -> SweepQuestion:
     """Report a saga that the sweeper failed to inspect or recover."""
     return SweepQuestion(
         key=f"not-looked-at/{saga}",
@@ -184,7 +190,7 @@ def not_looked_at(saga: str, reason: str) -> SweepQuestion:
     )
 
 
-def sealed_and_gone(saga: str) -> SweepQuestion:
+def sealed_and_gone_finding(saga: str) -> SweepQuestion:
     """Report a sealed saga whose workflow is no longer known to Temporal."""
     return SweepQuestion(
         key=f"sealed-and-gone/{saga}",
@@ -196,7 +202,7 @@ def sealed_and_gone(saga: str) -> SweepQuestion:
     )
 
 
-def stalled(saga: str, failures: int) -> SweepQuestion:
+def stalled_workflow_finding(saga: str, failures: int) -> SweepQuestion:
     """Report a running workflow whose workflow task keeps failing."""
     return SweepQuestion(
         key=f"stalled/{saga}",
@@ -209,7 +215,7 @@ def stalled(saga: str, failures: int) -> SweepQuestion:
     )
 
 
-def held_up(saga: str, reason: str) -> SweepQuestion:
+def blocked_activity_finding(saga: str, reason: str) -> SweepQuestion:
     """Report a running workflow that waits for an activity that keeps failing."""
     return SweepQuestion(
         key=f"held-up/{saga}",
@@ -221,7 +227,7 @@ def held_up(saga: str, reason: str) -> SweepQuestion:
     )
 
 
-def ledger_behind(error: LedgerBehind) -> SweepQuestion:
+def ledger_behind_finding(error: LedgerBehind) -> SweepQuestion:
     """Report a ledger that has recorded fewer sweeps than Temporal."""
     return SweepQuestion(
         key="ledger-behind",
@@ -231,7 +237,7 @@ def ledger_behind(error: LedgerBehind) -> SweepQuestion:
     )
 
 
-def unattended(namespace_ids: Iterable[str]) -> list[SweepQuestion]:
+def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepQuestion]:
     """Report namespaces that have unfinished sagas and no active sweeper."""
     return [
         SweepQuestion(
@@ -247,6 +253,6 @@ def unattended(namespace_ids: Iterable[str]) -> list[SweepQuestion]:
     ]
 
 
-def _some(sagas: Sequence[str]) -> str:
-    more = f" and {len(sagas) - _NAMED} more" if len(sagas) > _NAMED else ""
-    return ", ".join(sagas[:_NAMED]) + more
+def _format_example_sagas(sagas: Sequence[str]) -> str:
+    more = f" and {len(sagas) - _MAX_EXAMPLE_SAGAS} more" if len(sagas) > _MAX_EXAMPLE_SAGAS else ""
+    return ", ".join(sagas[:_MAX_EXAMPLE_SAGAS]) + more

@@ -23,7 +23,7 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind.recovery._sweep_workflow import SWEEP, Sweeping, Swept
+from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW, Sweeping, SweepResult
 
 SWEEP_ID = "rescind-sweep"
 """The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
@@ -35,7 +35,7 @@ async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
     Raises:
         temporalio.service.RPCError: The server is unavailable or denies the request.
     """
-    wanted = _schedule(sweeping)
+    wanted = _build_schedule(sweeping)
     handle = client.get_schedule_handle(SWEEP_ID)
     try:
         existing = (await handle.describe()).schedule
@@ -48,18 +48,18 @@ async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
             return  # another worker created it first
     else:
         if existing.state.note != wanted.state.note:
-            await handle.update(lambda update: _changed(update, wanted))
+            await handle.update(lambda update: _build_schedule_update(update, wanted))
 
 
-def _changed(update: ScheduleUpdateInput, wanted: Schedule) -> ScheduleUpdate:
+def _build_schedule_update(update: ScheduleUpdateInput, wanted: Schedule) -> ScheduleUpdate:
     wanted.state.paused = update.description.schedule.state.paused
     return ScheduleUpdate(wanted)
 
 
-def _schedule(sweeping: Sweeping) -> Schedule:
+def _build_schedule(sweeping: Sweeping) -> Schedule:
     return Schedule(
         action=ScheduleActionStartWorkflow(
-            SWEEP,
+            SWEEP_WORKFLOW,
             sweeping,
             id=SWEEP_ID,
             task_queue=OPERATIONS_QUEUE,
@@ -74,10 +74,14 @@ def _schedule(sweeping: Sweeping) -> Schedule:
     )
 
 
-_NOT_TOLD = (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED)
+_SCHEDULE_UNREADABLE_STATUSES = (
+    RPCStatusCode.NOT_FOUND,
+    RPCStatusCode.PERMISSION_DENIED,
+    RPCStatusCode.UNIMPLEMENTED,
+)
 
 
-async def remembered(client: Client) -> int | None:
+async def fetch_sweep_count(client: Client) -> int | None:
     """Return the sweep count that Temporal recorded for the last successful sweep, or None if it has none to show.
 
     Raises:
@@ -87,14 +91,14 @@ async def remembered(client: Client) -> int | None:
         recent = (await client.get_schedule_handle(SWEEP_ID).describe()).info.recent_actions
         if not recent or not isinstance(recent[-1].action, ScheduleActionExecutionStartWorkflow):
             return None
-        return await _carried(client, recent[-1].action)
+        return await _read_sweep_count(client, recent[-1].action)
     except RPCError as error:
-        if error.status in _NOT_TOLD:
+        if error.status in _SCHEDULE_UNREADABLE_STATUSES:
             return None
         raise
 
 
-async def _carried(client: Client, sweep_run: ScheduleActionExecutionStartWorkflow) -> int | None:
+async def _read_sweep_count(client: Client, sweep_run: ScheduleActionExecutionStartWorkflow) -> int | None:
     """Return the count from a sweep's result, falling back to its last completion result."""
     count: int | None = None
     handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)
@@ -106,13 +110,13 @@ async def _carried(client: Client, sweep_run: ScheduleActionExecutionStartWorkfl
                 result_payloads = event.workflow_execution_completed_event_attributes.result
             case _:
                 continue
-        count = await _read(client, result_payloads) or count
+        count = await _decode_sweep_count(client, result_payloads) or count
     return count
 
 
-async def _read(client: Client, result_payloads: Payloads) -> int | None:
+async def _decode_sweep_count(client: Client, result_payloads: Payloads) -> int | None:
     payloads: Sequence[Payload] = result_payloads.payloads
     if not payloads:
         return None
-    result: Swept = (await client.data_converter.decode(payloads[:1], [Swept]))[0]
+    result: SweepResult = (await client.data_converter.decode(payloads[:1], [SweepResult]))[0]
     return result.looks

@@ -8,9 +8,9 @@ from pydantic import BaseModel, ConfigDict, Field
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
-from rescind.protocol._activity_spec import Errand
-from rescind.recovery._sweep_alerts import Asking, TellOrder, ask
-from rescind.saga._start_activity import start_errand
+from rescind.protocol._activity_spec import ActivitySpec
+from rescind.recovery._sweep_alerts import SweepAlertInput, SweepAlertState, start_sweep_alert
+from rescind.saga._start_activity import start_internal_activity
 
 
 class Sweeping(BaseModel):
@@ -37,7 +37,7 @@ class Sweeping(BaseModel):
     stalled_after: int = Field(default=5, ge=1)
 
 
-class QuietLook(BaseModel):
+class IdleSweepRef(BaseModel):
     """A sweep that had nothing to report. The next sweep deletes it to keep the workflow list short."""
 
     model_config = ConfigDict(frozen=True)
@@ -46,7 +46,7 @@ class QuietLook(BaseModel):
     run_id: str
 
 
-class PageOrder(BaseModel):
+class SweepInput(BaseModel):
     """Input of the sweep activity.
 
     Attributes:
@@ -62,11 +62,11 @@ class PageOrder(BaseModel):
     sweeping: Sweeping
     after: str
     looks: int | None = None
-    asking: Asking = Asking()
-    quiet: QuietLook | None = None
+    asking: SweepAlertState = SweepAlertState()
+    quiet: IdleSweepRef | None = None
 
 
-class Swept(BaseModel):
+class SweepResult(BaseModel):
     """The result of one sweep. Lists hold at most 50 entries.
 
     Attributes:
@@ -97,39 +97,39 @@ class Swept(BaseModel):
     reconciling: list[str] = []
     stalled: list[str] = []
     questions: list[str] = []
-    asking: Asking = Asking()
-    ask: TellOrder | None = None
-    quiet: QuietLook | None = None
+    asking: SweepAlertState = SweepAlertState()
+    ask: SweepAlertInput | None = None
+    quiet: IdleSweepRef | None = None
 
     @property
-    def is_quiet(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the sweep started no recovery and has nothing to report."""
         return not (self.undoing or self.reconciling or self.stalled or self.questions or self.ask)
 
 
-LOOK_AT_PAGE = Errand(
+SWEEP_ACTIVITY = ActivitySpec(
     "rescind.sweep",
-    PageOrder,
-    Swept,
-    within=timedelta(minutes=5),
-    tries=RetryPolicy(maximum_attempts=3),
-    beats=True,
-    is_waited_for=False,
+    SweepInput,
+    SweepResult,
+    start_to_close=timedelta(minutes=5),
+    retry_policy=RetryPolicy(maximum_attempts=3),
+    heartbeats=True,
+    wait_for_cancellation=False,
 )
 """After three failed attempts, the next scheduled sweep resumes from the last successful one."""
 
-SWEEP = "rescind.Sweep"
+SWEEP_WORKFLOW = "rescind.Sweep"
 
 
-@workflow.defn(name=SWEEP)
-class Sweep:
+@workflow.defn(name=SWEEP_WORKFLOW)
+class SweepWorkflow:
     """Sweeps the unfinished sagas, alerts on findings and passes its cursor to the schedule's next run."""
 
     @workflow.run
-    async def run(self, sweeping: Sweeping) -> Swept:
+    async def run(self, sweeping: Sweeping) -> SweepResult:
         """Run one sweep."""
-        last = workflow.get_last_completion_result(Swept) or Swept()
-        params = PageOrder(
+        last = workflow.get_last_completion_result(SweepResult) or SweepResult()
+        params = SweepInput(
             sweeping=sweeping,
             after=last.next_after,
             looks=last.looks or None,
@@ -137,7 +137,7 @@ class Sweep:
             quiet=last.quiet,
         )
         summary = "check the workflow of each unfinished saga"
-        result = await start_errand(LOOK_AT_PAGE, params, "sweep", summary)
-        if result.ask is None or not result.ask.channels or await ask(result.ask):
+        result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
+        if result.ask is None or not result.ask.channels or await start_sweep_alert(result.ask):
             return result
-        return result.model_copy(update={"asking": result.asking.untold(last.asking)})
+        return result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})

@@ -11,64 +11,70 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind.approvals._decisions import Opinion
+from rescind.approvals._decisions import ApprovalDecision
 from rescind.contract._catalogue import Catalogue
-from rescind.contract._errors import SagaTakenOver, StepFailed, UndoIncomplete, deepest, type_of_failure
+from rescind.contract._errors import (
+    SagaTakenOver,
+    StepFailed,
+    UndoIncomplete,
+    get_failure_type,
+    get_root_message,
+)
 from rescind.contract._models import Grade, Restoration
 from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
-from rescind.protocol._activity_spec import short
-from rescind.protocol._formatting import in_markdown, in_words
-from rescind.protocol._keys import approval_digest, key_of
-from rescind.protocol._messages import UndoOrder
-from rescind.protocol._operator_input import NOTE
+from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._formatting import escape_markdown, format_step_summary
+from rescind.protocol._keys import approval_digest, make_step_key
+from rescind.protocol._messages import UndoInput
+from rescind.protocol._operator_input import MAX_NOTE_CHARS
 from rescind.protocol._report import Compensation, Outcome, SagaReport
-from rescind.protocol._saga_activities import GIVE_UP, TAKEN_OVER
-from rescind.protocol._search_attributes import Shown
-from rescind.protocol._states import STANDING, RecordState
-from rescind.protocol._step_record import Record, is_clean
+from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY, TAKEN_OVER_FAILURE_TYPE
+from rescind.protocol._search_attributes import StateAttributeValue
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import (
-    AFTER_THE_FACT,
     OPERATIONS_QUEUE,
-    UNDO_SAGA,
-    UndoSagaOrder,
+    REQUESTED_UNDO_PREFIX,
+    UNDO_SAGA_WORKFLOW,
+    UndoSagaInput,
     undo_id,
 )
-from rescind.reconciliation._messages import Verb, Word, WordOrder
-from rescind.reconciliation._reconciler import TAKE_WORD
-from rescind.recovery._messages import TAKE_OVER, TakenSaga, undo_refused
-from rescind.saga._approvals import Gates
-from rescind.saga._concurrency import undisturbed
-from rescind.saga._failure_messages import raise_outcome
+from rescind.reconciliation._messages import Action, OperatorActionInput, OperatorInput
+from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
+from rescind.recovery._messages import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
+from rescind.saga._approvals import ApprovalCoordinator
+from rescind.saga._concurrency import run_shielded
+from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._saga import QUERY
-from rescind.saga._start_activity import start_errand
-from rescind.saga._state import Stack
+from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._state import SagaContext
 from rescind.saga._system_workflows import open_reconciliation
-from rescind.saga._unwind import conclude, take_back
+from rescind.saga._unwind import finish_unwind, undo_steps
 
-_STEP = "undo"
+_UNDO_APPROVAL_STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""
 
-_TOOL = "rescind.undo"
+_UNDO_APPROVAL_TOOL = "rescind.undo"
 
-_PEOPLE = 2
+_REQUIRED_APPROVERS = 2
 
-_WITHIN = timedelta(days=1)
+_APPROVAL_TIMEOUT = timedelta(days=1)
 
-_NAMED = 30
+_MAX_LISTED_CRITICAL_STEPS = 30
 
 
-def critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
+def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
     """Summarize the outstanding, undoable steps of critical tools, newest first."""
     # This text is hashed into the approval digest. Rewording it invalidates pending approvals.
     summaries = [
-        f"{effect.key.rpartition('/')[2]}: {in_words(effect.tool, effect.request)}"
+        f"{effect.key.rpartition('/')[2]}: {format_step_summary(effect.tool, effect.request)}"
         for effect in effects
-        if effect.state in STANDING and not effect.no_op and _is_critical(catalogue, effect.tool)
+        if effect.state in OUTSTANDING_STATES and not effect.no_op and _is_critical(catalogue, effect.tool)
     ]
     summaries.reverse()
-    more = len(summaries) - _NAMED
-    return [*summaries[:_NAMED], f"and {more} more"] if more > 0 else summaries
+    more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
+    return [*summaries[:_MAX_LISTED_CRITICAL_STEPS], f"and {more} more"] if more > 0 else summaries
 
 
 def _is_critical(catalogue: Catalogue, name: str) -> bool:
@@ -76,12 +82,16 @@ def _is_critical(catalogue: Catalogue, name: str) -> bool:
     return tool is not None and tool.risk is Risk.CRITICAL and tool.compensate is not None
 
 
-def digest(params: UndoSagaOrder, critical: list[str]) -> str:
+def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
     """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
-    return approval_digest(_TOOL, _request(params, critical), key_of(params.saga, _STEP))
+    return approval_digest(
+        _UNDO_APPROVAL_TOOL,
+        _build_approval_request(params, critical),
+        make_step_key(params.saga, _UNDO_APPROVAL_STEP),
+    )
 
 
-def _request(params: UndoSagaOrder, critical: list[str]) -> dict[str, JsonValue]:
+def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[str, JsonValue]:
     # Keys and values are hashed into the approval digest. Do not reword them.
     return {
         "saga": params.saga,
@@ -92,7 +102,7 @@ def _request(params: UndoSagaOrder, critical: list[str]) -> dict[str, JsonValue]
     }
 
 
-async def agree(stack: Stack, params: UndoSagaOrder, critical: list[str]) -> None:
+async def wait_for_undo_approval(stack: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
     """Wait until an approver other than the requester sends the `approve` Update.
 
     Raises:
@@ -100,27 +110,31 @@ async def agree(stack: Stack, params: UndoSagaOrder, critical: list[str]) -> Non
         SagaTakenOver: Another workflow has claimed the saga.
         asyncio.CancelledError: The undo was cancelled. Nothing was changed.
     """
-    approvals = Gates(stack, _WITHIN)
-    approvals.listen()
+    approvals = ApprovalCoordinator(stack, _APPROVAL_TIMEOUT)
+    approvals.register_update_handlers()
     record = Record(
-        step=_STEP,
+        step=_UNDO_APPROVAL_STEP,
         seq=(),
-        tool=_TOOL,
+        tool=_UNDO_APPROVAL_TOOL,
         summary=f"undo {params.saga}",
-        request=_request(params, critical),
+        request=_build_approval_request(params, critical),
         started=workflow.now(),
     )
     stack.records.append(record)
-    asked_by = Opinion(step=_STEP, who=params.who, note=params.why[:NOTE].strip() or None)
+    asked_by = ApprovalDecision(
+        step=_UNDO_APPROVAL_STEP, who=params.who, note=params.why[:MAX_NOTE_CHARS].strip() or None
+    )
     try:
-        await approvals.wait(record, risk=Risk.CRITICAL, people=_PEOPLE, asked_by=asked_by)
+        await approvals.wait_for_approval(
+            record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS, requester=asked_by
+        )
     except StepFailed as failed:
-        stack.show(f"not undone: {record.error}")
-        raise undo_refused(str(record.error)) from failed
+        stack.set_headline(f"not undone: {record.error}")
+        raise undo_rejected_error(str(record.error)) from failed
 
 
 async def start_undo(
-    client: Client, order: UndoSagaOrder, *, join: bool
+    client: Client, order: UndoSagaInput, *, join: bool
 ) -> WorkflowHandle[object, SagaReport]:
     """Start the workflow that undoes a saga. Only one runs per saga at a time.
 
@@ -136,20 +150,20 @@ async def start_undo(
     scope = f", {len(order.steps)} of its steps" if order.steps is not None else ""
     conflict = WorkflowIDConflictPolicy.USE_EXISTING if join else WorkflowIDConflictPolicy.FAIL
     return await client.start_workflow(
-        UNDO_SAGA,
+        UNDO_SAGA_WORKFLOW,
         order,
         id=undo_id(order.saga),
         task_queue=OPERATIONS_QUEUE,
         result_type=SagaReport,
         id_conflict_policy=conflict,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        static_summary=short(in_markdown(f"undo {order.saga.rpartition('/')[0]}{scope}")),
-        static_details=in_markdown(f"{order.who}: {order.why}"),
+        static_summary=truncate_summary(escape_markdown(f"undo {order.saga.rpartition('/')[0]}{scope}")),
+        static_details=escape_markdown(f"{order.who}: {order.why}"),
     )
 
 
-@workflow.defn(name=UNDO_SAGA)
-class UndoSaga:
+@workflow.defn(name=UNDO_SAGA_WORKFLOW)
+class UndoSagaWorkflow:
     """Claims a saga and unwinds it the same way as the saga's own workflow would.
 
     The workflow returns the report once all requested steps are undone, even if they already were. It fails with
@@ -158,17 +172,17 @@ class UndoSaga:
     """
 
     def __init__(self) -> None:
-        self._stack: Stack | None = None
+        self._stack: SagaContext | None = None
 
     @workflow.run
-    async def run(self, params: UndoSagaOrder) -> SagaReport:
+    async def run(self, params: UndoSagaInput) -> SagaReport:
         """Undo one saga."""
-        claim = await undisturbed(_taken(params))
+        claim = await run_shielded(_claim_saga(params))
         while claim.critical:
-            await self._agreed(params, claim)
-            claim = await undisturbed(_taken(params))
-        outcome = await undisturbed(self._undo(params, claim))
-        if isinstance(outcome, UndoSagaOrder):
+            await self._wait_for_approval(params, claim)
+            claim = await run_shielded(_claim_saga(params))
+        outcome = await run_shielded(self._undo_page(params, claim))
+        if isinstance(outcome, UndoSagaInput):
             workflow.continue_as_new(outcome)
         return outcome
 
@@ -177,20 +191,26 @@ class UndoSaga:
         """Return the progress of the undo."""
         if self._stack is None:
             return SagaReport(saga="", outcome=Outcome.RUNNING)
-        return self._stack.report(Outcome.RUNNING)
+        return self._stack.build_report(Outcome.RUNNING)
 
-    async def _agreed(self, params: UndoSagaOrder, claim: TakenSaga) -> None:
-        self._stack = Stack.taken_over(params.saga, claim.seen, [], whole=False, queue=params.task_queue)
-        await agree(self._stack, params, claim.critical)
+    async def _wait_for_approval(self, params: UndoSagaInput, claim: ClaimSagaResult) -> None:
+        self._stack = SagaContext.from_claimed_saga(
+            params.saga, claim.seen, [], whole=False, queue=params.task_queue
+        )
+        await wait_for_undo_approval(self._stack, params, claim.critical)
 
-    async def _undo(self, params: UndoSagaOrder, claim: TakenSaga) -> SagaReport | UndoSagaOrder:
+    async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
         whole = params.steps is None
-        stack = Stack.taken_over(
+        stack = SagaContext.from_claimed_saga(
             params.saga, claim.epoch or 0, claim.records, whole=whole, queue=params.task_queue
         )
-        stack.beyond, stack.beside, stack.shown = claim.beyond, claim.beside, claim.shown
+        stack.unlisted_counts, stack.untracked_calls, stack.has_state_attribute = (
+            claim.beyond,
+            claim.beside,
+            claim.shown,
+        )
         self._stack = stack
-        stack.show("being undone")
+        stack.set_headline("being undone")
         to_undo = [record for record in stack.newest_first() if record.step in claim.take_back]
         to_waive = [
             candidate
@@ -199,54 +219,60 @@ class UndoSaga:
         ]
         if to_waive and not workflow.patched("rescind-lets-stand"):  # older histories did not waive
             to_waive = []
-        await take_back(stack, [candidate for candidate in to_undo if candidate not in to_waive])
+        await undo_steps(stack, [candidate for candidate in to_undo if candidate not in to_waive])
         for record in to_waive:
-            await _let_stand(stack, params, record)
+            await _waive_irreversible_step(stack, params, record)
         if claim.more:
             return params.model_copy(update={"epoch": claim.epoch, "below": to_undo[-1].seq})
-        return await _concluded(stack, params, claimed=claim.epoch is not None)
+        return await _finish_undo(stack, params, claimed=claim.epoch is not None)
 
 
-async def _taken(params: UndoSagaOrder) -> TakenSaga:
+async def _claim_saga(params: UndoSagaInput) -> ClaimSagaResult:
     try:
-        return await start_errand(
-            TAKE_OVER, params, "take-over", f"take over {params.saga}", queue=params.task_queue
+        return await start_internal_activity(
+            CLAIM_SAGA_ACTIVITY, params, "take-over", f"take over {params.saga}", queue=params.task_queue
         )
     except ActivityError as error:
-        if type_of_failure(error) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(error)) from error
-        raise _as_it_is(error) from error
+        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
+            raise SagaTakenOver(get_root_message(error)) from error
+        raise _unwrap_activity_error(error) from error
 
 
-def _as_it_is(error: ActivityError) -> ApplicationError:
-    return ApplicationError(deepest(error), type=type_of_failure(error), non_retryable=True)
+def _unwrap_activity_error(error: ActivityError) -> ApplicationError:
+    return ApplicationError(get_root_message(error), type=get_failure_type(error), non_retryable=True)
 
 
-async def _let_stand(stack: Stack, params: UndoSagaOrder, record: Record) -> None:
+async def _waive_irreversible_step(stack: SagaContext, params: UndoSagaInput, record: Record) -> None:
     """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
-    effect, queue = stack.order(record).model_dump(), stack.task_queue
-    decision = Word(step=record.step, who=params.who, note=params.why[:NOTE].strip() or None)
+    effect, queue = stack.make_step_ref(record).model_dump(), stack.task_queue
+    decision = OperatorInput(
+        step=record.step, who=params.who, note=params.why[:MAX_NOTE_CHARS].strip() or None
+    )
     summary = f"waived by {params.who}: {record.summary}"
     try:
-        await start_errand(GIVE_UP, UndoOrder(**effect), f"{record.step}/give-up", summary, queue=queue)
-        stack.turn(record, RecordState.STUCK, error="the step is irreversible")
-        waived = WordOrder(**effect, verb=Verb.WAIVE, word=decision)
-        await start_errand(TAKE_WORD, waived, f"{record.step}/waive", summary, queue=queue)
+        await start_internal_activity(
+            MARK_STUCK_ACTIVITY, UndoInput(**effect), f"{record.step}/give-up", summary, queue=queue
+        )
+        stack.set_state(record, RecordState.STUCK, error="the step is irreversible")
+        waived = OperatorActionInput(**effect, verb=Action.WAIVE, word=decision)
+        await start_internal_activity(
+            OPERATOR_ACTION_ACTIVITY, waived, f"{record.step}/waive", summary, queue=queue
+        )
     except ActivityError as error:
-        if type_of_failure(error) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(error)) from error
-        workflow.logger.error("%s needs an operator: %s", record.step, deepest(error))
-        stack.turn(record, RecordState.STUCK, error=deepest(error))
+        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
+            raise SagaTakenOver(get_root_message(error)) from error
+        workflow.logger.error("%s needs an operator: %s", record.step, get_root_message(error))
+        stack.set_state(record, RecordState.STUCK, error=get_root_message(error))
         return
     # Same wording as the detail that the ledger's SQL function `resolve` stores.
     record.restoration = Restoration(
         grade=Grade.RESIDUE, detail=f"left standing, says {params.who}: {params.why}"
     )
-    stack.turn(record, RecordState.RESOLVED)
+    stack.set_state(record, RecordState.RESOLVED)
 
 
-async def _concluded(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> SagaReport:
-    report = await _reported(stack, params, claimed=claimed)
+async def _finish_undo(stack: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    report = await _report_undo_outcome(stack, params, claimed=claimed)
     waived_steps = {
         record.step: record.summary
         for record in stack.records
@@ -254,7 +280,7 @@ async def _concluded(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> S
     }
     if not waived_steps:
         return report
-    stack.list_as(Shown.NOT_CLEAN)
+    stack.set_state_attribute(StateAttributeValue.NOT_CLEAN)
     summary = "; ".join(waived_steps.values())
     steps = [
         step.model_copy(update={"compensation": Compensation.FAILED}) if step.step in waived_steps else step
@@ -266,26 +292,26 @@ async def _concluded(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> S
     )
 
 
-async def _reported(stack: Stack, params: UndoSagaOrder, *, claimed: bool) -> SagaReport:
-    cause = ApplicationError(f"{AFTER_THE_FACT}{params.who}: {params.why}", non_retryable=True)
-    if claimed and stack.whole:
-        report = await conclude(stack, cause)
+async def _report_undo_outcome(stack: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    cause = ApplicationError(f"{REQUESTED_UNDO_PREFIX}{params.who}: {params.why}", non_retryable=True)
+    if claimed and stack.is_full_undo:
+        report = await finish_unwind(stack, cause)
         if report.outcome is Outcome.INCOMPLETE:
-            raise_outcome(report, cause, cause)
+            raise_unwind_outcome(report, cause, cause)
         return report
-    unresolved = [record for record in stack.records if not is_clean(record)]
-    report = stack.report(
+    unresolved = [record for record in stack.records if not has_no_outstanding_effect(record)]
+    report = stack.build_report(
         Outcome.INCOMPLETE if unresolved else Outcome.UNDONE, error=cause.message, unwound=True
     )
-    stack.show("NOT clean: needs an operator" if unresolved else "undone")
-    stack.list_as(Shown.NOT_CLEAN if unresolved else Shown.UNDONE)
+    stack.set_headline("NOT clean: needs an operator" if unresolved else "undone")
+    stack.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
     if unresolved:
         await open_reconciliation(stack.saga, task_queue=stack.task_queue, reference=None)
-        raise UndoIncomplete(_left_in_words(unresolved), report)
+        raise UndoIncomplete(_format_incomplete_undo(unresolved), report)
     return report
 
 
-def _left_in_words(unresolved: list[Record]) -> str:
+def _format_incomplete_undo(unresolved: list[Record]) -> str:
     summary = "; ".join(
         f"{record.summary} is {record.state.value}: {record.error or 'reason unknown'}"
         for record in unresolved

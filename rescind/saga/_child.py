@@ -22,73 +22,75 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowHandle
 
 from rescind._temporal_compat import get_workflow_name
-from rescind.contract._errors import SagaTakenOver, StepFailed, deepest, type_of_failure
-from rescind.protocol._activity_spec import short
-from rescind.protocol._checkpoint import EarlierRuns, PlaceInRoot
-from rescind.protocol._formatting import in_markdown
-from rescind.protocol._keys import shortened
-from rescind.protocol._messages import ChildOrder
+from rescind.contract._errors import SagaTakenOver, StepFailed, get_failure_type, get_root_message
+from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._checkpoint import ParentContext, SagaCheckpoint
+from rescind.protocol._formatting import escape_markdown
+from rescind.protocol._keys import shorten_id
+from rescind.protocol._messages import ChildWorkflowRef
 from rescind.protocol._report import SagaReport
-from rescind.protocol._saga_activities import HAS_CLOSED, TAKEN_OVER
+from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY, TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record
-from rescind.saga._concurrency import shielded
-from rescind.saga._start_activity import SHORT_IDS, start_errand
-from rescind.saga._state import Stack
+from rescind.saga._concurrency import await_shielded
+from rescind.saga._start_activity import SHORT_IDS_PATCH, start_internal_activity
+from rescind.saga._state import SagaContext
 from rescind.saga._step import raise_if_cancelled
 
-Arg = TypeVar("Arg")
-Out = TypeVar("Out")
+ChildInputT = TypeVar("ChildInputT")
+ChildResultT = TypeVar("ChildResultT")
 
 
-handed_down: contextvars.ContextVar[Payload | None] = contextvars.ContextVar("rescind_child", default=None)
+pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.ContextVar(
+    "rescind_child", default=None
+)
 """The header for the child workflow that is being started; the interceptor adds it."""
 
 
-class ChildAnswer(BaseModel):
+class ChildSagaResult(BaseModel):
     """A child workflow's own `result`, with the checkpoint of its applied steps in `part`."""
 
     model_config = ConfigDict(frozen=True)
 
     result: JsonValue
-    part: EarlierRuns
+    part: SagaCheckpoint
 
 
-async def run_child(
-    context: Stack,
-    run: Callable[[Any, Arg], Awaitable[Out]] | str,
-    arg: Arg,
+async def run_child_saga(
+    context: SagaContext,
+    run: Callable[[Any, ChildInputT], Awaitable[ChildResultT]] | str,
+    arg: ChildInputT,
     *,
     name: str | None,
     id: str | None,  # noqa: A002  (Temporal's own parameter name)
-) -> Out:
+) -> ChildResultT:
     """Run a child saga, given its run method or workflow type, as a step. See `Saga.child` for the errors."""
     workflow_type = run if isinstance(run, str) else get_workflow_name(run)
-    record = context.push(name or workflow_type, "", f"child saga {workflow_type}")
+    record = context.push_step(name or workflow_type, "", f"child saga {workflow_type}")
     record.is_saga = True
-    child_id = id or _id_of_child(f"{workflow.info().workflow_id}/{record.step}")
-    with context.running(record):
-        with context.outbox.sent():
-            child_result = await _answered(context, record, workflow_type, arg, child_id)
-        context.parts[record.step] = child_result.part
-        context.ran_beside(child_result.part.beside)
+    child_id = id or _shorten_child_id(f"{workflow.info().workflow_id}/{record.step}")
+    with context.mark_running(record):
+        with context.throttle.count_running():
+            child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
+        context.child_checkpoints[record.step] = child_result.part
+        context.add_untracked_calls(child_result.part.beside)
         record.changed = False
-        context.turn(record, RecordState.APPLIED)
+        context.set_state(record, RecordState.APPLIED)
         raise_if_cancelled()
         result_type: Any = Any if isinstance(run, str) else get_type_hints(run).get("return", Any)
-        result: Out = TypeAdapter(result_type).validate_json(to_json(child_result.result))
+        result: ChildResultT = TypeAdapter(result_type).validate_json(to_json(child_result.result))
         return result
 
 
-def _id_of_child(full_id: str) -> str:
-    short_id = shortened(full_id)
-    return short_id if short_id == full_id or workflow.patched(SHORT_IDS) else full_id
+def _shorten_child_id(full_id: str) -> str:
+    short_id = shorten_id(full_id)
+    return short_id if short_id == full_id or workflow.patched(SHORT_IDS_PATCH) else full_id
 
 
-async def _answered(
-    context: Stack, record: Record, workflow_type: str, arg: object, child_id: str
-) -> ChildAnswer:
-    parent = PlaceInRoot(
+async def _execute_child_step(
+    context: SagaContext, record: Record, workflow_type: str, arg: object, child_id: str
+) -> ChildSagaResult:
+    parent = ParentContext(
         saga=context.saga,
         epoch=context.epoch,
         step=record.step,
@@ -96,42 +98,52 @@ async def _answered(
         undoable_only=context.undoable_only,
     )
     task = asyncio.ensure_future(
-        _run(EarlierRuns(under=parent).payload(), workflow_type, arg, child_id, record.summary)
+        _execute_child_workflow(
+            SagaCheckpoint(under=parent).payload(), workflow_type, arg, child_id, record.summary
+        )
     )
     try:
-        return await context.in_flight.answer(record.step, task)
+        return await context.in_flight.wait_for_step(record.step, task)
     except WorkflowAlreadyStartedError as error:
-        context.turn(
+        context.set_state(
             record, RecordState.ABSENT, error=f"a workflow with the ID {child_id} is already running"
         )
-        _raise(record, error)
+        _raise_child_failure(record, error)
     except ChildWorkflowError as error:
-        _turn(context, record, error)
-        _raise(record, error)
+        _record_child_failure(context, record, error)
+        _raise_child_failure(record, error)
 
 
-async def _run(header: Payload, workflow_type: str, arg: object, child_id: str, summary: str) -> ChildAnswer:
-    handed_down.set(header)
+async def _execute_child_workflow(
+    header: Payload, workflow_type: str, arg: object, child_id: str, summary: str
+) -> ChildSagaResult:
+    pending_child_header.set(header)
     handle = await workflow.start_child_workflow(
-        workflow_type, arg, id=child_id, result_type=ChildAnswer, static_summary=short(in_markdown(summary))
+        workflow_type,
+        arg,
+        id=child_id,
+        result_type=ChildSagaResult,
+        static_summary=truncate_summary(escape_markdown(summary)),
     )
-    child_result: ChildAnswer = await end_of(handle)
+    child_result: ChildSagaResult = await wait_for_child(handle)
     return child_result
 
 
-def _turn(context: Stack, record: Record, error: ChildWorkflowError) -> None:
+def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:
     """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
     cause: BaseException | None = error.cause
-    failure_type = type_of_failure(cause) if cause else None
-    if failure_type == TAKEN_OVER:
-        raise SagaTakenOver(deepest(error)) from error
+    failure_type = get_failure_type(cause) if cause else None
+    if failure_type == TAKEN_OVER_FAILURE_TYPE:
+        raise SagaTakenOver(get_root_message(error)) from error
     if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
-        context.ran_beside(SagaReport.model_validate(cause.details[0]).beside)
+        context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
-    context.turn(record, RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT, error=deepest(error))
+    context.set_state(
+        record, RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT, error=get_root_message(error)
+    )
 
 
-def _raise(record: Record, error: BaseException) -> NoReturn:
+def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
     absent = record.state is RecordState.ABSENT
@@ -141,14 +153,14 @@ def _raise(record: Record, error: BaseException) -> NoReturn:
     ) from error
 
 
-_FIRST_LOOK = timedelta(seconds=30)
-_LONGEST_PAUSE = timedelta(hours=1)
+_INITIAL_POLL_INTERVAL = timedelta(seconds=30)
+_MAX_POLL_INTERVAL = timedelta(hours=1)
 """The interval doubles up to this limit: two events for a short child, about 200 a day for a long one."""
 
-_ON_ITS_WAY = timedelta(seconds=10)
+_CLOSE_EVENT_GRACE_PERIOD = timedelta(seconds=10)
 
 
-async def end_of(child: ChildWorkflowHandle[Any, Out]) -> Out:
+async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> ChildResultT:
     """Await a child workflow, and poll in case its close event never arrives.
 
     Terminating a workflow terminates its children. If the parent is then reset to an earlier point, it considers them
@@ -158,28 +170,30 @@ async def end_of(child: ChildWorkflowHandle[Any, Out]) -> Out:
         temporalio.exceptions.ChildWorkflowError: The child failed, or closed without an event in this run.
         asyncio.CancelledError: The child was cancelled and has closed.
     """
-    poller = asyncio.ensure_future(_closed_untold(child))
+    poller = asyncio.ensure_future(_poll_until_child_closed(child))
     first = workflow.wait([child, poller], return_when=asyncio.FIRST_COMPLETED)
-    await shielded(asyncio.ensure_future(first), child.cancel)
+    await await_shielded(asyncio.ensure_future(first), child.cancel)
     if not child.done():
-        raise _untold(child)
+        raise _make_missed_close_error(child)
     poller.cancel()
     return await child
 
 
-async def _closed_untold(child: ChildWorkflowHandle[Any, Any]) -> None:
+async def _poll_until_child_closed(child: ChildWorkflowHandle[Any, Any]) -> None:
     """Return once the child has closed and its close event has had time to arrive."""
-    interval = _FIRST_LOOK
+    interval = _INITIAL_POLL_INTERVAL
     while True:
-        await workflow.sleep(interval, summary=short(f"wait before polling {child.id}"))
-        params = ChildOrder(child=f"{child.id}/{child.first_execution_run_id}")
-        if await start_errand(HAS_CLOSED, params, None, f"check whether {params.child} has closed"):
-            await workflow.sleep(_ON_ITS_WAY)
+        await workflow.sleep(interval, summary=truncate_summary(f"wait before polling {child.id}"))
+        params = ChildWorkflowRef(child=f"{child.id}/{child.first_execution_run_id}")
+        if await start_internal_activity(
+            HAS_CHILD_CLOSED_ACTIVITY, params, None, f"check whether {params.child} has closed"
+        ):
+            await workflow.sleep(_CLOSE_EVENT_GRACE_PERIOD)
             return
-        interval = min(2 * interval, _LONGEST_PAUSE)
+        interval = min(2 * interval, _MAX_POLL_INTERVAL)
 
 
-def _untold(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
+def _make_missed_close_error(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
     info = workflow.info()
     error = ChildWorkflowError(
         "Child Workflow execution closed",

@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 
 from temporalio import workflow
 
-from rescind.protocol._messages import PAYLOAD_LIMIT
+from rescind.protocol._messages import MAX_PAYLOAD_BYTES
 
 T = TypeVar("T")
 
 
-class InFlight:
+class InFlightTasks:
     """The running activities and child workflows of a saga, by step, in start order.
 
     `asyncio.TaskGroup` cancels tasks in set order, which differs between replays, but Temporal requires a deterministic
@@ -26,11 +26,11 @@ class InFlight:
         self._tasks: dict[str, asyncio.Task[Any]] = {}
         self._cancelled: set[str] = set()
 
-    async def answer(self, step: str, task: asyncio.Task[T]) -> T:
+    async def wait_for_step(self, step: str, task: asyncio.Task[T]) -> T:
         """Await a step's task, forwarding cancellation in deterministic order."""
         self._tasks[step] = task
         task.add_done_callback(lambda _: self._tasks.pop(step, None))
-        return await shielded(task, lambda: self._cancel_soon(step))
+        return await await_shielded(task, lambda: self._cancel_soon(step))
 
     def cancel(self, step: str) -> None:
         """Request cancellation of a step's task. The step still waits for the task to finish."""
@@ -49,50 +49,54 @@ class InFlight:
         self._cancelled.clear()
 
 
-_TASK_LIMIT = 2 * PAYLOAD_LIMIT
+_MAX_WORKFLOW_TASK_BYTES = 2 * MAX_PAYLOAD_BYTES
 """The server terminates a workflow if the commands of one workflow task exceed 4 MiB."""
 
-_AT_A_TIME = 500
+_MAX_CONCURRENT_STEPS = 500
 """With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
 
 
-class Outbox:
+class StepThrottle:
     """Limits concurrent steps and the request bytes per workflow task. `waiting` lists the delayed steps."""
 
     def __init__(self) -> None:
         self.waiting: list[str] = []
-        self._sent = 0
-        self._task, self._bytes, self._turn = 0, 0, asyncio.Lock()
+        self._running_count = 0
+        self._history_length, self._bytes, self._lock = 0, 0, asyncio.Lock()
 
     @contextmanager
-    def sent(self) -> Generator[None]:
+    def count_running(self) -> Generator[None]:
         """Count a step as running for the duration of the block."""
-        self._sent += 1
+        self._running_count += 1
         try:
             yield
         finally:
-            self._sent -= 1
+            self._running_count -= 1
 
     async def admit(self, step: str, size: int) -> None:
         """Wait until a request of `size` bytes can be scheduled."""
-        at_capacity = self._sent >= _AT_A_TIME and workflow.patched("rescind-runs-so-many-at-a-time")
-        if not at_capacity and (self._fits(size) or not workflow.patched("rescind-asks-in-turns")):
+        at_capacity = self._running_count >= _MAX_CONCURRENT_STEPS and workflow.patched(
+            "rescind-runs-so-many-at-a-time"
+        )
+        if not at_capacity and (
+            self._try_reserve_bytes(size) or not workflow.patched("rescind-asks-in-turns")
+        ):
             return
         self.waiting.append(step)
         try:
-            async with self._turn:
+            async with self._lock:
                 if at_capacity:
-                    await workflow.wait_condition(lambda: self._sent < _AT_A_TIME)
-                while not self._fits(size):
+                    await workflow.wait_condition(lambda: self._running_count < _MAX_CONCURRENT_STEPS)
+                while not self._try_reserve_bytes(size):
                     await workflow.sleep(timedelta(milliseconds=1), summary="throttle large requests")
         finally:
             self.waiting.remove(step)
 
-    def _fits(self, size: int) -> bool:
+    def _try_reserve_bytes(self, size: int) -> bool:
         history_length = workflow.info().get_current_history_length()
-        if history_length != self._task:
-            self._task, self._bytes = history_length, 0
-        if self._bytes and self._bytes + size > _TASK_LIMIT:
+        if history_length != self._history_length:
+            self._history_length, self._bytes = history_length, 0
+        if self._bytes and self._bytes + size > _MAX_WORKFLOW_TASK_BYTES:
             return False
         self._bytes += size
         return True
@@ -107,12 +111,12 @@ def raise_if_evicted() -> None:
     workflow.set_current_details(workflow.get_current_details())
 
 
-async def undisturbed(coroutine: Coroutine[Any, Any, T]) -> T:
+async def run_shielded(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to completion in its own task, ignoring cancellation of the caller."""
-    return await shielded(asyncio.ensure_future(coroutine), lambda: None)
+    return await await_shielded(asyncio.ensure_future(coroutine), lambda: None)
 
 
-async def shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
+async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
     """Await a task until it finishes, calling `on_cancel` each time the caller is cancelled."""
     while True:
         try:

@@ -14,25 +14,25 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ActivityCancellationType
 
-from rescind.contract._errors import SagaTakenOver, deepest, type_of_failure
-from rescind.evidence._exception_utils import leaves
-from rescind.protocol._activity_spec import short
+from rescind.contract._errors import SagaTakenOver, get_failure_type, get_root_message
+from rescind.evidence._exception_utils import iter_leaf_errors
+from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import provider_key, seal_digest
-from rescind.protocol._messages import SealOrder
+from rescind.protocol._messages import SealInput
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.protocol._saga_activities import TAKEN_OVER
+from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.saga import _step_activities
-from rescind.saga._state import Stack
+from rescind.saga._state import SagaContext
 
 
-class Ending(Enum):
+class ExitAction(Enum):
     """The action on leaving a saga block that needs no unwind."""
 
     SEAL = "seal"
     LEAVE = "leave"
 
 
-def ending(error: BaseException | None, *, committed: bool) -> Ending | BaseException:
+def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction | BaseException:
     """Decide what to do when the saga block exits.
 
     Returns:
@@ -40,27 +40,27 @@ def ending(error: BaseException | None, *, committed: bool) -> Ending | BaseExce
             `GeneratorExit`. Otherwise, the error that causes the unwind.
     """
     if error is None:
-        return Ending.SEAL if committed else _not_committed()
-    errors = list(leaves(error))
-    if not all(_ends_workflow(leaf) for leaf in errors):
-        return Ending.LEAVE
+        return ExitAction.SEAL if committed else _make_not_committed_error()
+    errors = list(iter_leaf_errors(error))
+    if not all(_is_failure_or_cancellation(leaf) for leaf in errors):
+        return ExitAction.LEAVE
     if any(isinstance(leaf, SagaTakenOver) for leaf in errors):
-        return Ending.LEAVE
+        return ExitAction.LEAVE
     failures = [leaf for leaf in errors if not isinstance(leaf, asyncio.CancelledError)]
     return (failures or errors)[0]
 
 
-def raise_alone(error: BaseException | None) -> None:
+def unwrap_taken_over(error: BaseException | None) -> None:
     """Raise a `SagaTakenOver` out of an exception group, which would fail the workflow task indefinitely."""
-    errors = [] if error is None else list(leaves(error))
+    errors = [] if error is None else list(iter_leaf_errors(error))
     if errors == [error]:
         return
     taken_over = next((leaf for leaf in errors if isinstance(leaf, SagaTakenOver)), None)
-    if taken_over is not None and all(_ends_workflow(leaf) for leaf in errors):
+    if taken_over is not None and all(_is_failure_or_cancellation(leaf) for leaf in errors):
         raise taken_over
 
 
-def _not_committed() -> ApplicationError:
+def _make_not_committed_error() -> ApplicationError:
     return ApplicationError(
         "the saga block exited without a commit; call `await saga.commit()` at the end of the block",
         type="NotCommitted",
@@ -68,7 +68,7 @@ def _not_committed() -> ApplicationError:
     )
 
 
-_ENDS_OF_AGENTS = {
+_AGENT_STOP_ERRORS = {
     "agents.exceptions.AgentsException",
     "langgraph.errors.GraphRecursionError",
     "rescind.agents._tool_calls.GivenUp",
@@ -76,24 +76,24 @@ _ENDS_OF_AGENTS = {
 """Raised when an agent gives up or hits a turn limit or guardrail. Temporal treats the frameworks' errors as bugs."""
 
 
-def is_end_of_agent(error: BaseException) -> bool:
+def is_agent_stop_error(error: BaseException) -> bool:
     """Return whether an agent framework raised the error to stop its agent."""
-    return any(f"{base.__module__}.{base.__qualname__}" in _ENDS_OF_AGENTS for base in type(error).__mro__)
+    return any(f"{base.__module__}.{base.__qualname__}" in _AGENT_STOP_ERRORS for base in type(error).__mro__)
 
 
-def _ends_workflow(error: BaseException) -> bool:
+def _is_failure_or_cancellation(error: BaseException) -> bool:
     return (
         isinstance(error, asyncio.CancelledError)
         or workflow.is_failure_exception(error)
-        or is_end_of_agent(error)
+        or is_agent_stop_error(error)
     )
 
 
-_RETRIES = RetryPolicy(
+_NOTICE_RETRY_POLICY = RetryPolicy(
     initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=8), maximum_attempts=5
 )
-_TIMEOUT = timedelta(seconds=15)
-_NO_LONGER_THAN = timedelta(seconds=60)
+_NOTICE_START_TO_CLOSE = timedelta(seconds=15)
+_NOTICE_SCHEDULE_TO_CLOSE = timedelta(seconds=60)
 """Limits how long a notice keeps the workflow open. The report is already in the ledger by then."""
 
 
@@ -113,11 +113,13 @@ class FailureNotice(BaseModel):
     report: SagaReport
 
 
-Tell: TypeAlias = Callable[[FailureNotice], Awaitable[None]]
+FailureNotifier: TypeAlias = Callable[[FailureNotice], Awaitable[None]]
 """An activity that sends a failure notice. The application registers it with its worker."""
 
 
-async def tell_failure(notifiers: Iterable[Tell], reference: str | None, report: SagaReport) -> None:
+async def send_failure_notices(
+    notifiers: Iterable[FailureNotifier], reference: str | None, report: SagaReport
+) -> None:
     """Run the notifiers concurrently if the saga failed. A notifier that exhausts its retries is only logged."""
     if report.outcome not in (Outcome.UNDONE, Outcome.INCOMPLETE):
         return
@@ -127,43 +129,45 @@ async def tell_failure(notifiers: Iterable[Tell], reference: str | None, report:
         key=provider_key(f"{report.saga}/notice"),
         report=report.model_copy(update={"steps": steps}),
     )
-    await asyncio.gather(*(_tell(notifier, number, notice) for number, notifier in enumerate(notifiers, 1)))
+    await asyncio.gather(
+        *(_send_failure_notice(notifier, number, notice) for number, notifier in enumerate(notifiers, 1))
+    )
 
 
-async def _tell(notifier: Tell, number: int, notice: FailureNotice) -> None:
+async def _send_failure_notice(notifier: FailureNotifier, number: int, notice: FailureNotice) -> None:
     try:
         await workflow.execute_activity(
             notifier,
             notice,
             activity_id=f"notice-{number}",
-            summary=short(f"send failure notice for {notice.reference}"),
-            start_to_close_timeout=_TIMEOUT,
-            schedule_to_close_timeout=_NO_LONGER_THAN,
-            retry_policy=_RETRIES,
+            summary=truncate_summary(f"send failure notice for {notice.reference}"),
+            start_to_close_timeout=_NOTICE_START_TO_CLOSE,
+            schedule_to_close_timeout=_NOTICE_SCHEDULE_TO_CLOSE,
+            retry_policy=_NOTICE_RETRY_POLICY,
             cancellation_type=ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
         )
     except ActivityError as error:
-        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, deepest(error))
+        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, get_root_message(error))
 
 
-async def seal(context: Stack) -> Ending | BaseException:
+async def seal_saga(context: SagaContext) -> ExitAction | BaseException:
     """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error."""
-    await context.quick.settle()
-    keys = context.standing_keys()
-    context.show("done")
-    params = SealOrder(
+    await context.local_activities.end_task_if_required()
+    keys = context.get_applied_keys()
+    context.set_headline("done")
+    params = SealInput(
         saga=context.saga,
         epoch=context.epoch,
         digest=seal_digest(keys),
-        table=context.table("done"),
+        table=context.render_table("done"),
         final=context.final,
     )
     context.closed = True
     try:
-        await _step_activities.seal(params, f"done: {len(keys)} steps applied")
+        await _step_activities.start_seal_activity(params, f"done: {len(keys)} steps applied")
     # A local activity's failure is not wrapped in an ActivityError.
     except (ActivityError, ApplicationError) as error:
-        if type_of_failure(error) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(error)) from error
+        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
+            raise SagaTakenOver(get_root_message(error)) from error
         return error
-    return Ending.LEAVE
+    return ExitAction.LEAVE

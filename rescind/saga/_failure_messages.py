@@ -10,15 +10,15 @@ from temporalio.exceptions import is_cancelled_exception
 from rescind.contract._errors import (
     SagaUndone,
     UndoIncomplete,
-    cause_of,
+    get_serializable_cause,
 )
 from rescind.contract._models import Grade
 from rescind.protocol._report import Outcome, SagaReport
 
-_NAMED = 10
+_MAX_LISTED_STEPS = 10
 
 
-def raise_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
+def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
     """Raise the error that ends the workflow, or return to let the original cancellation propagate.
 
     Args:
@@ -30,45 +30,45 @@ def raise_outcome(report: SagaReport, error: BaseException, raised: BaseExceptio
         if raised is not None and is_cancelled_exception(raised):
             return
         raise asyncio.CancelledError from error
-    _raise_failure(report, error)
+    _raise_saga_failure(report, error)
 
 
-def _raise_failure(report: SagaReport, error: BaseException) -> NoReturn:
+def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
     message = f"{report.failed_at} failed: {report.error}" if report.failed_at else f"{report.error}"
     if report.outcome is Outcome.INCOMPLETE:
         raise UndoIncomplete(
-            f"{message}. The undo is NOT complete; an operator must resolve: {_left_in_words(report)}. The rest is "
-            f"undone{_residue_in_words(report)}{_beside_in_words(report)}",
+            f"{message}. The undo is NOT complete; an operator must resolve: {_format_unresolved_steps(report)}. The "
+            f"rest is undone{_format_residue(report)}{_format_untracked_calls(report)}",
             report,
-        ) from cause_of(error)
-    undone = f"{_undone_in_words(report.tally.undone)}{_residue_in_words(report)}{_beside_in_words(report)}"
-    raise SagaUndone(f"{message}. {undone}", report) from cause_of(error)
+        ) from get_serializable_cause(error)
+    undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
+    raise SagaUndone(f"{message}. {undone}", report) from get_serializable_cause(error)
 
 
-def _left_in_words(report: SagaReport) -> str:
-    listed = report.left[:_NAMED]
+def _format_unresolved_steps(report: SagaReport) -> str:
+    listed = report.left[:_MAX_LISTED_STEPS]
     entries = [f"{step.summary} is {step.state.value}: {step.error or 'no reason known'}" for step in listed]
     if more := report.tally.standing - len(listed):
         entries.append(f"and {more} more, which are in the ledger")
     return "; ".join(entries)
 
 
-def _beside_in_words(report: SagaReport) -> str:
+def _format_untracked_calls(report: SagaReport) -> str:
     """List the calls that had no undo, so that "undone" does not overstate the result."""
-    listed = report.beside[:_NAMED]
+    listed = report.beside[:_MAX_LISTED_STEPS]
     more = len(report.beside) - len(listed)
     return (
         f". Ran without an undo: {', '.join(listed)}{f' and {more} more' if more else ''}" if listed else ""
     )
 
 
-def _undone_in_words(steps: int) -> str:
+def _format_undone_count(steps: int) -> str:
     if not steps:
         return "Nothing had been changed"
     return "1 step took effect and was undone" if steps == 1 else f"{steps} steps took effect and were undone"
 
 
-def _residue_in_words(report: SagaReport) -> str:
+def _format_residue(report: SagaReport) -> str:
     if not report.tally.residue:
         return ""
     residue = [
@@ -76,5 +76,8 @@ def _residue_in_words(report: SagaReport) -> str:
         for step in report.steps
         if step.restoration and step.restoration.grade is Grade.RESIDUE
     ]
-    more = report.tally.residue - len(residue[:_NAMED])
-    return f", but residue remains: {'; '.join(residue[:_NAMED])}{f'; and from {more} more steps' if more else ''}"
+    more = report.tally.residue - len(residue[:_MAX_LISTED_STEPS])
+    return (
+        ", but residue remains: "
+        f"{'; '.join(residue[:_MAX_LISTED_STEPS])}{f'; and from {more} more steps' if more else ''}"
+    )

@@ -23,15 +23,15 @@ from temporalio.worker import (
 
 from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
 from rescind.contract._catalogue import Catalogue
-from rescind.protocol._checkpoint import HEADER
-from rescind.saga._local_activities import QUICK_HERE
-from rescind.saga._propagation import HandOn, entered_or_undone, has_saga
+from rescind.protocol._checkpoint import SAGA_HEADER
+from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
+from rescind.saga._propagation import SagaHeaderInterceptor, has_saga, run_with_inherited_saga
 from rescind.saga._saga import QUERY
-from rescind.saga._ui_details import LiveDetails, details_of_this_run
-from rescind.saga._undoable_interceptor import UnchangedCalls
+from rescind.saga._ui_details import LiveDetails, current_live_details
+from rescind.saga._undoable_interceptor import UndoableCallInterceptor
 
 
-def misfit(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
+def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
     """Describe how `args` fail to match the run method of the workflow `name`, or return an empty string.
 
     The data converter has already validated JSON payloads. This catches a wrong argument count, null and bytes.
@@ -41,13 +41,16 @@ def misfit(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
         return ""
     required = [param for param in parameters if param.default is param.empty]
     if not len(required) <= len(args) <= len(parameters):
-        expected = ", ".join(f"`{param.name}` ({_type(param)})" for param in parameters) or "none"
+        expected = (
+            ", ".join(f"`{param.name}` ({_format_parameter_type(param)})" for param in parameters) or "none"
+        )
         return f"{name} was given {len(args)} arguments, but takes {len(parameters)}: {expected}"
     for param, value in zip(parameters, args, strict=False):
         if _is_model(param.annotation) and not isinstance(value, param.annotation):
             actual = "null" if value is None else f"a {type(value).__name__}"
             return (
-                f"{name} was given {actual} for `{param.name}`, which must be a JSON object of {_type(param)}"
+                f"{name} was given {actual} for `{param.name}`, which must be a JSON object of "
+                f"{_format_parameter_type(param)}"
             )
     return ""
 
@@ -56,17 +59,17 @@ def _is_model(annotation: object) -> bool:
     return isinstance(annotation, type) and issubclass(annotation, BaseModel)
 
 
-def _type(parameter: inspect.Parameter) -> str:
+def _format_parameter_type(parameter: inspect.Parameter) -> str:
     return str(getattr(parameter.annotation, "__name__", parameter.annotation))
 
 
-CATALOGUE = "rescind_catalogue"
+CATALOGUE_EXTERN_FUNCTION = "rescind_catalogue"
 
 
-def catalogue_here() -> Catalogue:
+def get_worker_catalogue() -> Catalogue:
     """Return the worker's tools from outside the sandbox, or raise `ApplicationError` if it has no catalogue."""
     functions = cast("Mapping[str, Callable[[], Catalogue]]", workflow.extern_functions())
-    get_catalogue = functions.get(CATALOGUE)
+    get_catalogue = functions.get(CATALOGUE_EXTERN_FUNCTION)
     if get_catalogue is None:
         raise ApplicationError(
             "this worker has no catalogue, so nothing was started; pass RescindPlugin(tools, ...) to its client",
@@ -98,11 +101,11 @@ class SagaInterceptor(worker.Interceptor):
         input: WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter name)
     ) -> type[WorkflowInboundInterceptor]:
         """See base class."""
-        input.unsafe_extern_functions[CATALOGUE] = self._catalogue
-        return _KeepSagas
+        input.unsafe_extern_functions[CATALOGUE_EXTERN_FUNCTION] = self._catalogue
+        return _SagaInboundInterceptor
 
 
-class QuickHere(worker.Interceptor):
+class LocalActivityInterceptor(worker.Interceptor):
     """Enables running quick steps as local activities on this worker."""
 
     def workflow_interceptor_class(
@@ -110,22 +113,22 @@ class QuickHere(worker.Interceptor):
         input: WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter name)
     ) -> None:
         """See base class."""
-        input.unsafe_extern_functions[QUICK_HERE] = lambda: True
+        input.unsafe_extern_functions[QUICK_STEPS_EXTERN_FUNCTION] = lambda: True
 
 
-class _KeepSagas(WorkflowInboundInterceptor):
+class _SagaInboundInterceptor(WorkflowInboundInterceptor):
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
         self._details = LiveDetails()
-        redirect_failures_to_awaiters(query=QUERY, header=HEADER)
-        super().init(UnchangedCalls(HandOn(outbound)))
+        redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
+        super().init(UndoableCallInterceptor(SagaHeaderInterceptor(outbound)))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        details_of_this_run.set(self._details)
-        return await entered_or_undone(lambda: self._run(input))
+        current_live_details.set(self._details)
+        return await run_with_inherited_saga(lambda: self._validate_and_execute(input))
 
-    async def _run(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if _bad_input_fails() and (
-            mismatch := misfit(workflow.info().workflow_type, input.run_fn, input.args)
+    async def _validate_and_execute(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        if _is_validation_error_fatal() and (
+            mismatch := describe_argument_mismatch(workflow.info().workflow_type, input.run_fn, input.args)
         ):
             raise ApplicationError(
                 f"{mismatch}. Nothing was started and nothing has changed. Start the workflow again with valid input.",
@@ -157,6 +160,6 @@ class _KeepSagas(WorkflowInboundInterceptor):
             )
 
 
-def _bad_input_fails() -> bool:
+def _is_validation_error_fatal() -> bool:
     """Return whether the workflow's failure exception types include `ValidationError`."""
     return workflow.is_failure_exception(ValidationError.from_exception_data("", []))

@@ -17,113 +17,117 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, CancelledError, RetryState
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._tool import QUICK
-from rescind.protocol._activity_spec import Told
-from rescind.protocol._messages import Reversal, StepAnswer
+from rescind.contract._tool import MAX_QUICK_TIMEOUT
+from rescind.protocol._activity_spec import ResultT
+from rescind.protocol._messages import StepResult, UndoSpec
 from rescind.saga._concurrency import raise_if_evicted
-from rescind.saga._start_activity import activity_error
+from rescind.saga._start_activity import make_activity_error
 
-QUICK_HERE = "rescind_quick_here"
+QUICK_STEPS_EXTERN_FUNCTION = "rescind_quick_here"
 """Registered by workers that run quick steps as local activities."""
 
-_CHOICE = "rescind-quick-steps"
+_QUICK_STEPS_PATCH = "rescind-quick-steps"
 
-_MOST = 200
+_MAX_LOCAL_ACTIVITIES_PER_TASK = 200
 """Bounds how many local activities run again after a worker crash."""
 
-_BYTES = 1_000_000
+_MAX_LOCAL_RESULT_BYTES = 1_000_000
 """The server terminates a workflow if one workflow task exceeds 4 MiB."""
 
-_LASTING = 1.0
+_MAX_WORKFLOW_TASK_SECONDS = 1.0
 """Cancellations, signals and timers are delayed until the workflow task ends."""
 
 
-class QuickSteps:
+class LocalActivityPolicy:
     """Tracks which activities may run locally and when the current workflow task must end."""
 
     def __init__(self) -> None:
-        self._is_chosen: bool | None = None
-        self._done = self._bytes = 0
+        self._is_enabled: bool | None = None
+        self._activity_count = self._bytes = 0
         self._seconds = 0.0
-        self._has_to_end = False
-        self._ending = asyncio.Lock()
+        self._must_end_task = False
+        self._end_task_lock = asyncio.Lock()
 
-    def take(self, tool: AnyTool) -> bool:
+    def should_run_locally(self, tool: AnyTool) -> bool:
         """Return whether the tool's next step should run as a local activity."""
-        return tool.quick and tool.timeout <= QUICK and self._may()
+        return tool.quick and tool.timeout <= MAX_QUICK_TIMEOUT and self._can_run_locally()
 
-    def take_back(self, reversal: Reversal, queue: str | None) -> bool:
+    def should_undo_locally(self, reversal: UndoSpec, queue: str | None) -> bool:
         """Return whether an undo should run locally, which requires it to be on the workflow's task queue."""
-        return reversal.quick and _is_own(reversal.queue or queue) and self._may()
+        return reversal.quick and _is_current_task_queue(reversal.queue or queue) and self._can_run_locally()
 
-    def report(self, queue: str | None) -> bool:
+    def should_report_locally(self, queue: str | None) -> bool:
         """Return whether the report should be stored by a local activity, like the undos before it."""
-        return self._is_chosen is True and _is_own(queue) and self._may()
+        return self._is_enabled is True and _is_current_task_queue(queue) and self._can_run_locally()
 
-    def end_first(self) -> None:
+    def require_regular_activity(self) -> None:
         """Make the next activity a regular one, because its effect would break a retry of this workflow task."""
-        self._has_to_end = self._done > 0
+        self._must_end_task = self._activity_count > 0
 
-    async def hear(self, *, force: bool) -> None:
+    async def yield_workflow_task(self, *, force: bool) -> None:
         """End the workflow task if it has run long, or if forced, to receive any cancellation before the next step."""
-        async with self._ending:  # concurrent steps share one timer
-            if self._done and (force or self._seconds > _LASTING):
-                await self._end()
+        async with self._end_task_lock:  # concurrent steps share one timer
+            if self._activity_count and (force or self._seconds > _MAX_WORKFLOW_TASK_SECONDS):
+                await self._end_workflow_task()
 
-    async def settle(self) -> None:
+    async def end_task_if_required(self) -> None:
         """End the workflow task if its results must be in the history before the saga proceeds."""
-        if self._has_to_end:
-            await self._end()
+        if self._must_end_task:
+            await self._end_workflow_task()
 
-    async def _end(self) -> None:
+    async def _end_workflow_task(self) -> None:
         await workflow.sleep(timedelta(milliseconds=1), summary="record local activity results")
-        self.has_ended()
+        self.reset_task_counters()
 
-    def has_ended(self) -> None:
+    def reset_task_counters(self) -> None:
         """Reset the counters after a regular activity or timer, which proves that earlier results are recorded."""
-        self._done = self._bytes = 0
+        self._activity_count = self._bytes = 0
         self._seconds = 0.0
-        self._has_to_end = False
+        self._must_end_task = False
 
-    async def answer(self, handle: Awaitable[Told], *, name: str, local: bool) -> Told:
+    async def await_activity(self, handle: Awaitable[ResultT], *, name: str, local: bool) -> ResultT:
         """Await a local or regular activity. Either kind fails with an `ActivityError`."""
         if local:
-            return await self._done_here(handle, name)
+            return await self._await_local_activity(handle, name)
         try:
             result = await handle
         except ActivityError:
-            self.has_ended()
+            self.reset_task_counters()
             raise
-        self.has_ended()
+        self.reset_task_counters()
         return result
 
-    async def _done_here(self, handle: Awaitable[Told], name: str) -> Told:
-        self._done += 1
+    async def _await_local_activity(self, handle: Awaitable[ResultT], name: str) -> ResultT:
+        self._activity_count += 1
         try:
             result = await handle
         except (ActivityError, ApplicationError, asyncio.CancelledError) as error:
             raise_if_evicted()
-            self._has_to_end = True
+            self._must_end_task = True
             if isinstance(error, ActivityError):
                 raise
             if isinstance(error, ApplicationError):
-                raise activity_error(
+                raise make_activity_error(
                     name, "Activity task failed", RetryState.NON_RETRYABLE_FAILURE
                 ) from error
             # Between attempts, cancellation arrives as asyncio.CancelledError.
             cause = CancelledError("Activity cancelled")
-            raise activity_error(name, cause.message, RetryState.CANCEL_REQUESTED) from cause
+            raise make_activity_error(name, cause.message, RetryState.CANCEL_REQUESTED) from cause
         self._bytes += len(to_json(result))
-        self._seconds += result.seconds if isinstance(result, StepAnswer) else 0
-        self._has_to_end |= self._done >= _MOST or self._bytes >= _BYTES
+        self._seconds += result.seconds if isinstance(result, StepResult) else 0
+        self._must_end_task |= (
+            self._activity_count >= _MAX_LOCAL_ACTIVITIES_PER_TASK or self._bytes >= _MAX_LOCAL_RESULT_BYTES
+        )
         return result
 
-    def _may(self) -> bool:
-        if self._is_chosen is None:
-            requested = QUICK_HERE in workflow.extern_functions() or workflow.unsafe.is_replaying()
-            self._is_chosen = requested and workflow.patched(_CHOICE)
-        return self._is_chosen and not self._has_to_end
+    def _can_run_locally(self) -> bool:
+        if self._is_enabled is None:
+            requested = (
+                QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions() or workflow.unsafe.is_replaying()
+            )
+            self._is_enabled = requested and workflow.patched(_QUICK_STEPS_PATCH)
+        return self._is_enabled and not self._must_end_task
 
 
-def _is_own(queue: str | None) -> bool:
+def _is_current_task_queue(queue: str | None) -> bool:
     return queue == workflow.info().task_queue

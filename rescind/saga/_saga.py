@@ -14,39 +14,47 @@ from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.exceptions import ActivityError, ChildWorkflowError
 
-from rescind.adapters._undoable import UNDOABLE, are_unchanged_calls
-from rescind.contract._errors import SagaRefused, StepFailed, fit
-from rescind.contract._models import Req, Res
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
+from rescind.contract._errors import SagaRefused, StepFailed, sanitize_message
+from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._tool import Tool
-from rescind.protocol._checkpoint import EarlierRuns
-from rescind.protocol._messages import ForwardOrder, reversal_of
+from rescind.protocol._checkpoint import SagaCheckpoint
+from rescind.protocol._messages import ForwardInput, build_undo_spec
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.saga import _step_activities
-from rescind.saga._approvals import Gates, people_for
-from rescind.saga._child import Arg, Out, run_child
-from rescind.saga._concurrency import raise_if_evicted, undisturbed
-from rescind.saga._exit import Ending, Tell, ending, is_end_of_agent, raise_alone, seal, tell_failure
-from rescind.saga._failure_messages import raise_outcome
-from rescind.saga._savepoint import Mark, Savepoint, take_back_to, take_back_unclaimed
-from rescind.saga._state import Stack, handed_to_this_run
-from rescind.saga._step import in_words, last_part, raise_if_cancelled, take_effect
-from rescind.saga._unwind import unwind, unwind_child
+from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
+from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
+from rescind.saga._concurrency import raise_if_evicted, run_shielded
+from rescind.saga._exit import (
+    ExitAction,
+    FailureNotifier,
+    classify_exit,
+    is_agent_stop_error,
+    seal_saga,
+    send_failure_notices,
+    unwrap_taken_over,
+)
+from rescind.saga._failure_messages import raise_unwind_outcome
+from rescind.saga._savepoint import Mark, Savepoint, roll_back_to_mark, undo_abandoned_steps
+from rescind.saga._state import SagaContext, get_inherited_checkpoint
+from rescind.saga._step import execute_step, format_request_summary, get_default_step_name, raise_if_cancelled
+from rescind.saga._unwind import unwind_child_saga, unwind_saga
 from rescind.saga._validation import (
-    accepted,
-    refuse_early_commit,
-    refuse_id,
-    refuse_lossy_continuation,
-    refuse_name,
-    refuse_repetition,
-    refuse_step,
-    refuse_unfit_workflow,
-    sendable,
+    prepare_request,
+    require_no_completed_saga,
+    require_open_saga,
+    validate_child_id,
+    validate_commit,
+    validate_continue_as_new,
+    validate_step_name,
+    validate_workflow_for_saga,
+    wait_for_capacity,
 )
 
 QUERY = "rescind_report"
 """The name of the query that returns the current `SagaReport`. It needs a running worker."""
 
-_INPUT = 2_000_000
+_MAX_CHILD_INPUT_BYTES = 2_000_000
 """Temporal rejects payloads of 2 MiB."""
 
 
@@ -93,31 +101,33 @@ class Saga:
         approved: Iterable[str] = (),
         approval_within: timedelta = timedelta(days=1),
         reference: str | None = None,
-        on_failure: Iterable[Tell] = (),
-        tell: Iterable[Tell] = (),
+        on_failure: Iterable[FailureNotifier] = (),
+        tell: Iterable[FailureNotifier] = (),
         once: bool = False,
         undoable_only: bool = False,
     ) -> None:
         if on_failure and tell:
             raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
-        self._reference = None if reference is None else fit(str(reference))  # callers may pass a number
-        self._tell, self._once = tuple(on_failure or tell), once
-        self._context = Stack(earlier=handed_to_this_run())
+        self._reference = (
+            None if reference is None else sanitize_message(str(reference))
+        )  # callers may pass a number
+        self._on_failure, self._once = tuple(on_failure or tell), once
+        self._context = SagaContext(earlier=get_inherited_checkpoint())
         self._context.reference = self._reference
-        self._gates = Gates(self._context, approval_within)
+        self._approvals = ApprovalCoordinator(self._context, approval_within)
         self._context.undoable_only |= undoable_only
-        self._left = self._has_read = False
-        self._undone: SagaReport | None = None
+        self._has_exited = self._has_read_only_step = False
+        self._unwind_report: SagaReport | None = None
         self._block: AbstractAsyncContextManager[Self] | None = None
 
     async def __aenter__(self) -> Self:
         """Open the saga. This writes nothing, and reads the ledger only if `once` is set."""
-        refuse_unfit_workflow(had_saga=workflow.get_query_handler(QUERY) is not None)
-        if self._once and not workflow.info().continued_run_id and self._context.under is None:
-            await refuse_repetition(self._context)
+        validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
+        if self._once and not workflow.info().continued_run_id and self._context.parent is None:
+            await require_no_completed_saga(self._context)
         workflow.set_query_handler(QUERY, self.report)
-        self._gates.listen()
+        self._approvals.register_update_handlers()
         self._block = self._scope()
         return await self._block.__aenter__()
 
@@ -135,11 +145,16 @@ class Saga:
         try:
             yield self
         finally:
-            await self._leave(sys.exception())
+            await self._seal_or_unwind(sys.exception())
 
     async def step(
-        self, tool: Tool[Req, Res], request: Req, *, name: str | None = None, ask: bool = False
-    ) -> Res:
+        self,
+        tool: Tool[RequestT, ToolResultT],
+        request: RequestT,
+        *,
+        name: str | None = None,
+        ask: bool = False,
+    ) -> ToolResultT:
         """Run a tool as a step of the saga.
 
         Args:
@@ -157,50 +172,50 @@ class Saga:
             SagaTakenOver: This run no longer owns the saga.
             asyncio.CancelledError: The workflow was cancelled. The step is settled first.
         """
-        approvers = people_for(tool, request)
+        approvers = count_required_approvers(tool, request)
         if not tool.read_only:
-            await take_back_unclaimed(self._context, before="a-step")
-            await self._context.quick.hear(force=approvers > 0)
-        name = name or last_part(tool.name)
-        request_json = await accepted(self._context, tool, request, name)
-        summary = in_words(tool.name, request)
+            await undo_abandoned_steps(self._context, before="a-step")
+            await self._context.local_activities.yield_workflow_task(force=approvers > 0)
+        name = name or get_default_step_name(tool.name)
+        request_json = await prepare_request(self._context, tool, request, name)
+        summary = format_request_summary(tool.name, request)
         if tool.read_only:
-            self._has_read = True
-            ref = self._context.order_of(name, tool.name)
-            with self._context.outbox.sent():
-                step_result = await _step_activities.read(
-                    tool, ForwardOrder(**ref.model_dump(), request=request_json), summary
+            self._has_read_only_step = True
+            ref = self._context.make_read_only_ref(name, tool.name)
+            with self._context.throttle.count_running():
+                step_result = await _step_activities.start_read_only_activity(
+                    tool, ForwardInput(**ref.model_dump(), request=request_json), summary
                 )
             return tool.result_type.model_validate_json(to_json(step_result.result))
         needs_approval = ask or (approvers > 0 and tool.name not in self._approved)
         if needs_approval:
-            self._gates.refuse_deaf(tool.name)
+            self._approvals.require_update_handlers(tool.name)
         if approvers:
             raise_if_cancelled()
-        record = self._context.push(
-            name, tool.name, summary, request=request_json, reversal=reversal_of(tool)
+        record = self._context.push_step(
+            name, tool.name, summary, request=request_json, reversal=build_undo_spec(tool)
         )
         approval = "pre-approved in the workflow's input" if approvers and not needs_approval else None
         if tool.stands(request_json) and not needs_approval:
             approval = "the request marks its effect as permanent"
-        with self._context.running(record):
+        with self._context.mark_running(record):
             if needs_approval:
-                await self._gates.wait(record, risk=tool.risk, people=approvers or 1)
+                await self._approvals.wait_for_approval(record, risk=tool.risk, approvers=approvers or 1)
                 raise_if_cancelled()
-                await sendable(self._context, tool.name, request_json)
-            with self._context.outbox.sent():
-                await take_effect(self._context, tool, record, approval=approval, asked=needs_approval)
+                await wait_for_capacity(self._context, tool.name, request_json)
+            with self._context.throttle.count_running():
+                await execute_step(self._context, tool, record, approval=approval, asked=needs_approval)
             raise_if_cancelled()
             return tool.result_type.model_validate_json(to_json(record.result))
 
     async def child(
         self,
-        run: Callable[[Any, Arg], Awaitable[Out]],
-        arg: Arg,
+        run: Callable[[Any, ChildInputT], Awaitable[ChildResultT]],
+        arg: ChildInputT,
         *,
         name: str | None = None,
         id: str | None = None,  # noqa: A002  (Temporal's own parameter name)
-    ) -> Out:
+    ) -> ChildResultT:
         """Run a child workflow whose steps are committed or undone together with this saga.
 
         The child's steps can be undone even after it has completed, and its own `commit` seals nothing. A failing child
@@ -222,17 +237,17 @@ class Saga:
 
     async def _run_child(
         self,
-        run: Callable[[Any, Arg], Awaitable[Out]] | str,
-        arg: Arg,
+        run: Callable[[Any, ChildInputT], Awaitable[ChildResultT]] | str,
+        arg: ChildInputT,
         name: str | None,
         child_id: str | None,
-    ) -> Out:
-        await take_back_unclaimed(self._context, before="a-step")
-        refuse_step(self._context, str(name or "a child saga"))
-        refuse_name(self._context, name or "")
-        refuse_id(child_id or "")
-        await sendable(self._context, str(name or "a child saga"), arg, limit=_INPUT)
-        return await run_child(self._context, run, arg, name=name, id=child_id)
+    ) -> ChildResultT:
+        await undo_abandoned_steps(self._context, before="a-step")
+        require_open_saga(self._context, str(name or "a child saga"))
+        validate_step_name(self._context, name or "")
+        validate_child_id(child_id or "")
+        await wait_for_capacity(self._context, str(name or "a child saga"), arg, limit=_MAX_CHILD_INPUT_BYTES)
+        return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
         """Mark the saga as successful, so that it is sealed instead of undone when the block exits.
@@ -248,8 +263,8 @@ class Saga:
             asyncio.CancelledError: The workflow was cancelled, so the saga will be undone.
         """
         raise_if_cancelled()
-        await take_back_unclaimed(self._context, before="a-commit")
-        refuse_early_commit(self._context)
+        await undo_abandoned_steps(self._context, before="a-commit")
+        validate_commit(self._context)
         self._context.committed, self._context.final = True, final
 
     def savepoint(self) -> Savepoint:
@@ -283,12 +298,12 @@ class Saga:
             RollbackIncomplete: A step could not be undone. Further steps and the commit are rejected.
             asyncio.CancelledError: The workflow was cancelled during the rollback.
         """
-        refuse_step(self._context, "undo_to")
-        return [record.step for record in await take_back_to(self._context, mark)]
+        require_open_saga(self._context, "undo_to")
+        return [record.step for record in await roll_back_to_mark(self._context, mark)]
 
     def report(self) -> SagaReport:
         """Return the saga's current report. This method also handles the `rescind_report` query."""
-        return self._undone or self._context.report(Outcome.RUNNING)
+        return self._unwind_report or self._context.build_report(Outcome.RUNNING)
 
     def hand_on(self) -> Payload | None:
         """Return the checkpoint header for continue-as-new, or None if the saga has ended. Called by the plugin.
@@ -297,38 +312,38 @@ class Saga:
             SagaRefused: The workflow cannot continue as new at this point. The saga is unchanged.
             asyncio.CancelledError: The workflow has a cancellation request, which the next run would not receive.
         """
-        if self._left and self._context.under is None:
+        if self._has_exited and self._context.parent is None:
             return None
         raise_if_cancelled()
-        refuse_lossy_continuation(self._context)
-        header = self._context.handed_on().payload()
-        self._context.stopped = "the workflow has continued as new"
+        validate_continue_as_new(self._context)
+        header = self._context.make_checkpoint().payload()
+        self._context.stop_reason = "the workflow has continued as new"
         return header
 
-    async def _leave(self, error: BaseException | None) -> None:
+    async def _seal_or_unwind(self, error: BaseException | None) -> None:
         """Seal a committed saga or unwind a failed one. Do nothing on a bug, an eviction or continue-as-new."""
         if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
             return
         raise_if_evicted()
-        action = ending(error, committed=self._context.committed)
-        if action is Ending.SEAL:
-            action = await undisturbed(self._end())
-        if isinstance(action, Ending):
-            self._left = True
-            raise_alone(error)
+        action = classify_exit(error, committed=self._context.committed)
+        if action is ExitAction.SEAL:
+            action = await run_shielded(self._seal_if_root())
+        if isinstance(action, ExitAction):
+            self._has_exited = True
+            unwrap_taken_over(error)
             return
         self._context.closed = True
-        report = self._undone = await undisturbed(self._unwind(action))
-        self._left = True
-        await undisturbed(tell_failure(self._tell, self._reference, report))
-        if report.outcome is Outcome.UNDONE and error is action and self._is_unchanged(action):
+        report = self._unwind_report = await run_shielded(self._unwind(action))
+        self._has_exited = True
+        await run_shielded(send_failure_notices(self._on_failure, self._reference, report))
+        if report.outcome is Outcome.UNDONE and error is action and self._should_keep_original_error(action):
             return  # callers see the same error as without a saga
-        raise_outcome(report, action, error)
+        raise_unwind_outcome(report, action, error)
 
     @property
     def takes_steps(self) -> bool:
         """Whether the saga block has not yet exited."""
-        return not self._left
+        return not self._has_exited
 
     def is_done_at(self, queue: str, step: str) -> None:
         """Record the task queue that runs a step, so that it is settled and undone there. Called by the plugin."""
@@ -343,38 +358,42 @@ class Saga:
                 f"{name} was not started: it has no undo, and this saga sets undoable_only. Declare its undo with "
                 "`undoable`, or call it after the saga block"
             )
-        self._context.ran_beside([name])
+        self._context.add_untracked_calls([name])
 
-    def _is_unchanged(self, error: BaseException) -> bool:
+    def _should_keep_original_error(self, error: BaseException) -> bool:
         """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
-        if self._context.under is not None or isinstance(error, StepFailed) or is_end_of_agent(error):
+        if self._context.parent is not None or isinstance(error, StepFailed) or is_agent_stop_error(error):
             return False
         tools = [record.tool for record in self._context.records if not record.is_saga]
         is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
-        made_no_step = not (tools or self._has_read)
-        return are_unchanged_calls(tools) or (made_no_step and is_call_error and bool(UNDOABLE))
+        made_no_step = not (tools or self._has_read_only_step)
+        return are_all_undoable_activities(tools) or (
+            made_no_step and is_call_error and bool(UNDOABLE_ACTIVITIES)
+        )
 
-    def part(self) -> EarlierRuns:
+    def part(self) -> SagaCheckpoint:
         """Return a child saga's checkpoint for its parent. Called by the plugin."""
-        return self._context.handed_on()
+        return self._context.make_checkpoint()
 
     async def undo_after(self, error: BaseException) -> None:
         """Unwind a child saga whose workflow failed after the block, and raise the outcome. Called by the plugin."""
-        action = ending(error, committed=False)
-        if isinstance(action, Ending) or not self._left or self._context.closed:
+        action = classify_exit(error, committed=False)
+        if isinstance(action, ExitAction) or not self._has_exited or self._context.closed:
             return
         self._context.closed = True
-        raise_outcome(await undisturbed(self._unwind(action)), action, error)
+        raise_unwind_outcome(await run_shielded(self._unwind(action)), action, error)
 
     async def _unwind(self, error: BaseException) -> SagaReport:
-        return await (unwind if self._context.under is None else unwind_child)(self._context, error)
+        return await (unwind_saga if self._context.parent is None else unwind_child_saga)(
+            self._context, error
+        )
 
-    async def _end(self) -> Ending | BaseException:
+    async def _seal_if_root(self) -> ExitAction | BaseException:
         """Seal a root saga. A child saga is sealed with its root."""
-        if self._context.under is None:
-            return await seal(self._context)
-        self._context.show("done, as a child saga")
-        return Ending.LEAVE
+        if self._context.parent is None:
+            return await seal_saga(self._context)
+        self._context.set_headline("done, as a child saga")
+        return ExitAction.LEAVE
 
 
 def saga_of_this_workflow() -> Saga | None:

@@ -14,14 +14,14 @@ from temporalio import workflow
 from rescind.contract._errors import (
     RollbackIncomplete,
 )
-from rescind.protocol._report import newest_first
-from rescind.protocol._states import GONE
-from rescind.protocol._step_record import Record, is_clean
-from rescind.saga._concurrency import raise_if_evicted, undisturbed
-from rescind.saga._exit import ending
-from rescind.saga._state import Part, Stack, enter
+from rescind.protocol._report import sort_newest_first
+from rescind.protocol._states import CLEARED_STATES
+from rescind.protocol._step_record import Record, has_no_outstanding_effect
+from rescind.saga._concurrency import raise_if_evicted, run_shielded
+from rescind.saga._exit import classify_exit
+from rescind.saga._state import SagaContext, SavepointScope, set_current_scope
 from rescind.saga._step import raise_if_cancelled
-from rescind.saga._unwind import close_children, land, survey_part, take_back_one
+from rescind.saga._unwind import begin_child_unwind, cancel_and_wait, clear_child_placeholders, undo_step
 
 
 class Savepoint(AbstractAsyncContextManager["Savepoint"]):
@@ -38,42 +38,44 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         asyncio.CancelledError: The workflow was cancelled during the rollback, which still completed.
     """
 
-    def __init__(self, stack: Stack) -> None:
+    def __init__(self, stack: SagaContext) -> None:
         self._context = stack
-        self._part: Part | None = None
+        self._scope: SavepointScope | None = None
 
     async def __aenter__(self) -> Self:
         """Open the savepoint. Nothing is scheduled or written."""
-        self._part = Part()
-        enter(self._part)
-        self._context.points += 1
+        self._scope = SavepointScope()
+        set_current_scope(self._scope)
+        self._context.open_savepoints += 1
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Undo the block's steps if it failed."""
-        scope = self._part
+        scope = self._scope
         assert scope is not None  # noqa: S101  (set by __aenter__)
         if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
             return
         raise_if_evicted()
-        cause = None if error is None else ending(error, committed=False)
-        self._context.points -= 1
-        enter(scope.outer)
-        if isinstance(cause, BaseException) and not _ends_the_saga(cause):
-            scope.undone = True
-            await self._take_back(scope, cause)
+        cause = None if error is None else classify_exit(error, committed=False)
+        self._context.open_savepoints -= 1
+        set_current_scope(scope.outer)
+        if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
+            scope.rolled_back = True
+            await self._roll_back(scope, cause)
         else:
-            scope.left = True
+            scope.exited = True
 
-    async def _take_back(self, scope: Part, cause: BaseException) -> None:
-        unresolved = await undisturbed(
-            _take_back(self._context, scope.records, unless=lambda: scope.is_in_undone)
+    async def _roll_back(self, scope: SavepointScope, cause: BaseException) -> None:
+        unresolved = await run_shielded(
+            _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
         )
         if unresolved:
-            failure = RollbackIncomplete({record.step: _in_words(record) for record in unresolved})
-            self._context.stopped = failure.message
+            failure = RollbackIncomplete(
+                {record.step: _format_unresolved_state(record) for record in unresolved}
+            )
+            self._context.stop_reason = failure.message
             raise failure from cause
         raise_if_cancelled()
 
@@ -85,64 +87,64 @@ class Mark:
     steps: int
 
 
-async def take_back_to(context: Stack, mark: Mark) -> list[Record]:
+async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
-    records = [record for record in context.records[mark.steps :] if record.state not in GONE]
-    unresolved = await undisturbed(_take_back(context, records))
+    records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
+    unresolved = await run_shielded(_roll_back_steps(context, records))
     if unresolved:
-        failure = RollbackIncomplete({record.step: _in_words(record) for record in unresolved})
-        context.stopped = failure.message
+        failure = RollbackIncomplete({record.step: _format_unresolved_state(record) for record in unresolved})
+        context.stop_reason = failure.message
         raise failure
     raise_if_cancelled()
-    return newest_first(records)
+    return sort_newest_first(records)
 
 
-async def take_back_unclaimed(context: Stack, *, before: Literal["a-step", "a-commit"]) -> None:
+async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step", "a-commit"]) -> None:
     """Undo steps that took effect although their caller saw a failure, timeout or cancellation.
 
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
     """
-    if context.committed or not context.unclaimed() or workflow.cancellation_reason() is not None:
+    if context.committed or not context.get_abandoned_steps() or workflow.cancellation_reason() is not None:
         return
     if not workflow.patched(f"rescind-undoes-before-{before}"):  # older runs did not undo at this point
         return
-    if unresolved := await undisturbed(_take_back(context, context.unclaimed())):
-        steps = "; ".join(f"{record.step} {_in_words(record)}" for record in unresolved)
-        context.stopped = (
+    if unresolved := await run_shielded(_roll_back_steps(context, context.get_abandoned_steps())):
+        steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
+        context.stop_reason = (
             f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it; "
             "the other steps are undone when the saga block exits"
         )
     raise_if_cancelled()
 
 
-async def _take_back(
-    context: Stack, records: list[Record], *, unless: Callable[[], bool] = lambda: False
+async def _roll_back_steps(
+    context: SagaContext, records: list[Record], *, unless: Callable[[], bool] = lambda: False
 ) -> list[Record]:
     """Undo some steps while the saga stays open, and return those that remain outstanding.
 
     No-ops are also checked against the ledger, which alone has the result of every attempt. Does nothing if the whole
     saga, or an outer savepoint (`unless`), is already being undone.
     """
-    async with context.undoing:
-        if context.closed or context.stopped or unless():
+    async with context.undo_lock:
+        if context.closed or context.stop_reason or unless():
             return []
-        await land(context, records)
-        context.quick.end_first()
-        for child in [record for record in records if record.is_saga and record.state not in GONE]:
-            outstanding = await survey_part(context, child.step, child.seq)
-            context.parts.pop(child.step, None)
+        await cancel_and_wait(context, records)
+        context.local_activities.require_regular_activity()
+        for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
+            outstanding = await begin_child_unwind(context, child.step, child.seq)
+            context.child_checkpoints.pop(child.step, None)
             context.records += outstanding
             records += outstanding
-        close_children(records)
-        for record in newest_first(records):
-            if record.state not in GONE:
-                await take_back_one(context, record, whole=False)
-    return [record for record in records if not is_clean(record)]
+        clear_child_placeholders(records)
+        for record in sort_newest_first(records):
+            if record.state not in CLEARED_STATES:
+                await undo_step(context, record, whole=False)
+    return [record for record in records if not has_no_outstanding_effect(record)]
 
 
-def _ends_the_saga(cause: BaseException) -> bool:
+def _is_workflow_cancellation(cause: BaseException) -> bool:
     return isinstance(cause, asyncio.CancelledError) and workflow.cancellation_reason() is not None
 
 
-def _in_words(record: Record) -> str:
+def _format_unresolved_state(record: Record) -> str:
     return f"is {record.state.value.replace('_', ' ')} ({record.error or 'no reason known'})"

@@ -10,51 +10,59 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, RetryState
 from temporalio.workflow import ActivityCancellationType, ActivityHandle
 
-from rescind.protocol._activity_spec import Asked, Errand, Told, heartbeat_timeout, short
-from rescind.protocol._keys import fitting_activity_id
+from rescind.protocol._activity_spec import (
+    ActivitySpec,
+    InputT,
+    ResultT,
+    choose_heartbeat_timeout,
+    truncate_summary,
+)
+from rescind.protocol._keys import shorten_activity_id
 
-_LONG_WAIT = timedelta(seconds=1)
+_LOCAL_RETRY_THRESHOLD = timedelta(seconds=1)
 """A longer retry backoff uses a timer, which ends the workflow task."""
 
-SHORT_IDS = "rescind-short-ids"
+SHORT_IDS_PATCH = "rescind-short-ids"
 """Older runs may have IDs over 255 bytes in their history, and must keep them on replay."""
 
 
-def id_of_activity(full_id: str) -> str:
+def make_activity_id(full_id: str) -> str:
     """Return the activity ID, shortened unless the run predates short IDs."""
-    short_id = fitting_activity_id(full_id)
-    return short_id if short_id == full_id or workflow.patched(SHORT_IDS) else full_id
+    short_id = shorten_activity_id(full_id)
+    return short_id if short_id == full_id or workflow.patched(SHORT_IDS_PATCH) else full_id
 
 
-def start(
+def start_saga_activity(
     name: str,
     params: object,
-    result_type: type[Told] | None,
+    result_type: type[ResultT] | None,
     activity_id: str | None,
     summary: str,
     *,
-    within: timedelta,
+    start_to_close: timedelta,
     retries: RetryPolicy,
     local: bool = False,
-    is_waited_for: bool = True,
+    wait_for_cancellation: bool = True,
     **regular_options: Any,
-) -> ActivityHandle[Told]:
+) -> ActivityHandle[ResultT]:
     """Start a regular or local activity. `regular_options` are ignored for a local one."""
     wait = ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
     options: dict[str, Any] = {
         "result_type": result_type,
-        "activity_id": activity_id and id_of_activity(activity_id),
-        "summary": short(summary),
-        "start_to_close_timeout": within,
+        "activity_id": activity_id and make_activity_id(activity_id),
+        "summary": truncate_summary(summary),
+        "start_to_close_timeout": start_to_close,
         "retry_policy": retries,
-        "cancellation_type": wait if is_waited_for else ActivityCancellationType.TRY_CANCEL,
+        "cancellation_type": wait if wait_for_cancellation else ActivityCancellationType.TRY_CANCEL,
     }
     if local:
-        return workflow.start_local_activity(name, params, local_retry_threshold=_LONG_WAIT, **options)
+        return workflow.start_local_activity(
+            name, params, local_retry_threshold=_LOCAL_RETRY_THRESHOLD, **options
+        )
     return workflow.start_activity(name, params, **options, **regular_options)
 
 
-def activity_error(name: str, message: str, state: RetryState) -> ActivityError:
+def make_activity_error(name: str, message: str, state: RetryState) -> ActivityError:
     """Build an `ActivityError` for cases in which the SDK raises another error or none."""
     return ActivityError(
         message,
@@ -67,30 +75,30 @@ def activity_error(name: str, message: str, state: RetryState) -> ActivityError:
     )
 
 
-def start_errand(
-    spec: Errand[Asked, Told],
-    params: Asked,
+def start_internal_activity(
+    spec: ActivitySpec[InputT, ResultT],
+    params: InputT,
     activity_id: str | None,
     summary: str,
     *,
     queue: str | None = None,
-    within: timedelta | None = None,
+    start_to_close: timedelta | None = None,
     local: bool = False,
     **options: Any,
-) -> ActivityHandle[Told]:
+) -> ActivityHandle[ResultT]:
     """Start an internal activity from its spec. `queue` defaults to the workflow's task queue."""
-    within = within or spec.within
-    return start(
+    start_to_close = start_to_close or spec.start_to_close
+    return start_saga_activity(
         spec.name,
         params,
-        spec.answer,
+        spec.result_type,
         activity_id,
         summary,
-        within=within,
-        retries=spec.tries,
+        start_to_close=start_to_close,
+        retries=spec.retry_policy,
         local=local,
-        is_waited_for=spec.is_waited_for,
+        wait_for_cancellation=spec.wait_for_cancellation,
         task_queue=queue,
-        heartbeat_timeout=heartbeat_timeout(within) if spec.beats else None,
+        heartbeat_timeout=choose_heartbeat_timeout(start_to_close) if spec.heartbeats else None,
         **options,
     )

@@ -13,40 +13,40 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 
-from rescind.protocol._checkpoint import HEADER, EarlierRuns, PlaceInRoot, SurveyOrder
-from rescind.protocol._messages import EffectOrder, Reversal
+from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ParentContext, SagaCheckpoint
+from rescind.protocol._messages import StepRef, UndoSpec
 from rescind.protocol._report import (
-    REPORTED,
+    MAX_REPORT_STEPS,
     Outcome,
     SagaReport,
-    counted,
-    newest_first,
-    reported,
-    without_large_results,
-    worth_listing,
+    count_records,
+    drop_oversized_results,
+    select_report_steps,
+    sort_newest_first,
+    to_step_report,
 )
-from rescind.protocol._search_attributes import LISTS, STATE, Shown
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Counts, Record
+from rescind.protocol._step_record import Record, StepCounts
 from rescind.saga import _ui_details
-from rescind.saga._concurrency import InFlight, Outbox
-from rescind.saga._local_activities import QuickSteps
-from rescind.saga._ui_details import details_of_this_run
+from rescind.saga._concurrency import InFlightTasks, StepThrottle
+from rescind.saga._local_activities import LocalActivityPolicy
+from rescind.saga._ui_details import current_live_details
 
 
-def handed_to_this_run() -> EarlierRuns | None:
+def get_inherited_checkpoint() -> SagaCheckpoint | None:
     """Return the checkpoint from the previous run or the parent saga, if any."""
-    header = header_of_this_run()
-    return None if header is None else EarlierRuns.model_validate_json(header.data)
+    header = get_inherited_header()
+    return None if header is None else SagaCheckpoint.model_validate_json(header.data)
 
 
-def header_of_this_run() -> Payload | None:
+def get_inherited_header() -> Payload | None:
     """Return the saga header. It is ignored unless a previous run or a parent workflow started this run."""
     info = workflow.info()
-    return info.headers.get(HEADER) if info.continued_run_id or info.parent else None
+    return info.headers.get(SAGA_HEADER) if info.continued_run_id or info.parent else None
 
 
-class Part:
+class SavepointScope:
     """The steps started within one savepoint.
 
     A step belongs to the scope if it runs in the block's task or in a task created inside the block.
@@ -59,9 +59,9 @@ class Part:
 
     def __init__(self) -> None:
         self.records: list[Record] = []
-        self.undone = False
-        self.left = False
-        self.outer = current_part()
+        self.rolled_back = False
+        self.exited = False
+        self.outer = get_current_scope()
 
     def push(self, record: Record) -> None:
         """Add a step to this scope and all outer scopes."""
@@ -70,42 +70,44 @@ class Part:
             self.outer.push(record)
 
     @property
-    def is_undone(self) -> bool:
+    def is_rolled_back(self) -> bool:
         """Whether a rollback of this scope or an outer scope has begun."""
-        return self.undone or self.is_in_undone
+        return self.rolled_back or self.is_outer_rolled_back
 
     @property
-    def is_in_undone(self) -> bool:
+    def is_outer_rolled_back(self) -> bool:
         """Whether a rollback of an outer scope has begun."""
-        return self.outer is not None and self.outer.is_undone
+        return self.outer is not None and self.outer.is_rolled_back
 
 
-_current: contextvars.ContextVar[Part | None] = contextvars.ContextVar("rescind_part", default=None)
+_current_scope: contextvars.ContextVar[SavepointScope | None] = contextvars.ContextVar(
+    "rescind_part", default=None
+)
 
 
-def current_part() -> Part | None:
+def get_current_scope() -> SavepointScope | None:
     """Return the current task's innermost scope that has not exited."""
-    scope = _current.get()
-    while scope is not None and scope.left:
+    scope = _current_scope.get()
+    while scope is not None and scope.exited:
         scope = scope.outer
     return scope
 
 
-def enter(scope: Part | None) -> None:
+def set_current_scope(scope: SavepointScope | None) -> None:
     """Set the savepoint scope of the current task."""
-    _current.set(scope)
+    _current_scope.set(scope)
 
 
-def is_undone_here() -> bool:
+def is_current_scope_rolled_back() -> bool:
     """Return whether a rollback of the caller's scope has begun."""
-    scope = current_part()
-    return scope is not None and scope.is_undone
+    scope = get_current_scope()
+    return scope is not None and scope.is_rolled_back
 
 
-_STANDS = frozenset({RecordState.APPLIED, RecordState.UNDOING})
+_APPLIED_OR_UNDOING = frozenset({RecordState.APPLIED, RecordState.UNDOING})
 
 
-class Stack:
+class SagaContext:
     """A saga's stack of step records and the state shared by the code that runs and undoes them.
 
     Attributes:
@@ -129,60 +131,64 @@ class Stack:
         has_state_attribute: Whether the namespace has `RescindState`. Known after an approval request or unwind begins.
     """
 
-    def __init__(self, *, earlier: EarlierRuns | None = None) -> None:
+    def __init__(self, *, earlier: SagaCheckpoint | None = None) -> None:
         info = workflow.info()
         self.saga = f"{info.workflow_id}/{info.first_execution_run_id}"
-        self.epoch, self.whole = 0, True
-        self._step, self._seq = "", tuple[int, ...]()
+        self.epoch, self.is_full_undo = 0, True
+        self._step_prefix, self._seq_prefix = "", tuple[int, ...]()
         self.task_queue: str | None = info.task_queue
         self.reference: str | None = None
-        self.earlier = earlier or EarlierRuns()
-        if self.under is not None:
-            self.saga, self.epoch, self.whole = self.under.saga, self.under.epoch, False
-            self._step, self._seq = f"{self.under.step}/", self.under.seq
-        self.parts: dict[str, EarlierRuns] = {}
+        self.inherited = earlier or SagaCheckpoint()
+        if self.parent is not None:
+            self.saga, self.epoch, self.is_full_undo = self.parent.saga, self.parent.epoch, False
+            self._step_prefix, self._seq_prefix = f"{self.parent.step}/", self.parent.seq
+        self.child_checkpoints: dict[str, SagaCheckpoint] = {}
         self.records: list[Record] = []
-        self._given_up: list[Record] = []
+        self._abandoned: list[Record] = []
         self.committed = self.final = self.closed = False
-        self.in_flight, self.outbox, self.quick = InFlight(), Outbox(), QuickSteps()
-        self.undoing = asyncio.Lock()
-        self.points = 0
-        self.beside = list(self.earlier.beside)
-        self.undoable_only = bool(self.under and self.under.undoable_only)
-        self.stopped: str | None = None
-        self.shown = False
+        self.in_flight, self.throttle, self.local_activities = (
+            InFlightTasks(),
+            StepThrottle(),
+            LocalActivityPolicy(),
+        )
+        self.undo_lock = asyncio.Lock()
+        self.open_savepoints = 0
+        self.untracked_calls = list(self.inherited.beside)
+        self.undoable_only = bool(self.parent and self.parent.undoable_only)
+        self.stop_reason: str | None = None
+        self.has_state_attribute = False
         self._headline = "running"
-        self._numbers: Counter[str] = Counter(self.earlier.numbers)
-        self.beyond = Counts(steps=self.earlier.steps, standing=len(self.earlier.changes()))
+        self._numbers: Counter[str] = Counter(self.inherited.numbers)
+        self.unlisted_counts = StepCounts(steps=self.inherited.steps, standing=len(self.inherited.changes()))
 
     @classmethod
-    def taken_over(
+    def from_claimed_saga(
         cls, saga: str, epoch: int, records: list[Record], *, whole: bool, queue: str | None
     ) -> Self:
         """Build a closed context for another workflow's saga from its ledger records."""
         context = cls()
-        context.saga, context.epoch, context.whole, context.task_queue = saga, epoch, whole, queue
+        context.saga, context.epoch, context.is_full_undo, context.task_queue = saga, epoch, whole, queue
         context.records, context.closed = records, True
         return context
 
     @property
-    def under(self) -> PlaceInRoot | None:
+    def parent(self) -> ParentContext | None:
         """The position in the root saga, or None if this is the root."""
-        return self.earlier.under
+        return self.inherited.under
 
-    def push(
+    def push_step(
         self,
         name: str,
         tool: str,
         summary: str,
         *,
         request: JsonValue = None,
-        reversal: Reversal | None = None,
+        reversal: UndoSpec | None = None,
     ) -> Record:
         """Push the record of a step that is about to be scheduled."""
         record = Record(
-            step=self._step + self._numbered(name),
-            seq=(*self._seq, self.earlier.steps + len(self.records) + 1),
+            step=self._step_prefix + self._next_step_name(name),
+            seq=(*self._seq_prefix, self.inherited.steps + len(self.records) + 1),
             tool=tool,
             summary=summary,
             request=request,
@@ -190,100 +196,98 @@ class Stack:
             started=workflow.now(),
         )
         self.records.append(record)
-        if scope := current_part():
+        if scope := get_current_scope():
             scope.push(record)
-        self.show("running")
+        self.set_headline("running")
         return record
 
-    def turn(self, record: Record, state: RecordState, *, error: str | None = None) -> None:
+    def set_state(self, record: Record, state: RecordState, *, error: str | None = None) -> None:
         """Change a step's state and update the Web UI details."""
         record.state, record.ended = state, workflow.now()
         record.error = error or record.error
-        self.show("being undone" if self.closed else "running")
+        self.set_headline("being undone" if self.closed else "running")
 
-    def order(self, record: Record) -> EffectOrder:
+    def make_step_ref(self, record: Record) -> StepRef:
         """Return the reference that identifies a step to activities."""
-        return EffectOrder(
-            saga=self.saga, epoch=self.epoch, step=record.step, seq=record.seq, tool=record.tool
-        )
+        return StepRef(saga=self.saga, epoch=self.epoch, step=record.step, seq=record.seq, tool=record.tool)
 
-    def order_of(self, name: str, tool: str) -> EffectOrder:
+    def make_read_only_ref(self, name: str, tool: str) -> StepRef:
         """Allocate a reference for a read-only step, which has no record."""
-        step = self._step + self._numbered(name)
-        return EffectOrder(saga=self.saga, epoch=self.epoch, step=step, seq=(), tool=tool)
+        step = self._step_prefix + self._next_step_name(name)
+        return StepRef(saga=self.saga, epoch=self.epoch, step=step, seq=(), tool=tool)
 
-    def survey_order(self) -> SurveyOrder:
+    def make_unwind_input(self) -> BeginUnwindInput:
         """Build the input of the activity that begins the unwind."""
-        return SurveyOrder(saga=self.saga, epoch=self.epoch, expected=self.handed_on())
+        return BeginUnwindInput(saga=self.saga, epoch=self.epoch, expected=self.make_checkpoint())
 
-    def key_of(self, name: str) -> str:
+    def make_key_prefix(self, name: str) -> str:
         """Return the effect key for a step name, without the step number."""
-        return f"{self.saga}/{self._step}{name}"
+        return f"{self.saga}/{self._step_prefix}{name}"
 
-    def standing_keys(self) -> list[str]:
+    def get_applied_keys(self) -> list[str]:
         """Return the keys of all applied steps, including those of earlier runs and child sagas."""
-        return [f"{self.saga}/{step}" for step in self.handed_on().standing()]
+        return [f"{self.saga}/{step}" for step in self.make_checkpoint().standing()]
 
-    def unclaimed(self) -> list[Record]:
+    def get_abandoned_steps(self) -> list[Record]:
         """Return the steps that are applied or being undone although their caller received an error."""
-        return [record for record in self._given_up if record.state in _STANDS]
+        return [record for record in self._abandoned if record.state in _APPLIED_OR_UNDOING]
 
-    def unsettled(self) -> list[str]:
+    def get_unsettled_steps(self) -> list[str]:
         """Return the steps that are throttled, running, or not known to be applied or absent."""
         running = [record.step for record in self.records if not record.settled or record.running]
-        return [*running, *self.outbox.waiting]
+        return [*running, *self.throttle.waiting]
 
-    def handed_on(self) -> EarlierRuns:
+    def make_checkpoint(self) -> SagaCheckpoint:
         """Build the checkpoint for the next run or the parent saga."""
-        start = len(self._step)
+        start = len(self._step_prefix)
         records = (record.model_copy(update={"step": record.step[start:]}) for record in self.records)
-        children = {step[start:]: checkpoint for step, checkpoint in self.parts.items()}
-        return self.earlier.and_then(self._numbers, records, children, self.beside)
+        children = {step[start:]: checkpoint for step, checkpoint in self.child_checkpoints.items()}
+        return self.inherited.and_then(self._numbers, records, children, self.untracked_calls)
 
-    def ran_beside(self, names: Iterable[str]) -> None:
+    def add_untracked_calls(self, names: Iterable[str]) -> None:
         """Record activities and child workflows that ran in the saga block without an undo."""
-        self.beside += [name for name in dict.fromkeys(names) if name not in self.beside]
+        self.untracked_calls += [name for name in dict.fromkeys(names) if name not in self.untracked_calls]
 
     @contextmanager
-    def running(self, record: Record) -> Generator[None]:
+    def mark_running(self, record: Record) -> Generator[None]:
         """Mark a step as running during the block, and as abandoned if the block raises."""
         record.running = True
         try:
             yield
         except BaseException:
-            self._given_up.append(record)
+            self._abandoned.append(record)
             raise
         finally:
             record.running = False
 
     def newest_first(self) -> list[Record]:
         """Return the records in undo order: last started, first undone."""
-        return newest_first(self.records)
+        return sort_newest_first(self.records)
 
-    def show(self, headline: str) -> None:
+    def set_headline(self, headline: str) -> None:
         """Show the step table under this headline in the workflow's current details."""
         self._headline = headline
-        if details := details_of_this_run.get():
-            details.make = self._shown
+        if details := current_live_details.get():
+            details.render = self._render_details
 
     @property
-    def is_listed(self) -> bool:
+    def can_set_state_attribute(self) -> bool:
         """Whether this run may set the `RescindState` search attribute."""
-        return self.shown and workflow.patched(LISTS)
+        return self.has_state_attribute and workflow.patched(STATE_ATTRIBUTE_PATCH)
 
-    def list_as(self, value: Shown) -> None:
+    def set_state_attribute(self, value: StateAttributeValue) -> None:
         """Set the `RescindState` search attribute if it is available."""
-        if self.is_listed:
-            workflow.upsert_search_attributes([STATE.value_set(value)])
+        if self.can_set_state_attribute:
+            workflow.upsert_search_attributes([STATE_ATTRIBUTE.value_set(value)])
 
-    def _shown(self) -> str:
-        return "\n".join(self.table(self._headline))
+    def _render_details(self) -> str:
+        return "\n".join(self.render_table(self._headline))
 
-    def table(self, headline: str) -> list[str]:
+    def render_table(self, headline: str) -> list[str]:
         """Render the steps as the lines of a Markdown table."""
-        return _ui_details.details(headline, self.records, self.beyond)
+        return _ui_details.render_step_table(headline, self.records, self.unlisted_counts)
 
-    def report(
+    def build_report(
         self,
         outcome: Outcome,
         *,
@@ -292,22 +296,22 @@ class Stack:
         unwound: bool = False,
     ) -> SagaReport:
         """Build a report of the saga's current state."""
-        listed = worth_listing(self.records, REPORTED, first=(failed_at or "",))
-        counts = self.counts()
+        listed = select_report_steps(self.records, MAX_REPORT_STEPS, first=(failed_at or "",))
+        counts = self.count_steps()
         return SagaReport(
             saga=self.saga,
             outcome=outcome,
             failed_at=failed_at,
             error=error,
-            steps=without_large_results([reported(record, unwound=unwound) for record in listed]),
+            steps=drop_oversized_results([to_step_report(record, unwound=unwound) for record in listed]),
             counts=counts if counts.steps > len(listed) else None,
-            beside=self.beside,
+            beside=self.untracked_calls,
         )
 
-    def counts(self) -> Counts:
+    def count_steps(self) -> StepCounts:
         """Count the steps by status, including those not in `records`."""
-        return counted(self.records) + self.beyond
+        return count_records(self.records) + self.unlisted_counts
 
-    def _numbered(self, name: str) -> str:
+    def _next_step_name(self, name: str) -> str:
         self._numbers[name] += 1
         return f"{name}#{self._numbers[name]}"

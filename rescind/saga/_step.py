@@ -9,15 +9,15 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import SagaTakenOver, StepFailed, deepest, type_of_failure
+from rescind.contract._errors import SagaTakenOver, StepFailed, get_failure_type, get_root_message
 from rescind.contract._models import Request
-from rescind.protocol._formatting import is_short
-from rescind.protocol._messages import NOBODYS, ForwardOrder, StepAnswer
-from rescind.protocol._saga_activities import TAKEN_OVER
-from rescind.protocol._states import GONE, RecordState
+from rescind.protocol._formatting import is_summary_value
+from rescind.protocol._messages import UNKNOWN_TOOL_UNDO_SPEC, ForwardInput, StepResult
+from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
+from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
-from rescind.saga._state import Stack
+from rescind.saga._state import SagaContext
 
 
 def raise_if_cancelled() -> None:
@@ -32,8 +32,8 @@ def raise_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
-async def take_effect(
-    context: Stack, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
+async def execute_step(
+    context: SagaContext, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
 ) -> None:
     """Run a step's forward activity and record the outcome.
 
@@ -42,62 +42,66 @@ async def take_effect(
         SagaTakenOver: This run no longer owns the saga.
         asyncio.CancelledError: The step was cancelled and has been settled.
     """
-    params = ForwardOrder(
-        **context.order(record).model_dump(), request=record.request, approval=approval, asked=asked
+    params = ForwardInput(
+        **context.make_step_ref(record).model_dump(), request=record.request, approval=approval, asked=asked
     )
-    local = context.quick.take(tool)
-    handle = _step_activities.forward(tool, record, params, local=local)
+    local = context.local_activities.should_run_locally(tool)
+    handle = _step_activities.start_forward_activity(tool, record, params, local=local)
     try:
-        result = await context.quick.answer(
-            context.in_flight.answer(record.step, handle), name=tool.name, local=local
+        result = await context.local_activities.await_activity(
+            context.in_flight.wait_for_step(record.step, handle), name=tool.name, local=local
         )
     except ActivityError as error:
-        await _failed(context, record, error)
+        await _handle_forward_failure(context, record, error)
     else:
-        _applied(context, record, result)
+        _mark_applied(context, record, result)
 
 
-async def settle(context: Stack, record: Record) -> StepAnswer:
+async def settle_step(context: SagaContext, record: Record) -> StepResult:
     """Determine whether an `intended` step took effect, and update its record."""
     record.settlings += 1
-    reversal, ref = record.reversal or NOBODYS, context.order(record)
-    handle = _step_activities.settle(record, reversal, ref, record.settlings, context.task_queue)
-    result = await context.in_flight.answer(f"{record.step}/settle", handle)
-    context.quick.has_ended()
+    reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
+    handle = _step_activities.start_settle_activity(
+        record, reversal, ref, record.settlings, context.task_queue
+    )
+    result = await context.in_flight.wait_for_step(f"{record.step}/settle", handle)
+    context.local_activities.reset_task_counters()
     if result.state is RecordState.APPLIED:
-        _applied(context, record, result)
+        _mark_applied(context, record, result)
     else:
-        context.turn(record, result.state, error=result.why)
+        context.set_state(record, result.state, error=result.why)
     return result
 
 
-async def _failed(context: Stack, record: Record, error: ActivityError) -> None:
+async def _handle_forward_failure(context: SagaContext, record: Record, error: ActivityError) -> None:
     """Record the outcome of a failed activity. Return only if the step turns out to have succeeded."""
-    message = deepest(error)
+    message = get_root_message(error)
     record.error = message
-    if type_of_failure(error) == TAKEN_OVER:
+    if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
         raise SagaTakenOver(message) from error
-    if _state_left(error) in GONE:
-        context.turn(record, RecordState.ABSENT, error=message)
-        _raise(record, error)
-    result = await _settled(context, record, error)
+    if _get_state_from_failure(error) in CLEARED_STATES:
+        context.set_state(record, RecordState.ABSENT, error=message)
+        _raise_step_failure(record, error)
+    result = await _settle_after_failure(context, record, error)
     record.error = message if result.why is None else f"{message}; {result.why}"
-    if result.state is not RecordState.APPLIED or result.result is None or _broke_contract(error):
-        context.show("running")
-        _raise(record, error, unusable=result.state is RecordState.APPLIED and result.why is not None)
+    if result.state is not RecordState.APPLIED or result.result is None or _is_contract_violation(error):
+        context.set_headline("running")
+        _raise_step_failure(
+            record, error, unusable=result.state is RecordState.APPLIED and result.why is not None
+        )
     record.error = None
 
 
-async def _settled(context: Stack, record: Record, error: ActivityError) -> StepAnswer:
+async def _settle_after_failure(context: SagaContext, record: Record, error: ActivityError) -> StepResult:
     try:
-        return await settle(context, record)
+        return await settle_step(context, record)
     except ActivityError as settle_error:
-        if type_of_failure(settle_error) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(settle_error)) from settle_error
-        _raise(record, error)
+        if get_failure_type(settle_error) == TAKEN_OVER_FAILURE_TYPE:
+            raise SagaTakenOver(get_root_message(settle_error)) from settle_error
+        _raise_step_failure(record, error)
 
 
-def _raise(record: Record, error: ActivityError, *, unusable: bool = False) -> NoReturn:
+def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool = False) -> NoReturn:
     """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
@@ -108,7 +112,7 @@ def _raise(record: Record, error: ActivityError, *, unusable: bool = False) -> N
     }.get(record.state, "the outcome has not been determined yet")
     cause: BaseException = error
     if unusable:
-        cause = ApplicationError(str(record.error), type=type_of_failure(error))
+        cause = ApplicationError(str(record.error), type=get_failure_type(error))
         cause.__cause__ = error
     raise StepFailed(
         f"{record.step} failed: {record.error} ({outcome})",
@@ -117,28 +121,28 @@ def _raise(record: Record, error: ActivityError, *, unusable: bool = False) -> N
     ) from cause
 
 
-def _applied(context: Stack, record: Record, result: StepAnswer) -> None:
+def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
     record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
-    context.turn(record, RecordState.APPLIED)
+    context.set_state(record, RecordState.APPLIED)
 
 
-def _state_left(error: ActivityError) -> RecordState | None:
+def _get_state_from_failure(error: ActivityError) -> RecordState | None:
     details: Any = error.cause.details if isinstance(error.cause, ApplicationError) else ()
     state = details[0].get("state") if details and isinstance(details[0], dict) else None
     return RecordState(state) if state else None
 
 
-def _broke_contract(error: ActivityError) -> bool:
+def _is_contract_violation(error: ActivityError) -> bool:
     """Return whether the workflow must not continue with this step, even if it is applied."""
-    return type_of_failure(error) in ("ContractBroken", "ResultTooLarge", "KeyReused")
+    return get_failure_type(error) in ("ContractBroken", "ResultTooLarge", "KeyReused")
 
 
-def last_part(tool: str) -> str:
+def get_default_step_name(tool: str) -> str:
     """Return the last component of a dotted tool name."""
     return tool.rpartition(".")[2]
 
 
-def in_words(tool: str, request: Request) -> str:
+def format_request_summary(tool: str, request: Request) -> str:
     """Return the tool name and the request's short fields. Long fields are visible in the activity input."""
-    fields = (f"{name}={value}" for name, value in request if is_short(value))
+    fields = (f"{name}={value}" for name, value in request if is_summary_value(value))
     return " ".join((tool, *fields))

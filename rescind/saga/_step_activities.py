@@ -7,109 +7,118 @@ from datetime import timedelta
 from temporalio.common import RetryPolicy
 from temporalio.workflow import ActivityHandle
 
-from rescind.contract._catalogue import AnyTool, activity_names
+from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import Restoration
-from rescind.protocol._activity_spec import PATIENT, Told, heartbeat_timeout
+from rescind.protocol._activity_spec import UNLIMITED_RETRY_POLICY, ResultT, choose_heartbeat_timeout
 from rescind.protocol._messages import (
-    EffectOrder,
-    FinalTable,
-    ForwardOrder,
-    Reversal,
-    SealOrder,
-    StepAnswer,
-    UndoOrder,
+    FinalStepTable,
+    ForwardInput,
+    SealInput,
+    StepRef,
+    StepResult,
+    UndoInput,
+    UndoSpec,
 )
-from rescind.protocol._saga_activities import SEAL
+from rescind.protocol._saga_activities import SEAL_ACTIVITY_NAME
 from rescind.protocol._step_record import Record
-from rescind.saga._start_activity import start
+from rescind.saga._start_activity import start_saga_activity
 
 
-def forward(
-    tool: AnyTool, record: Record, params: ForwardOrder, *, local: bool = False
-) -> ActivityHandle[StepAnswer]:
+def start_forward_activity(
+    tool: AnyTool, record: Record, params: ForwardInput, *, local: bool = False
+) -> ActivityHandle[StepResult]:
     """Start a step. The ledger counts the attempts, so that a ledger outage consumes none."""
-    return start(
-        activity_names(tool)["forward"],
+    return start_saga_activity(
+        get_activity_names(tool)["forward"],
         params,
-        StepAnswer,
+        StepResult,
         record.step,
         record.summary,
-        within=tool.start_to_close,
+        start_to_close=tool.start_to_close,
         retries=tool.retries.policy(bounded=False),
         local=local,
-        heartbeat_timeout=heartbeat_timeout(tool.start_to_close),
+        heartbeat_timeout=choose_heartbeat_timeout(tool.start_to_close),
     )
 
 
-def read(tool: AnyTool, params: ForwardOrder, summary: str) -> ActivityHandle[StepAnswer]:
+def start_read_only_activity(tool: AnyTool, params: ForwardInput, summary: str) -> ActivityHandle[StepResult]:
     """Start a read-only step. It is not in the ledger, so the worker counts the attempts."""
-    return start(
-        activity_names(tool)["forward"],
+    return start_saga_activity(
+        get_activity_names(tool)["forward"],
         params,
-        StepAnswer,
+        StepResult,
         params.step,
         summary,
-        within=tool.start_to_close,
+        start_to_close=tool.start_to_close,
         retries=tool.retries.policy(bounded=False),
-        is_waited_for=False,
-        heartbeat_timeout=heartbeat_timeout(tool.start_to_close),
+        wait_for_cancellation=False,
+        heartbeat_timeout=choose_heartbeat_timeout(tool.start_to_close),
     )
 
 
-def settle(
-    record: Record, reversal: Reversal, params: EffectOrder, number: int, queue: str | None
-) -> ActivityHandle[StepAnswer]:
+def start_settle_activity(
+    record: Record, reversal: UndoSpec, params: StepRef, number: int, queue: str | None
+) -> ActivityHandle[StepResult]:
     """Start the activity that determines whether a step took effect."""
     activity_id, summary = f"{record.step}/settle-{number}", f"determine outcome: {record.summary}"
-    return by_record(
-        reversal.settle, params, StepAnswer, activity_id, summary, reversal=reversal, queue=queue
+    return start_from_undo_spec(
+        reversal.settle, params, StepResult, activity_id, summary, reversal=reversal, queue=queue
     )
 
 
-def undo(
-    record: Record, reversal: Reversal, params: UndoOrder, queue: str | None, *, local: bool = False
+def start_undo_activity(
+    record: Record, reversal: UndoSpec, params: UndoInput, queue: str | None, *, local: bool = False
 ) -> ActivityHandle[Restoration]:
     """Start a step's compensation. The ledger counts the attempts."""
     suffix = f"-{record.undoings}" if record.undoings > 1 else ""
     activity_id, summary = f"{record.step}/undo{suffix}", f"undo: {record.summary}"
     name = str(reversal.compensate)
-    return by_record(
+    return start_from_undo_spec(
         name, params, Restoration, activity_id, summary, reversal=reversal, queue=queue, local=local
     )
 
 
-def by_record(
+def start_from_undo_spec(
     name: str,
-    params: EffectOrder,
-    result_type: type[Told],
+    params: StepRef,
+    result_type: type[ResultT],
     activity_id: str,
     summary: str,
     *,
-    reversal: Reversal,
+    reversal: UndoSpec,
     queue: str | None,
-    times: int = 1,
+    timeout_factor: int = 1,
     local: bool = False,
-) -> ActivityHandle[Told]:
+) -> ActivityHandle[ResultT]:
     """Start a tool's activity with the timeout, backoff and task queue stored in a step record."""
-    timeout = timedelta(seconds=times * reversal.start_to_close)
-    return start(
+    timeout = timedelta(seconds=timeout_factor * reversal.start_to_close)
+    return start_saga_activity(
         name,
         params,
         result_type,
         activity_id,
         summary,
-        within=timeout,
+        start_to_close=timeout,
         retries=RetryPolicy(
             initial_interval=timedelta(seconds=reversal.first_wait),
             maximum_interval=timedelta(seconds=reversal.longest_wait),
         ),
         local=local,
         task_queue=reversal.queue or queue,
-        heartbeat_timeout=heartbeat_timeout(timeout),
+        heartbeat_timeout=choose_heartbeat_timeout(timeout),
     )
 
 
-def seal(params: SealOrder, summary: str) -> ActivityHandle[FinalTable]:
+def start_seal_activity(params: SealInput, summary: str) -> ActivityHandle[FinalStepTable]:
     """Run the seal as a local activity: one event, in the workflow task that completes the workflow."""
     timeout = timedelta(seconds=10)
-    return start(SEAL, params, FinalTable, "seal", summary, within=timeout, retries=PATIENT, local=True)
+    return start_saga_activity(
+        SEAL_ACTIVITY_NAME,
+        params,
+        FinalStepTable,
+        "seal",
+        summary,
+        start_to_close=timeout,
+        retries=UNLIMITED_RETRY_POLICY,
+        local=True,
+    )

@@ -8,13 +8,19 @@ from collections.abc import Callable, Sequence
 from pydantic_core import to_json
 from temporalio.api.sdk.v1 import WorkflowMetadata
 
-from rescind.protocol._formatting import code_block, fits_a_cell, in_markdown, in_people, table_row
+from rescind.protocol._formatting import (
+    escape_markdown,
+    fits_in_table_cell,
+    format_approver_count,
+    format_code_block,
+    table_row,
+)
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Counts, Record, Waiting, is_clean
+from rescind.protocol._step_record import PendingApproval, Record, StepCounts, has_no_outstanding_effect
 
-ROWS = 30
+MAX_TABLE_ROWS = 30
 
-_MARK = {
+_STATE_SYMBOLS = {
     RecordState.INTENDED: "…",
     RecordState.APPLIED: "✓",
     RecordState.ABSENT: "·",
@@ -26,67 +32,75 @@ _MARK = {
 }
 
 
-def details(headline: str, records: Sequence[Record], unlisted: Counts) -> list[str]:
+def render_step_table(headline: str, records: Sequence[Record], unlisted: StepCounts) -> list[str]:
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted."""
-    shown = records[-ROWS:]
+    shown = records[-MAX_TABLE_ROWS:]
     waiting = [record.step for record in shown if record.waits]
     if waiting:
         headline = f"waits for approval: {', '.join(waiting)}"
-    lines = [f"**{in_markdown(headline)}**", ""]
+    lines = [f"**{escape_markdown(headline)}**", ""]
     steps = unlisted.steps + len(records)
     if steps > len(shown):
-        outstanding = unlisted.standing + sum(not is_clean(record) for record in records)
+        outstanding = unlisted.standing + sum(not has_no_outstanding_effect(record) for record in records)
         lines += [f"{steps} steps, {outstanding} outstanding; the newest {len(shown)}:", ""]
     lines += ["| step | state | details |", "|---|---|---|"]
-    lines += [_row(record) for record in shown]
+    lines += [_render_step_row(record) for record in shown]
     for record in shown:
         if record.waits:
-            lines += _question(record, record.waits)
+            lines += _render_approval_request(record, record.waits)
     return lines
 
 
-def _question(record: Record, pending: Waiting) -> list[str]:
+def _render_approval_request(record: Record, pending: PendingApproval) -> list[str]:
     fields = record.request.items() if isinstance(record.request, dict) else [("request", record.request)]
     values = [
         (name, value if isinstance(value, str) else to_json(value).decode())
-        for name, value in list(fields)[:ROWS]
+        for name, value in list(fields)[:MAX_TABLE_ROWS]
     ]
     undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
     facts = [
         ("tool", f"{record.tool} (risk {pending.risk}, {undo})"),
-        *(fact for fact in values if fits_a_cell(fact[1])),
-        ("approved by", f"{'; '.join(pending.given) or 'none yet'}; needs {in_people(pending.people)}"),
+        *(fact for fact in values if fits_in_table_cell(fact[1])),
+        (
+            "approved by",
+            f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}",
+        ),
         ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
         ("digest", pending.digest),
     ]
     example = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
     return [
-        *("", f"**{in_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"),
+        *("", f"**{escape_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"),
         *(table_row(fact) for fact in facts),
-        *(line for name, text in values if not fits_a_cell(text) for line in _whole(name, text)),
+        *(
+            line
+            for name, text in values
+            if not fits_in_table_cell(text)
+            for line in _render_long_field(name, text)
+        ),
         *("", f"Send the Update `approve` or `reject` with `{example}`"),
     ]
 
 
-def _whole(name: str, text: str) -> list[str]:
+def _render_long_field(name: str, text: str) -> list[str]:
     """Render a field that does not fit in a cell, because approvers must see all of it."""
-    return ["", f"{in_markdown(name)}:", *code_block(text)]
+    return ["", f"{escape_markdown(name)}:", *format_code_block(text)]
 
 
-def _row(record: Record) -> str:
+def _render_step_row(record: Record) -> str:
     state = record.state.value.replace("_", " ")
     if record.restoration:
         state = f"{state}: {record.restoration.grade.value}"
-    note = _note(record)
+    note = _format_step_note(record)
     cells = (
-        f"{_MARK[record.state]} {record.step}",
+        f"{_STATE_SYMBOLS[record.state]} {record.step}",
         state,
         f"{record.summary}; {note}" if note else record.summary,
     )
     return table_row(cells)
 
 
-def _note(record: Record) -> str:
+def _format_step_note(record: Record) -> str:
     if record.waits:
         return "waits for approval"
     if record.error and record.state is not RecordState.APPLIED:
@@ -102,16 +116,16 @@ class LiveDetails:
     """Renders the step table on demand for the Web UI's query. `render` is None until there is a table."""
 
     def __init__(self) -> None:
-        self.make: Callable[[], str] | None = None
+        self.render: Callable[[], str] | None = None
 
     def add_to(self, metadata: WorkflowMetadata) -> None:
         """Append the table to the details that the workflow has set itself."""
-        if self.make:
+        if self.render:
             own = metadata.current_details
-            metadata.current_details = f"{own}\n\n{self.make()}" if own else self.make()
+            metadata.current_details = f"{own}\n\n{self.render()}" if own else self.render()
 
 
-details_of_this_run: contextvars.ContextVar[LiveDetails | None] = contextvars.ContextVar(
+current_live_details: contextvars.ContextVar[LiveDetails | None] = contextvars.ContextVar(
     "rescind_live_details", default=None
 )
 """Set by the interceptor. Visible to the workflow's tasks, but not to signal and Update handlers."""

@@ -28,22 +28,24 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.adapters._payloads import read
-from rescind.adapters._undoable import PARTS, UNDOABLE, Undoable
+from rescind.adapters._payloads import decode_value
+from rescind.adapters._undoable import CHILD_SAGA_WORKFLOWS, UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind.contract._errors import StepFailed
-from rescind.contract._tool import SLACK
-from rescind.protocol._messages import ForwardOrder
-from rescind.saga._child import handed_down
+from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind.protocol._messages import ForwardInput
+from rescind.saga._child import pending_child_header
 from rescind.saga._saga import Saga, saga_of_this_workflow
-from rescind.saga._start_activity import activity_error
+from rescind.saga._start_activity import make_activity_error
 
-Asked = StartActivityInput | StartLocalActivityInput
+ActivityCallInput = StartActivityInput | StartLocalActivityInput
 
-_asked: contextvars.ContextVar[Asked | None] = contextvars.ContextVar("rescind_asked", default=None)
+_intercepted_call: contextvars.ContextVar[ActivityCallInput | None] = contextvars.ContextVar(
+    "rescind_asked", default=None
+)
 """The call that the current task runs as a step. Its options are applied to the step's activity."""
 
 
-class UnchangedCalls(WorkflowOutboundInterceptor):
+class UndoableCallInterceptor(WorkflowOutboundInterceptor):
     """Runs each call to an `undoable` activity inside a saga block as a step.
 
     The caller gets the same result, or the same `ActivityError` and cause, as without a saga.
@@ -51,68 +53,75 @@ class UnchangedCalls(WorkflowOutboundInterceptor):
 
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        call = _asked.get()
-        if call is not None and input.args and isinstance(input.args[0], ForwardOrder):
+        call = _intercepted_call.get()
+        if call is not None and input.args and isinstance(input.args[0], ForwardInput):
             queue, saga = getattr(call, "task_queue", None), saga_of_this_workflow()
             if queue and saga:
                 saga.is_done_at(queue, input.args[0].step)
-            return super().start_activity(_with_options(input, call))
-        return self._as_step(input) or super().start_activity(input)
+            return super().start_activity(_apply_call_options(input, call))
+        return self._start_as_step(input) or super().start_activity(input)
 
     def start_local_activity(self, input: StartLocalActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        return self._as_step(input) or super().start_local_activity(input)
+        return self._start_as_step(input) or super().start_local_activity(input)
 
     async def start_child_workflow(self, input: StartChildWorkflowInput) -> ChildWorkflowHandle[Any, Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        handle = _part.get()
-        if handle is not None and handed_down.get() is not None:
-            summary = handle.asked.static_summary or input.static_summary
-            call = dataclasses.replace(handle.asked, ret_type=input.ret_type, static_summary=summary)
+        handle = _intercepted_child.get()
+        if handle is not None and pending_child_header.get() is not None:
+            summary = handle.call.static_summary or input.static_summary
+            call = dataclasses.replace(handle.call, ret_type=input.ret_type, static_summary=summary)
             handle.started.set_result(started := await super().start_child_workflow(call))
             return started
         saga = saga_of_this_workflow()
-        if saga is None or not saga.takes_steps or handed_down.get() is not None or _is_ours(input):
+        if (
+            saga is None
+            or not saga.takes_steps
+            or pending_child_header.get() is not None
+            or _is_internal_call(input)
+        ):
             return await super().start_child_workflow(input)
-        if input.workflow not in PARTS:
+        if input.workflow not in CHILD_SAGA_WORKFLOWS:
             saga.run_beside(input.workflow)
             return await super().start_child_workflow(input)
-        handle = _Part(saga, input)
+        handle = _ChildSagaHandle(saga, input)
         await workflow.wait([handle.started, handle], return_when=asyncio.FIRST_COMPLETED)
         if handle.done() and not handle.started.done():
             await handle  # raises the reason why the child did not start
         return handle
 
-    def _as_step(self, call: Asked) -> Any:
+    def _start_as_step(self, call: ActivityCallInput) -> Any:
         """Return a task that runs the call as a step, or None if the call should proceed unchanged."""
         saga = saga_of_this_workflow()
-        if saga is None or not saga.takes_steps or _is_ours(call):
+        if saga is None or not saga.takes_steps or _is_internal_call(call):
             return None
-        activity = UNDOABLE.get(call.activity)
-        request = activity.request(call.args, workflow.payload_converter()) if activity else None
+        activity = UNDOABLE_ACTIVITIES.get(call.activity)
+        request = activity.build_request(call.args, workflow.payload_converter()) if activity else None
         if activity is None or request is None:
             saga.run_beside(call.activity)
             return None
-        return asyncio.create_task(_step(saga, activity, request, call))
+        return asyncio.create_task(_run_call_as_step(saga, activity, request, call))
 
 
-async def _step(saga: Saga, activity: Undoable, request: Any, call: Asked) -> Any:
-    _asked.set(call)
+async def _run_call_as_step(
+    saga: Saga, activity: UndoableActivity, request: Any, call: ActivityCallInput
+) -> Any:
+    _intercepted_call.set(call)
     try:
         result = await saga.step(activity.tool, request, name=activity.name)
     except (StepFailed, asyncio.CancelledError) as failure:
-        error = _as_before(failure, call)
+        error = _to_original_error(failure, call)
         if error is None:
             raise
         raise error from error.__cause__
-    return read(result.value, call.ret_type, workflow.payload_converter())
+    return decode_value(result.value, call.ret_type, workflow.payload_converter())
 
 
-class _Part(ChildWorkflowHandle[Any, Any]):
+class _ChildSagaHandle(ChildWorkflowHandle[Any, Any]):
     """Presents a child saga step as an ordinary child workflow handle."""
 
     def __init__(self, saga: Saga, call: StartChildWorkflowInput) -> None:
-        self.asked = call
+        self.call = call
         self.started: asyncio.Future[ChildWorkflowHandle[Any, Any]] = (
             asyncio.get_running_loop().create_future()
         )
@@ -120,7 +129,7 @@ class _Part(ChildWorkflowHandle[Any, Any]):
 
     @property
     def id(self) -> str:
-        return self.asked.id
+        return self.call.id
 
     @property
     def first_execution_run_id(self) -> str | None:
@@ -130,24 +139,26 @@ class _Part(ChildWorkflowHandle[Any, Any]):
         await self.started.result().signal(*args, **options)
 
     async def _run(self, saga: Saga) -> Any:
-        _part.set(self)
+        _intercepted_child.set(self)
         try:
-            result: Any = await saga._run_child(self.asked.workflow, None, None, self.id)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (starting by name is internal)
+            result: Any = await saga._run_child(self.call.workflow, None, None, self.id)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (starting by name is internal)
         except (StepFailed, asyncio.CancelledError) as failure:
             original = failure.__cause__
             if isinstance(original, ChildWorkflowError):
-                raise _child_error(original) from _in_the_child(original)
+                raise _copy_child_error(original) from _unwrap_child_cause(original)
             if isinstance(original, WorkflowAlreadyStartedError):
                 raise original from None
             raise
-        return read(result, self.asked.ret_type, workflow.payload_converter())
+        return decode_value(result, self.call.ret_type, workflow.payload_converter())
 
 
-_part: contextvars.ContextVar[_Part | None] = contextvars.ContextVar("rescind_part_asked", default=None)
+_intercepted_child: contextvars.ContextVar[_ChildSagaHandle | None] = contextvars.ContextVar(
+    "rescind_part_asked", default=None
+)
 """The child workflow that the current task runs as a step."""
 
 
-def _child_error(original: ChildWorkflowError) -> ChildWorkflowError:
+def _copy_child_error(original: ChildWorkflowError) -> ChildWorkflowError:
     return ChildWorkflowError(
         original.message,
         namespace=original.namespace,
@@ -160,29 +171,29 @@ def _child_error(original: ChildWorkflowError) -> ChildWorkflowError:
     )
 
 
-def _in_the_child(original: ChildWorkflowError) -> BaseException | None:
+def _unwrap_child_cause(original: ChildWorkflowError) -> BaseException | None:
     """Return the error that ended the child, without its `SagaUndone` wrapper."""
     cause = original.cause
     return cause.cause if isinstance(cause, ApplicationError) and cause.type == "SagaUndone" else cause
 
 
-def _is_ours(call: Asked | StartChildWorkflowInput) -> bool:
+def _is_internal_call(call: ActivityCallInput | StartChildWorkflowInput) -> bool:
     """Recognize Rescind's own calls by the module of their argument types."""
     return any(type(arg).__module__.startswith("rescind.") for arg in call.args)
 
 
-def _with_options(step: StartActivityInput, call: Asked) -> StartActivityInput:
+def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:
     """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
     policy = call.retry_policy or RetryPolicy()
     heartbeat = getattr(call, "heartbeat_timeout", None)
     overrides = {"tries": policy.maximum_attempts, "beats_itself": heartbeat is not None}
-    params: ForwardOrder = step.args[0].model_copy(update=overrides)
+    params: ForwardInput = step.args[0].model_copy(update=overrides)
     options: dict[str, Any] = {
         "args": [params],
         "activity_id": call.activity_id or step.activity_id,
         "retry_policy": dataclasses.replace(policy, maximum_attempts=0),
-        "start_to_close_timeout": _and_slack(call.start_to_close_timeout),
-        "schedule_to_close_timeout": _and_slack(call.schedule_to_close_timeout),
+        "start_to_close_timeout": _add_attempt_overhead(call.start_to_close_timeout),
+        "schedule_to_close_timeout": _add_attempt_overhead(call.schedule_to_close_timeout),
         "schedule_to_start_timeout": call.schedule_to_start_timeout,
         "summary": call.summary or step.summary,
         "headers": {**call.headers, **step.headers},
@@ -198,11 +209,11 @@ def _with_options(step: StartActivityInput, call: Asked) -> StartActivityInput:
     return dataclasses.replace(step, **options)
 
 
-def _and_slack(timeout: timedelta | None) -> timedelta | None:
-    return None if timeout is None else timeout + SLACK
+def _add_attempt_overhead(timeout: timedelta | None) -> timedelta | None:
+    return None if timeout is None else timeout + ATTEMPT_OVERHEAD
 
 
-def _as_before(failure: BaseException, call: Asked) -> BaseException | None:
+def _to_original_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
     """Return the error that the call would raise without a saga, or None if there is no equivalent."""
     original = failure.__cause__
     if isinstance(original, ApplicationError):  # the wrapper added for an unusable result
@@ -210,17 +221,17 @@ def _as_before(failure: BaseException, call: Asked) -> BaseException | None:
     task = asyncio.current_task()
     is_cancelled = workflow.cancellation_reason() is not None or bool(task and task.cancelling())
     if isinstance(original, ActivityError) and not is_cancelled:
-        return _activity_error(original, call)
+        return _rebuild_activity_error(original, call)
     if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
         return None
-    error = activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
+    error = make_activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
     error.__cause__ = CancelledError("Activity cancelled")
     return error
 
 
-def _activity_error(original: ActivityError, call: Asked) -> ActivityError:
+def _rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> ActivityError:
     cause, state = original.cause, original.retry_state
-    if isinstance(cause, ApplicationError) and _left_by_a_step(cause) and cause.cause is not None:
+    if isinstance(cause, ApplicationError) and _is_step_wrapper_error(cause) and cause.cause is not None:
         cause = cause.cause  # the activity's own error
         types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()
         is_final = isinstance(cause, ApplicationError) and (cause.non_retryable or cause.type in types)
@@ -239,5 +250,5 @@ def _activity_error(original: ActivityError, call: Asked) -> ActivityError:
     return error
 
 
-def _left_by_a_step(error: ApplicationError) -> bool:
+def _is_step_wrapper_error(error: ApplicationError) -> bool:
     return bool(error.details) and isinstance(error.details[0], Mapping) and "state" in error.details[0]

@@ -14,69 +14,77 @@ from rescind.contract._errors import (
     RollbackIncomplete,
     SagaTakenOver,
     StepFailed,
-    deepest,
-    type_of_failure,
+    get_failure_type,
+    get_root_message,
 )
-from rescind.protocol._checkpoint import SurveyOrder
-from rescind.protocol._messages import Orphan, PartOrder, ReportOrder, UndoOrder
+from rescind.protocol._checkpoint import BeginUnwindInput
+from rescind.protocol._messages import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.protocol._saga_activities import GIVE_UP, OPEN_PART, OPEN_UNWIND, REPORT, TAKEN_OVER
-from rescind.protocol._search_attributes import Shown
+from rescind.protocol._saga_activities import (
+    BEGIN_CHILD_UNWIND_ACTIVITY,
+    BEGIN_UNWIND_ACTIVITY,
+    MARK_STUCK_ACTIVITY,
+    STORE_REPORT_ACTIVITY,
+    TAKEN_OVER_FAILURE_TYPE,
+)
+from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Counts, Record, is_clean
+from rescind.protocol._step_record import Record, StepCounts, has_no_outstanding_effect
 from rescind.saga import _step_activities
-from rescind.saga._start_activity import start_errand
-from rescind.saga._state import Stack
-from rescind.saga._step import settle
-from rescind.saga._system_workflows import open_reconciliation, undo_elsewhere
+from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._state import SagaContext
+from rescind.saga._step import settle_step
+from rescind.saga._system_workflows import open_reconciliation, unwind_in_child_workflow
 
 
-async def survey(context: Stack, params: SurveyOrder) -> bool:
+async def begin_unwind(context: SagaContext, params: BeginUnwindInput) -> bool:
     """Move the saga to `unwinding` in the ledger and merge its outstanding effects into the records.
 
     Returns:
         True if there are too many effects for one run. They are not merged in that case.
     """
     try:
-        result = await start_errand(
-            OPEN_UNWIND, params, "unwind", "begin undoing the saga", queue=context.task_queue
+        result = await start_internal_activity(
+            BEGIN_UNWIND_ACTIVITY, params, "unwind", "begin undoing the saga", queue=context.task_queue
         )
     except ActivityError as error:
-        raise SagaTakenOver(deepest(error)) from error
-    context.quick.has_ended()
-    context.shown = result.shown
+        raise SagaTakenOver(get_root_message(error)) from error
+    context.local_activities.reset_task_counters()
+    context.has_state_attribute = result.shown
     by_step = {record.step: record for record in context.records}
     for step in result.lost:
-        _miss(context, by_step.get(step), step)
+        _mark_missing_from_ledger(context, by_step.get(step), step)
     if not result.more:
-        adopt(context, result.standing)
+        merge_outstanding_effects(context, result.standing)
     return result.more
 
 
-async def survey_part(context: Stack, step: str, seq: tuple[int, ...]) -> list[Record]:
+async def begin_child_unwind(context: SagaContext, step: str, seq: tuple[int, ...]) -> list[Record]:
     """Load the outstanding effects of a child saga and its descendants from the ledger."""
-    params = PartOrder(saga=context.saga, epoch=context.epoch, place=seq)
+    params = BeginChildUnwindInput(saga=context.saga, epoch=context.epoch, place=seq)
     try:
-        result = await start_errand(
-            OPEN_PART,
+        result = await start_internal_activity(
+            BEGIN_CHILD_UNWIND_ACTIVITY,
             params,
             f"{step}/unwind",
             f"begin undoing {step}",
             queue=context.task_queue,
         )
     except ActivityError as error:
-        raise SagaTakenOver(deepest(error)) from error
-    context.quick.has_ended()
-    context.shown = result.shown
-    return [_adopted(effect, f"from {step}") for effect in result.standing]
+        raise SagaTakenOver(get_root_message(error)) from error
+    context.local_activities.reset_task_counters()
+    context.has_state_attribute = result.shown
+    return [_make_record_from_effect(effect, f"from {step}") for effect in result.standing]
 
 
-def adopt(context: Stack, outstanding: Sequence[Orphan]) -> None:
+def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[OutstandingEffect]) -> None:
     """Update the step records from the ledger, adding any effects that this run has no record of."""
     by_step = {record.step: record for record in context.records}
-    inherited = set(context.earlier.standing())
+    inherited = set(context.inherited.standing())
     child_steps = {
-        f"{step}/{child_step}" for step, child in context.parts.items() for child_step in child.standing()
+        f"{step}/{child_step}"
+        for step, child in context.child_checkpoints.items()
+        for child_step in child.standing()
     }
     for effect in outstanding:
         if record := by_step.get(effect.step):
@@ -84,22 +92,24 @@ def adopt(context: Stack, outstanding: Sequence[Orphan]) -> None:
         else:
             is_expected = effect.step in inherited or effect.step in child_steps
             origin = "from an earlier run or a child saga" if is_expected else "known to the ledger only"
-            context.records.append(_adopted(effect, origin))
+            context.records.append(_make_record_from_effect(effect, origin))
     steps = {effect.step for effect in outstanding}
-    context.beyond = Counts(steps=context.earlier.steps) - Counts(steps=len(inherited & steps))
+    context.unlisted_counts = StepCounts(steps=context.inherited.steps) - StepCounts(
+        steps=len(inherited & steps)
+    )
     for record in by_step.values():
         if record.state is RecordState.APPLIED and not record.changed and record.step not in steps:
             record.state = RecordState.UNDONE
 
 
-def close_children(records: Iterable[Record]) -> None:
+def clear_child_placeholders(records: Iterable[Record]) -> None:
     """Mark child saga records as undone no-ops, because their effects are tracked as separate steps."""
     for record in records:
         if record.is_saga:
             record.state, record.changed = RecordState.UNDONE, False
 
 
-def _miss(context: Stack, record: Record | None, step: str) -> None:
+def _mark_missing_from_ledger(context: SagaContext, record: Record | None, step: str) -> None:
     """Mark an applied step that the ledger has lost as in doubt. It cannot be undone without its receipt."""
     if record is None:
         record = Record(step=step, seq=(0,), tool="", summary=f"{step} (an earlier run)")
@@ -108,7 +118,7 @@ def _miss(context: Stack, record: Record | None, step: str) -> None:
     record.error = "the step was applied, but the ledger has no record of it; was an older backup restored?"
 
 
-def _adopted(effect: Orphan, origin: str) -> Record:
+def _make_record_from_effect(effect: OutstandingEffect, origin: str) -> Record:
     """Build a record for an effect of another run, such as one that ran different code before a reset."""
     return Record(
         step=effect.step,
@@ -122,58 +132,64 @@ def _adopted(effect: Orphan, origin: str) -> Record:
     )
 
 
-async def unwind(context: Stack, error: BaseException) -> SagaReport:
+async def unwind_saga(context: SagaContext, error: BaseException) -> SagaReport:
     """Undo all outstanding steps, newest first, and store the report in the ledger.
 
     Running steps are cancelled and awaited first, so that their outcome is known. A step that cannot be undone does not
     stop the unwind; it goes to a reconciliation that outlives this workflow. An unwind too long for one run is
     delegated to a child workflow.
     """
-    context.show("being undone")
-    async with context.undoing:
-        await land(context, context.records)
-        params = context.survey_order()  # before the child records are cleared
-        close_children(context.records)
-        if await survey(context, params):
-            await take_back(
+    context.set_headline("being undone")
+    async with context.undo_lock:
+        await cancel_and_wait(context, context.records)
+        params = context.make_unwind_input()  # before the child records are cleared
+        clear_child_placeholders(context.records)
+        if await begin_unwind(context, params):
+            await undo_steps(
                 context, [record for record in context.newest_first() if record.state is RecordState.INTENDED]
             )
-            await undo_elsewhere(context, error)
+            await unwind_in_child_workflow(context, error)
         else:
-            await take_back(context, context.newest_first())
-        return await conclude(context, error)
+            await undo_steps(context, context.newest_first())
+        return await finish_unwind(context, error)
 
 
-async def unwind_child(context: Stack, error: BaseException) -> SagaReport:
+async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaReport:
     """Undo a child saga's steps, newest first, while its root stays open."""
-    parent = context.under
+    parent = context.parent
     assert parent is not None  # noqa: S101  (checked by the caller)
-    context.show("being undone")
-    async with context.undoing:
-        await land(context, context.records)
-        close_children(context.records)
-        outstanding = {record.step: record for record in await survey_part(context, parent.step, parent.seq)}
+    context.set_headline("being undone")
+    async with context.undo_lock:
+        await cancel_and_wait(context, context.records)
+        clear_child_placeholders(context.records)
+        outstanding = {
+            record.step: record for record in await begin_child_unwind(context, parent.step, parent.seq)
+        }
         for record in context.records:
             if recorded := outstanding.pop(record.step, None):
                 record.state, record.changed = recorded.state, recorded.changed
             elif record.stands:  # a no-op, which the ledger has just marked undone
                 record.state = RecordState.UNDONE
         context.records += outstanding.values()
-        await take_back(context, context.newest_first())
-        report = _reported(context, error)
-        context.show(_headline(report))
-        context.list_as(Shown.NOT_CLEAN if report.outcome is Outcome.INCOMPLETE else Shown.UNDONE)
+        await undo_steps(context, context.newest_first())
+        report = _build_unwind_report(context, error)
+        context.set_headline(_format_outcome_headline(report))
+        context.set_state_attribute(
+            StateAttributeValue.NOT_CLEAN
+            if report.outcome is Outcome.INCOMPLETE
+            else StateAttributeValue.UNDONE
+        )
         return report
 
 
-async def take_back(context: Stack, records: Iterable[Record]) -> None:
+async def undo_steps(context: SagaContext, records: Iterable[Record]) -> None:
     """Settle and undo the records in the given order, continuing past any that cannot be undone."""
     for record in records:
-        if not is_clean(record):
-            await take_back_one(context, record, whole=context.whole)
+        if not has_no_outstanding_effect(record):
+            await undo_step(context, record, whole=context.is_full_undo)
 
 
-async def land(context: Stack, records: Sequence[Record]) -> None:
+async def cancel_and_wait(context: SagaContext, records: Sequence[Record]) -> None:
     """Cancel the running steps and wait until all of them have finished."""
     for record in records:
         if record.running:
@@ -181,56 +197,64 @@ async def land(context: Stack, records: Sequence[Record]) -> None:
     await workflow.wait_condition(lambda: not any(record.running for record in records))
 
 
-async def take_back_one(context: Stack, record: Record, *, whole: bool) -> None:
+async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> None:
     """Settle and undo one step. On failure, mark it stuck or in doubt."""
     try:
         if record.state is RecordState.INTENDED:
-            await settle(context, record)
-        if _to_undo(record, whole=whole):
-            await _undo(context, record, UndoOrder(**context.order(record).model_dump(), whole=whole))
+            await settle_step(context, record)
+        if _needs_undo(record, whole=whole):
+            await _run_compensation(
+                context, record, UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
+            )
     except ActivityError as error:
-        if type_of_failure(error) == TAKEN_OVER:
-            raise SagaTakenOver(deepest(error)) from error
-        context.turn(record, _left_in(record), error=deepest(error))
-    _log(record)
+        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
+            raise SagaTakenOver(get_root_message(error)) from error
+        context.set_state(record, _get_state_after_failure(record), error=get_root_message(error))
+    _log_undo_result(record)
 
 
-def _to_undo(record: Record, *, whole: bool) -> bool:
+def _needs_undo(record: Record, *, whole: bool) -> bool:
     if record.state is RecordState.STUCK:
         return not record.undoings  # after exhausted attempts or a conflict, an operator must decide
     if record.state not in (RecordState.APPLIED, RecordState.UNDOING):
         return False
     must_verify_no_op = not whole and record.reversal is not None and record.reversal.compensate is not None
-    return not is_clean(record) or must_verify_no_op
+    return not has_no_outstanding_effect(record) or must_verify_no_op
 
 
-async def _undo(context: Stack, record: Record, params: UndoOrder) -> None:
+async def _run_compensation(context: SagaContext, record: Record, params: UndoInput) -> None:
     if record.reversal is None or record.reversal.compensate is None:
         summary = f"can't be undone: {record.summary}"
-        await start_errand(GIVE_UP, params, f"{record.step}/give-up", summary, queue=context.task_queue)
-        context.turn(record, RecordState.STUCK, error=_why_not(record))
+        await start_internal_activity(
+            MARK_STUCK_ACTIVITY, params, f"{record.step}/give-up", summary, queue=context.task_queue
+        )
+        context.set_state(record, RecordState.STUCK, error=_explain_missing_undo(record))
         return
     record.undoings += 1
-    context.turn(record, RecordState.UNDOING)
-    local = context.quick.take_back(record.reversal, context.task_queue)
-    handle = _step_activities.undo(record, record.reversal, params, context.task_queue, local=local)
-    record.restoration = await context.quick.answer(handle, name=record.reversal.compensate, local=local)
-    context.turn(record, RecordState.UNDONE)
+    context.set_state(record, RecordState.UNDOING)
+    local = context.local_activities.should_undo_locally(record.reversal, context.task_queue)
+    handle = _step_activities.start_undo_activity(
+        record, record.reversal, params, context.task_queue, local=local
+    )
+    record.restoration = await context.local_activities.await_activity(
+        handle, name=record.reversal.compensate, local=local
+    )
+    context.set_state(record, RecordState.UNDONE)
 
 
-def _why_not(record: Record) -> str:
+def _explain_missing_undo(record: Record) -> str:
     if record.reversal is None:
         return f"no worker on the step's task queue has the tool {record.tool!r}"
     return "the step is irreversible"
 
 
-def _left_in(record: Record) -> RecordState:
+def _get_state_after_failure(record: Record) -> RecordState:
     """Return `IN_DOUBT` if settling failed, or `STUCK` if the undo failed."""
     return RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
 
 
-def _log(record: Record) -> None:
-    if not is_clean(record):
+def _log_undo_result(record: Record) -> None:
+    if not has_no_outstanding_effect(record):
         workflow.logger.error(
             "%s is %s and needs an operator: %s", record.step, record.state.value, record.error
         )
@@ -238,39 +262,45 @@ def _log(record: Record) -> None:
         workflow.logger.warning("%s is undone, restoration %s", record.step, record.restoration.grade.value)
 
 
-async def conclude(context: Stack, error: BaseException) -> SagaReport:
+async def finish_unwind(context: SagaContext, error: BaseException) -> SagaReport:
     """Store the report in the ledger, and start a reconciliation if the undo is incomplete."""
-    report = _reported(context, error)
+    report = _build_unwind_report(context, error)
     outcome = report.outcome
-    headline = _headline(report)
-    context.show(headline)
-    context.list_as(Shown.NOT_CLEAN if outcome is Outcome.INCOMPLETE else Shown.UNDONE)
+    headline = _format_outcome_headline(report)
+    context.set_headline(headline)
+    context.set_state_attribute(
+        StateAttributeValue.NOT_CLEAN if outcome is Outcome.INCOMPLETE else StateAttributeValue.UNDONE
+    )
     if report.beside:
         workflow.logger.warning("ran in the saga block without an undo: %s", ", ".join(report.beside))
-    params = ReportOrder(
+    params = StoreReportInput(
         saga=context.saga,
         epoch=context.epoch,
         report=report.model_dump(mode="json"),
-        table=context.table(headline),
+        table=context.render_table(headline),
     )
-    local = context.quick.report(context.task_queue)
-    handle = start_errand(REPORT, params, "report", headline, queue=context.task_queue, local=local)
+    local = context.local_activities.should_report_locally(context.task_queue)
+    handle = start_internal_activity(
+        STORE_REPORT_ACTIVITY, params, "report", headline, queue=context.task_queue, local=local
+    )
     try:
-        await context.quick.answer(handle, name=REPORT.name, local=local)
+        await context.local_activities.await_activity(handle, name=STORE_REPORT_ACTIVITY.name, local=local)
     except ActivityError as failure:
-        raise SagaTakenOver(deepest(failure)) from failure
+        raise SagaTakenOver(get_root_message(failure)) from failure
     if outcome is Outcome.INCOMPLETE:
         await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
     return report
 
 
-def _reported(context: Stack, error: BaseException) -> SagaReport:
-    message = "cancelled" if is_cancelled_exception(error) else deepest(error)
-    outcome = _outcome(context, error)
-    return context.report(outcome, failed_at=_failed_at(context, error), error=message, unwound=True)
+def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaReport:
+    message = "cancelled" if is_cancelled_exception(error) else get_root_message(error)
+    outcome = _determine_outcome(context, error)
+    return context.build_report(
+        outcome, failed_at=_find_failed_step(context, error), error=message, unwound=True
+    )
 
 
-def _failed_at(context: Stack, error: BaseException) -> str | None:
+def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:
     """Return the failed step. For an incomplete rollback, return the step that triggered it."""
     if isinstance(error, RollbackIncomplete):
         error = error.__cause__ or error
@@ -279,20 +309,20 @@ def _failed_at(context: Stack, error: BaseException) -> str | None:
     return error.step if isinstance(error, StepFailed) else None
 
 
-def _outcome(context: Stack, error: BaseException) -> Outcome:
-    counts = context.counts()
+def _determine_outcome(context: SagaContext, error: BaseException) -> Outcome:
+    counts = context.count_steps()
     if counts.standing:
         return Outcome.INCOMPLETE
     cancelled = workflow.cancellation_reason() is not None and is_cancelled_exception(error)
     return Outcome.CANCELED if cancelled and not counts.residue else Outcome.UNDONE
 
 
-def _headline(report: SagaReport) -> str:
+def _format_outcome_headline(report: SagaReport) -> str:
     residue = ", but residue remains" if report.tally.residue else ""
-    return f"{_HEADLINES[report.outcome]}{residue}"
+    return f"{_OUTCOME_HEADLINES[report.outcome]}{residue}"
 
 
-_HEADLINES = {
+_OUTCOME_HEADLINES = {
     Outcome.UNDONE: "undone",
     Outcome.CANCELED: "cancelled and undone",
     Outcome.INCOMPLETE: "NOT fully undone: needs an operator",

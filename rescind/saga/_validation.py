@@ -11,14 +11,14 @@ from temporalio import workflow
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import Request
-from rescind.contract._serialization import is_finite, written
-from rescind.protocol._messages import PAYLOAD_LIMIT, SagaOrder
-from rescind.protocol._saga_activities import DONE_BEFORE
-from rescind.saga._start_activity import start_errand
-from rescind.saga._state import Stack, header_of_this_run, is_undone_here
+from rescind.contract._serialization import dump_request, has_only_finite_numbers
+from rescind.protocol._messages import MAX_PAYLOAD_BYTES, SagaRef
+from rescind.protocol._saga_activities import FIND_COMPLETED_SAGAS_ACTIVITY
+from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._state import SagaContext, get_inherited_header, is_current_scope_rolled_back
 
 
-def refuse_unfit_workflow(*, had_saga: bool) -> None:
+def validate_workflow_for_saga(*, had_saga: bool) -> None:
     """Reject a saga whose keys could not be stored, or would collide with those of another run or saga."""
     info = workflow.info()
     if "\0" in info.workflow_id:
@@ -31,7 +31,7 @@ def refuse_unfit_workflow(*, had_saga: bool) -> None:
             "a saga can't run in a workflow with a cron schedule or a workflow retry policy: its runs would share "
             "their idempotency keys. Nothing was done. Use a Temporal Schedule, and let the steps be retried"
         )
-    if info.continued_run_id and header_of_this_run() is None:
+    if info.continued_run_id and get_inherited_header() is None:
         raise SagaRefused(
             "a saga can't begin after continue-as-new: its steps would share idempotency keys with the previous run. "
             "Nothing was done. Continue as new inside the saga block, or start a child workflow for each saga"
@@ -42,38 +42,40 @@ def refuse_unfit_workflow(*, had_saga: bool) -> None:
         )
 
 
-async def refuse_repetition(context: Stack) -> None:
+async def require_no_completed_saga(context: SagaContext) -> None:
     """Reject the saga if another with the same workflow ID has completed and was not undone."""
-    ref = SagaOrder(saga=context.saga, epoch=context.epoch)
-    completed = await start_errand(DONE_BEFORE, ref, "done-before", "check for a completed saga")
+    ref = SagaRef(saga=context.saga, epoch=context.epoch)
+    completed = await start_internal_activity(
+        FIND_COMPLETED_SAGAS_ACTIVITY, ref, "done-before", "check for a completed saga"
+    )
     if completed.sagas:
         raise SagaRefused(
-            f"a saga with this workflow ID has already completed: {', '.join(completed.sagas[:_NAMED])}. Nothing was "
-            "done. To repeat the work, undo that saga first or use another workflow ID"
+            f"a saga with this workflow ID has already completed: {', '.join(completed.sagas[:_MAX_LISTED_SAGAS])}. "
+            "Nothing was done. To repeat the work, undo that saga first or use another workflow ID"
         )
 
 
-_NAMED = 3
+_MAX_LISTED_SAGAS = 3
 
 
-async def accepted(context: Stack, tool: AnyTool, request: Request, name: str) -> JsonValue:
+async def prepare_request(context: SagaContext, tool: AnyTool, request: Request, name: str) -> JsonValue:
     """Validate a step, wait until it can be scheduled, and return its request as JSON."""
-    refuse_step(context, tool.name)
-    refuse_name(context, name)
+    require_open_saga(context, tool.name)
+    validate_step_name(context, name)
     if not isinstance(request, tool.request_type):
         raise SagaRefused(
             f"{tool.name} takes a {tool.request_type.__name__} and was given a {type(request).__name__}; "
             "nothing was done"
         )
-    request_json = _as_json(tool, request)
-    await sendable(context, tool.name, request_json)
+    request_json = _serialize_request(tool, request)
+    await wait_for_capacity(context, tool.name, request_json)
     return request_json
 
 
-def _as_json(tool: AnyTool, request: Request) -> JsonValue:
+def _serialize_request(tool: AnyTool, request: Request) -> JsonValue:
     try:
-        request_json = written(request)
-        if is_finite(request_json) or not workflow.patched("rescind-refuses-infinities"):
+        request_json = dump_request(request)
+        if has_only_finite_numbers(request_json) or not workflow.patched("rescind-refuses-infinities"):
             return request_json
         reason = "it contains NaN or infinity"
     except ValueError as error:
@@ -81,7 +83,7 @@ def _as_json(tool: AnyTool, request: Request) -> JsonValue:
     raise SagaRefused(f"{tool.name}: the request is not JSON-serializable: {reason}; nothing was done")
 
 
-def size_of(value: object) -> int:
+def measure_json_bytes(value: object) -> int:
     """Return a value's size as JSON, or raise `ValueError` if it is not serializable.
 
     An object of an unsupported type counts as its `repr`, because passing one is a bug rather than bad data.
@@ -93,21 +95,23 @@ def size_of(value: object) -> int:
     if (
         isinstance(value, BaseModel)
         and value.model_config.get("ser_json_inf_nan") != "constants"
-        and not is_finite(value.model_dump(mode="json"))
+        and not has_only_finite_numbers(value.model_dump(mode="json"))
         and workflow.patched("rescind-refuses-infinities")
     ):
         raise ValueError("is not JSON-serializable: it contains NaN or infinity")
     return size
 
 
-async def sendable(context: Stack, label: str, request: object, *, limit: int = PAYLOAD_LIMIT) -> None:
+async def wait_for_capacity(
+    context: SagaContext, label: str, request: object, *, limit: int = MAX_PAYLOAD_BYTES
+) -> None:
     """Wait until a step with this request can be scheduled.
 
     Raises:
         SagaRefused: The request exceeds `limit` bytes or is not serializable, or the saga ended during the wait.
     """
     try:
-        size = size_of(request)
+        size = measure_json_bytes(request)
     except ValueError as reason:
         raise SagaRefused(f"{label}: the input {reason}; nothing was done") from None
     if size > limit:
@@ -115,91 +119,91 @@ async def sendable(context: Stack, label: str, request: object, *, limit: int = 
             f"{label}: the request has more than {limit} bytes of JSON, too large for a Temporal payload; nothing was "
             "done. Pass a reference to the data instead"
         )
-    await context.outbox.admit(label, size)
-    refuse_step(context, label)
+    await context.throttle.admit(label, size)
+    require_open_saga(context, label)
 
 
-_LONGEST_KEY = 2_500
+_MAX_EFFECT_KEY_BYTES = 2_500
 """Effect keys must fit in a PostgreSQL index entry."""
 
-_UNSTORABLE = re.compile(r"[\0\ud800-\udfff]")
-_OF_A_CHILD = re.compile(r"#\d+/")
+_UNSTORABLE_CHAR_PATTERN = re.compile(r"[\0\ud800-\udfff]")
+_CHILD_STEP_PATTERN = re.compile(r"#\d+/")
 
 
-def refuse_step(context: Stack, label: str) -> None:
+def require_open_saga(context: SagaContext, label: str) -> None:
     """Reject a step if the saga or the current savepoint accepts no more steps."""
-    if reason := _refuses_steps(context):
+    if reason := _find_step_blocker(context):
         raise SagaRefused(f"{label} was rejected: {reason}; nothing was done")
 
 
-def refuse_name(context: Stack, name: str) -> None:
+def validate_step_name(context: SagaContext, name: str) -> None:
     """Reject a step name that Temporal or the ledger cannot store."""
-    if (reason := _unfit(context, name)) and workflow.patched("rescind-refuses-names"):
+    if (reason := _find_step_name_problem(context, name)) and workflow.patched("rescind-refuses-names"):
         raise SagaRefused(f"the step {name[:60]!r} was rejected: {reason}; nothing was done. Rename it")
 
 
-def refuse_id(child_id: str) -> None:
+def validate_child_id(child_id: str) -> None:
     """Reject a child workflow ID for which every Temporal server would fail the workflow task."""
     encoded = child_id.encode(errors="surrogatepass")
-    if _HALF.search(child_id) or len(encoded) > _LONGEST_ID:
+    if _SURROGATE_PATTERN.search(child_id) or len(encoded) > _MAX_CHILD_ID_BYTES:
         raise SagaRefused(
-            f"the child saga was rejected: its workflow ID contains a lone surrogate or has more than {_LONGEST_ID} "
-            "bytes; nothing was done. Use another ID"
+            "the child saga was rejected: its workflow ID contains a lone surrogate or has more than "
+            f"{_MAX_CHILD_ID_BYTES} bytes; nothing was done. Use another ID"
         )
 
 
-_HALF = re.compile(r"[\ud800-\udfff]")
-_LONGEST_ID = 1_000
+_SURROGATE_PATTERN = re.compile(r"[\ud800-\udfff]")
+_MAX_CHILD_ID_BYTES = 1_000
 """The server's limit. With an SQL store it is 255."""
 
 
-def _unfit(context: Stack, name: str) -> str | None:
-    if _UNSTORABLE.search(name):
+def _find_step_name_problem(context: SagaContext, name: str) -> str | None:
+    if _UNSTORABLE_CHAR_PATTERN.search(name):
         return "its name contains a NUL or a lone surrogate, which can't be stored"
-    if _OF_A_CHILD.search(name):
+    if _CHILD_STEP_PATTERN.search(name):
         return "its name contains '#<number>/', which is reserved for steps of a child saga"
-    if len(context.key_of(name).encode()) > _LONGEST_KEY:
-        return f"its name is too long: the limit is {_LONGEST_KEY} bytes, including the workflow ID"
+    if len(context.make_key_prefix(name).encode()) > _MAX_EFFECT_KEY_BYTES:
+        return f"its name is too long: the limit is {_MAX_EFFECT_KEY_BYTES} bytes, including the workflow ID"
     return None
 
 
-def refuse_early_commit(context: Stack) -> None:
+def validate_commit(context: SagaContext) -> None:
     """Reject a commit while a step may still be rolled back or has an unknown outcome."""
-    if context.points or context.undoing.locked():
+    if context.open_savepoints or context.undo_lock.locked():
         raise SagaRefused("the saga can't be committed inside a savepoint's block; commit after it")
-    if context.stopped:
-        raise SagaRefused(f"the saga can't be committed: {context.stopped}")
-    if unsettled := context.unsettled():
+    if context.stop_reason:
+        raise SagaRefused(f"the saga can't be committed: {context.stop_reason}")
+    if unsettled := context.get_unsettled_steps():
         raise SagaRefused(
             f"the saga can't be committed: the outcome of {', '.join(unsettled)} is not known yet; let the failure "
             "propagate out of the block to undo the other steps"
         )
 
 
-def refuse_lossy_continuation(context: Stack) -> None:
+def validate_continue_as_new(context: SagaContext) -> None:
     """Reject continue-as-new if the next run could not resume the saga in its current state."""
-    if reason := _loses_by_continuing(context):
+    if reason := _find_continue_as_new_blocker(context):
         raise SagaRefused(f"the workflow can't continue as new: {reason}")
 
 
-def _refuses_steps(context: Stack) -> str | None:
+def _find_step_blocker(context: SagaContext) -> str | None:
     if context.closed or context.committed:
         return "the saga is committed or is being undone"
-    if is_undone_here():
+    if is_current_scope_rolled_back():
         return "its savepoint has been rolled back"
-    return context.stopped
+    return context.stop_reason
 
 
-def _loses_by_continuing(context: Stack) -> str | None:
+def _find_continue_as_new_blocker(context: SagaContext) -> str | None:
     if context.committed or context.closed:
         return "the saga is committed or is being undone; leave its block first"
-    if context.points or context.undoing.locked():
+    if context.open_savepoints or context.undo_lock.locked():
         return "it is inside a savepoint's block, which the next run could not roll back; exit it first"
-    if unsettled := context.unsettled():
+    if unsettled := context.get_unsettled_steps():
         return f"the outcome of {', '.join(unsettled)} is not known yet; wait for the running steps"
-    if abandoned := ", ".join(record.step for record in context.unclaimed()):
+    if abandoned := ", ".join(record.step for record in context.get_abandoned_steps()):
         return (
             f"{abandoned} took effect but failed or was cancelled, and the next run could not undo it. Run the step "
             "in a savepoint, which undoes it immediately"
         )
-    return context.stopped
+    return context.stop_reason

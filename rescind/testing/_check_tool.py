@@ -10,37 +10,37 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._grade import CertifiedGrade
-from rescind.contract._models import Req, Request, Res
+from rescind.contract._models import Request, RequestT, ToolResultT
 from rescind.contract._tool import Tool
 from rescind.ledger import install
 from rescind.protocol._certificate import Certificate, Law, LawOutcome, LawVerdict
 from rescind.testing import _law_checks
-from rescind.testing._harness import stopping_bench
-from rescind.testing._law_checks import Broken, NotApplicable, Trial
+from rescind.testing._harness import create_crashing_runtime
+from rescind.testing._law_checks import CheckFailed, CheckNotApplicable, ToolTrial
 from rescind.testing._postgres import own_database
-from rescind.testing._world import Resettable, World, described
+from rescind.testing._world import Resettable, World, describe_snapshots
 
-_Check = Callable[[Trial], Awaitable[str]]
+_Check = Callable[[ToolTrial], Awaitable[str]]
 
 
 _CHECKS: dict[Law, _Check] = {
-    Law.RESTORED: _law_checks.restored,  # first: the other checks use the grade that it verifies
-    Law.FOUND: _law_checks.found,
-    Law.ONE_EFFECT: _law_checks.one_effect,
-    Law.UNDONE_TWICE: _law_checks.undone_twice,
-    Law.NOTHING_TO_UNDO: _law_checks.nothing_to_undo,
-    Law.LATE_CALL: _law_checks.late_call,
-    Law.CONFLICT: _law_checks.conflict,
-    Law.NO_OP: _law_checks.no_op,
-    Law.CRASH_BEFORE: _law_checks.crash_before,
-    Law.CRASH_AFTER: _law_checks.crash_after,
-    Law.READ_ONLY: _law_checks.read_only,
+    Law.RESTORED: _law_checks.check_restored,  # first: the other checks use the grade that it verifies
+    Law.FOUND: _law_checks.check_lookup,
+    Law.ONE_EFFECT: _law_checks.check_idempotent_call,
+    Law.UNDONE_TWICE: _law_checks.check_idempotent_undo,
+    Law.NOTHING_TO_UNDO: _law_checks.check_nothing_to_undo,
+    Law.LATE_CALL: _law_checks.check_late_call,
+    Law.CONFLICT: _law_checks.check_conflict,
+    Law.NO_OP: _law_checks.check_no_op,
+    Law.CRASH_BEFORE: _law_checks.check_crash_before_call,
+    Law.CRASH_AFTER: _law_checks.check_crash_after_call,
+    Law.READ_ONLY: _law_checks.check_read_only,
 }
 
 
 async def check_tool(
-    tool: Tool[Req, Res],
-    request: Req | Callable[[], Req],
+    tool: Tool[RequestT, ToolResultT],
+    request: RequestT | Callable[[], RequestT],
     world: World,
     *,
     ledger: str | None = None,
@@ -72,29 +72,29 @@ async def check_tool(
     with ExitStack() as stack:
         dsn = ledger if ledger else await asyncio.to_thread(stack.enter_context, own_database())
         await asyncio.to_thread(install, dsn)
-        toolbox = stopping_bench(Catalogue([tool]), dsn)
-        async with toolbox.opened("rescind-testing"):
-            trial = Trial(tool, toolbox, world, _maker(request))
-            laws = [await _outcome(law, trial) for law in _CHECKS]
-    return _certificate(trial, laws, case, made_on)
+        toolbox = create_crashing_runtime(Catalogue([tool]), dsn)
+        async with toolbox.open_for_worker("rescind-testing"):
+            trial = ToolTrial(tool, toolbox, world, _to_request_factory(request))
+            laws = [await _run_check(law, trial) for law in _CHECKS]
+    return _build_certificate(trial, laws, case, made_on)
 
 
-async def _outcome(law: Law, trial: Trial) -> LawOutcome:
+async def _run_check(law: Law, trial: ToolTrial) -> LawOutcome:
     if trial.tool.read_only and law is not Law.READ_ONLY:
         return LawOutcome(law=law, verdict=LawVerdict.NOT_APPLICABLE, why="The tool is read-only.")
     if isinstance(trial.world, Resettable):
         await trial.world.reset()
     try:
         return LawOutcome(law=law, verdict=LawVerdict.PASSED, why=await _CHECKS[law](trial))
-    except NotApplicable as error:
+    except CheckNotApplicable as error:
         return LawOutcome(law=law, verdict=LawVerdict.NOT_APPLICABLE, why=str(error))
     except ApplicationError as error:
         return LawOutcome(law=law, verdict=LawVerdict.FAILED, why=error.message)
-    except Broken as error:
+    except CheckFailed as error:
         return LawOutcome(law=law, verdict=LawVerdict.FAILED, why=str(error))
 
 
-def _certificate(trial: Trial, laws: list[LawOutcome], case: str, made_on: str) -> Certificate:
+def _build_certificate(trial: ToolTrial, laws: list[LawOutcome], case: str, made_on: str) -> Certificate:
     passed = all(check.verdict is not LawVerdict.FAILED for check in laws)
     tool: AnyTool = trial.tool
     return Certificate(
@@ -102,13 +102,13 @@ def _certificate(trial: Trial, laws: list[LawOutcome], case: str, made_on: str) 
         version=tool.version,
         description=tool.description,
         case=case,
-        compared=described(trial.world),
+        compared=describe_snapshots(trial.world),
         made_on=made_on,
         grade=trial.grade if passed else CertifiedGrade.UNVERIFIED,
-        left=trial.left if passed else None,
+        left=trial.residue if passed else None,
         laws=tuple(laws),
     )
 
 
-def _maker(request: Req | Callable[[], Req]) -> Callable[[], Request]:
+def _to_request_factory(request: RequestT | Callable[[], RequestT]) -> Callable[[], Request]:
     return (lambda: request) if isinstance(request, Request) else request

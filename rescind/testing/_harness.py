@@ -19,31 +19,31 @@ from temporalio.testing import ActivityEnvironment
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.contract._models import Request, Restoration
-from rescind.contract._tool import SLACK, Retries
+from rescind.contract._tool import ATTEMPT_OVERHEAD, Retries
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Busy, EffectAddress, EffectView, Finished, Go, Ledger, LedgerError, Refused, Replay
 from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
-from rescind.protocol._messages import FailedAttempt, ForwardOrder, StepAnswer, UndoOrder
+from rescind.protocol._messages import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker._attempt import Attempt, refuse_to_store
-from rescind.worker._call import call_of
-from rescind.worker._failures import lookup_failed
-from rescind.worker._forward import forward_activity
-from rescind.worker._runtime import Found, Toolbox, deadline
-from rescind.worker._settle import generic_settle_activity, settle_activity
-from rescind.worker._undo import undo_activity
+from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._call import build_call
+from rescind.worker._failures import lookup_failed_error
+from rescind.worker._forward import create_forward_activity
+from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
+from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind.worker._undo import create_undo_activity
 
 T = TypeVar("T")
 
 
-_LONGEST_WAIT = timedelta(seconds=1)
+_MAX_RETRY_INTERVAL = timedelta(seconds=1)
 """Caps the tool's retry interval, since tests need no backoff."""
 
-_PACE = timedelta(seconds=5)
+_REPORTED_RETRY_INTERVAL = timedelta(seconds=5)
 """The interval between attempts as reported in activity info. The real waits are shorter."""
 
-_MOST_ATTEMPTS = 200
-_FINAL = frozenset({RecordState.ABSENT, RecordState.UNDONE})
+_MAX_ATTEMPTS = 200
+_NO_EFFECT_STATES = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 
 
 class Pause:
@@ -51,39 +51,39 @@ class Pause:
 
     def __init__(self) -> None:
         self.reached = asyncio.Event()
-        self.go_on = asyncio.Event()
+        self.resume = asyncio.Event()
 
 
-class Point(Enum):
+class CrashPoint(Enum):
     """The ledger operation at which the worker crashes."""
 
-    BEGUN = auto()
-    REMEMBERED = auto()
-    ACTED = auto()
-    UNDONE = auto()
+    AFTER_BEGIN = auto()
+    AFTER_BEFORE_IMAGE = auto()
+    AFTER_CALL = auto()
+    AFTER_UNDO = auto()
 
 
-class StoppingLedger(Ledger):
+class CrashingLedger(Ledger):
     """A real ledger client that crashes or pauses its caller once, at a chosen operation."""
 
     def __init__(self, dsn: str, *, connections: int) -> None:
         super().__init__(dsn, connections=connections)
-        self.kill_at: Point | None = None
-        self.killed_at: Point | None = None
+        self.kill_at: CrashPoint | None = None
+        self.killed_at: CrashPoint | None = None
         self.pause: Pause | None = None
 
     async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Refused:
         """Record the attempt, then crash or pause if requested."""
         result = await super().begin(at, **kwargs)
         if isinstance(result, Go):
-            self._reach(Point.BEGUN)
-            await self._stand_still()
+            self._crash_if_requested(CrashPoint.AFTER_BEGIN)
+            await self._pause_if_requested()
         return result
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
         """Store the before-image, then crash if requested."""
         stored = await super().remember(at, attempt, before)
-        self._reach(Point.REMEMBERED)
+        self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 
     async def finish(
@@ -92,7 +92,7 @@ class StoppingLedger(Ledger):
         """Record the outcome, unless a crash is requested first."""
         self._require_alive()
         if outcome is AttemptOutcome.APPLIED:
-            self._reach(Point.ACTED)
+            self._crash_if_requested(CrashPoint.AFTER_CALL)
         return await super().finish(at, attempt, outcome, **kwargs)
 
     async def undo_finish(
@@ -105,13 +105,13 @@ class StoppingLedger(Ledger):
     ) -> RecordState:
         """Record the undo outcome, unless a crash is requested first."""
         if outcome is UndoOutcome.UNDONE:
-            self._reach(Point.UNDONE)
+            self._crash_if_requested(CrashPoint.AFTER_UNDO)
         return await super().undo_finish(at, attempt, outcome, restoration, error)
 
-    async def skip_flight(self, saga: str) -> None:
+    async def expire_in_flight(self, saga: str) -> None:
         """Expire the saga's in-flight deadlines instead of waiting for them."""
         try:
-            await self._run(_SKIP, saga)
+            await self._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)
         except (LedgerUnavailable, LedgerNotInstalled):
             raise
         except LedgerError as error:
@@ -120,7 +120,7 @@ class StoppingLedger(Ledger):
                 "Pass an administrator DSN for a test database"
             ) from error
 
-    def _reach(self, point: Point) -> None:
+    def _crash_if_requested(self, point: CrashPoint) -> None:
         if self.kill_at is point:
             self.kill_at, self.killed_at = None, point
             self._require_alive()
@@ -128,50 +128,52 @@ class StoppingLedger(Ledger):
     def _require_alive(self) -> None:
         """Keep a worker that crashed inside the tool from recording an outcome."""
         if self.killed_at:
-            raise Killed(self.killed_at.name)
+            raise SimulatedCrash(self.killed_at.name)
 
-    async def _stand_still(self) -> None:
+    async def _pause_if_requested(self) -> None:
         pause, self.pause = self.pause, None
         if pause is not None:
             pause.reached.set()
-            await pause.go_on.wait()
+            await pause.resume.wait()
 
 
-class StoppingToolbox(Toolbox):
+class CrashingRuntime(WorkerRuntime):
     """A worker runtime that uses `CrashingLedger`. Attempts never expire, as if a pause also stopped the clock.
 
     Attributes:
         last_result: The latest return value of a tool function, before serialization.
     """
 
-    answered: object = None
+    last_result: object = None
 
-    async def _reached(self) -> Ledger:
-        return await StoppingLedger(self._dsn, connections=self._connections).__aenter__()
+    async def _connect_ledger(self) -> Ledger:
+        return await CrashingLedger(self._dsn, connections=self._connections).__aenter__()
 
     @property
-    def ledger(self) -> StoppingLedger:
+    def ledger(self) -> CrashingLedger:
         """The open ledger."""
         ledger = super().ledger
-        assert isinstance(ledger, StoppingLedger)  # noqa: S101  (this class opens no other type)
+        assert isinstance(ledger, CrashingLedger)  # noqa: S101  (this class opens no other type)
         return ledger
 
-    async def run(
-        self, function: Callable[[Any], Any], argument: object, attempt: Attempt, *, limit: timedelta
+    async def run_tool_function(
+        self, function: Callable[[Any], Any], argument: object, attempt: AttemptContext, *, limit: timedelta
     ) -> Any:
         """Run a tool function with its full timeout."""
-        attempt.ends = max(attempt.ends, time.monotonic() + (limit + SLACK).total_seconds())
-        self.answered = await super().run(function, argument, attempt, limit=limit)
-        return self.answered
+        attempt.deadline = max(
+            attempt.deadline, time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
+        )
+        self.last_result = await super().run_tool_function(function, argument, attempt, limit=limit)
+        return self.last_result
 
 
-class TriedStep:
+class StepHarness:
     """Runs one step in its own saga. Methods raise `SimulatedCrash` at an injected crash."""
 
-    def __init__(self, tool: AnyTool, toolbox: StoppingToolbox, request: Request) -> None:
-        self.tool, self.toolbox = tool, toolbox
+    def __init__(self, tool: AnyTool, toolbox: CrashingRuntime, request: Request) -> None:
+        self.tool, self.runtime = tool, toolbox
         short_name = tool.name.rpartition(".")[2]
-        self.order = ForwardOrder(
+        self.params = ForwardInput(
             saga=f"rescind-laws-{uuid.uuid4()}/run",
             epoch=0,
             step=f"{short_name}#1",
@@ -180,150 +182,160 @@ class TriedStep:
             request=request.model_dump(mode="json"),
             approval=None if tool.is_reversible else "conformance check",
         )
-        self.call = call_of(tool, self.order.key, self.order.request)
+        self.call = build_call(tool, self.params.key, self.params.request)
 
-    async def attempt(self, number: int = 1) -> StepAnswer:
+    async def run_attempt(self, number: int = 1) -> StepResult:
         """Run one attempt of the forward activity. Raise `ApplicationError` if it fails."""
-        result: StepAnswer = await _in_activity(forward_activity(self.tool, self.toolbox), self.order, number)
+        result: StepResult = await _run_as_activity(
+            create_forward_activity(self.tool, self.runtime), self.params, number
+        )
         return result
 
-    async def attempts(self) -> StepAnswer:
+    async def run_with_retries(self) -> StepResult:
         """Retry the forward activity as Temporal would. Raise `ApplicationError` if the last attempt fails."""
-        return await self._until_final(self.attempt, self.tool.retries)
+        return await self._retry_until_final(self.run_attempt, self.tool.retries)
 
-    async def do(self) -> StepAnswer:
+    async def run_and_settle(self) -> StepResult:
         """Run the step with retries and settle an unknown outcome. The result is applied, absent or in doubt."""
         try:
-            return await self.attempts()
+            return await self.run_with_retries()
         except ApplicationError as error:
-            if _left(error) in _FINAL:
-                return StepAnswer(state=RecordState.ABSENT, why=error.message)
+            if _get_state_from_error(error) in _NO_EFFECT_STATES:
+                return StepResult(state=RecordState.ABSENT, why=error.message)
             settled = await self.settle()
             return settled.model_copy(update={"why": settled.why or error.message})
 
-    async def settle(self) -> StepAnswer:
+    async def settle(self) -> StepResult:
         """Fence the step, expire in-flight attempts, and run the lookup if there is one."""
-        make_activity = settle_activity if self.tool.lookup else _generic
-        params = UndoOrder(**self._address())
-        activity = make_activity(self.tool, self.toolbox)
+        make_activity = create_settle_activity if self.tool.lookup else _make_generic_settle_activity
+        params = UndoInput(**self._get_step_address())
+        activity = make_activity(self.tool, self.runtime)
 
-        async def attempt(number: int) -> StepAnswer:
-            result: StepAnswer = await _in_activity(activity, params, number)
+        async def attempt(number: int) -> StepResult:
+            result: StepResult = await _run_as_activity(activity, params, number)
             return result
 
-        return await self._until_final(attempt, self.tool.undo_retries)
+        return await self._retry_until_final(attempt, self.tool.undo_retries)
 
     async def undo(self) -> Restoration:
         """Undo the step with retries. Raise `ApplicationError` of type `Conflict` or `Stuck` if it gets stuck."""
-        activity = undo_activity(self.tool, self.toolbox)
+        activity = create_undo_activity(self.tool, self.runtime)
 
         async def attempt(number: int) -> Restoration:
-            result: Restoration = await _in_activity(activity, UndoOrder(**self._address()), number)
+            result: Restoration = await _run_as_activity(
+                activity, UndoInput(**self._get_step_address()), number
+            )
             return result
 
-        return await self._until_final(attempt, self.tool.undo_retries)
+        return await self._retry_until_final(attempt, self.tool.undo_retries)
 
-    async def look_up(self) -> Found:
+    async def look_up(self) -> LookupResult:
         """Run the lookup with the stored before-image, recording nothing. Raise `ApplicationError` if it fails."""
-        view = await self.view()
+        view = await self.get_record()
         limit = self.tool.undo_timeout
         loop = asyncio.get_running_loop()
-        attempt = Attempt(view.before if view else None, refuse_to_store, deadline(limit), loop)
+        attempt = AttemptContext(
+            view.before if view else None, reject_before_image, compute_attempt_deadline(limit), loop
+        )
 
-        async def run_lookup(_: object) -> Found:
+        async def run_lookup(_: object) -> LookupResult:
             try:
-                return await self.toolbox.look_up(self.tool, self.call, attempt, limit=limit)
+                return await self.runtime.run_lookup(self.tool, self.call, attempt, limit=limit)
             except Exception as error:
-                raise lookup_failed(error) from error
+                raise lookup_failed_error(error) from error
 
-        result: Found = await _in_activity(run_lookup, None, 1)
+        result: LookupResult = await _run_as_activity(run_lookup, None, 1)
         return result
 
-    async def dies(self, point: Point, work: Callable[[], Coroutine[Any, Any, object]]) -> bool:
+    async def run_with_crash(
+        self, point: CrashPoint, work: Callable[[], Coroutine[Any, Any, object]]
+    ) -> bool:
         """Run `work` with a crash injected at `point`. Return False if it finished without reaching that point."""
-        self.toolbox.ledger.kill_at = point
+        self.runtime.ledger.kill_at = point
         try:
             await work()
-        except Killed:
+        except SimulatedCrash:
             return True
         finally:
-            self.toolbox.ledger.kill_at = self.toolbox.ledger.killed_at = None
+            self.runtime.ledger.kill_at = self.runtime.ledger.killed_at = None
         return False
 
-    async def paused(self) -> tuple[Pause, asyncio.Task[StepAnswer]]:
+    async def start_paused(self) -> tuple[Pause, asyncio.Task[StepResult]]:
         """Start an attempt and pause it just before it calls the tool."""
-        pause = self.toolbox.ledger.pause = Pause()
-        running = asyncio.create_task(self.attempt())
+        pause = self.runtime.ledger.pause = Pause()
+        running = asyncio.create_task(self.run_attempt())
         reached = asyncio.create_task(pause.reached.wait())
         await asyncio.wait({running, reached}, return_when=asyncio.FIRST_COMPLETED)
         reached.cancel()
-        self.toolbox.ledger.pause = None
+        self.runtime.ledger.pause = None
         return pause, running
 
-    async def view(self) -> EffectView | None:
+    async def get_record(self) -> EffectView | None:
         """Return the step's ledger record."""
-        saga = await self.toolbox.ledger.show(self.toolbox.saga(self.order.saga))
+        saga = await self.runtime.ledger.show(self.runtime.ledger_saga_id(self.params.saga))
         return next(iter(saga.effects), None) if saga else None
 
-    async def state(self) -> RecordState | None:
+    async def get_state(self) -> RecordState | None:
         """Return the step's recorded state."""
-        view = await self.view()
+        view = await self.get_record()
         return view.state if view else None
 
-    async def land(self) -> None:
+    async def expire_in_flight(self) -> None:
         """Expire the step's in-flight deadlines."""
-        await self.toolbox.ledger.skip_flight(self.toolbox.saga(self.order.saga))
+        await self.runtime.ledger.expire_in_flight(self.runtime.ledger_saga_id(self.params.saga))
 
-    def _address(self) -> dict[str, Any]:
-        return self.order.model_dump(exclude={"request", "approval"})
+    def _get_step_address(self) -> dict[str, Any]:
+        return self.params.model_dump(exclude={"request", "approval"})
 
-    async def _until_final(self, attempt: Callable[[int], Coroutine[Any, Any, T]], retries: Retries) -> T:
+    async def _retry_until_final(
+        self, attempt: Callable[[int], Coroutine[Any, Any, T]], retries: Retries
+    ) -> T:
         """Retry as Temporal would, but without waiting for in-flight deadlines."""
         wait = retries.first_wait
         for number in count(1):
             try:
                 return await attempt(number)
             except ApplicationError as error:
-                if error.non_retryable or number >= _MOST_ATTEMPTS:
+                if error.non_retryable or number >= _MAX_ATTEMPTS:
                     raise
                 if error.type == "InFlight":
-                    await self.land()
+                    await self.expire_in_flight()
                     continue
-                max_wait = min(retries.longest_wait, _LONGEST_WAIT)
+                max_wait = min(retries.longest_wait, _MAX_RETRY_INTERVAL)
                 await asyncio.sleep(min(error.next_retry_delay or wait, max_wait).total_seconds())
                 wait *= 2
         raise AssertionError("unreachable")
 
 
-def _generic(_: AnyTool, toolbox: StoppingToolbox) -> Any:
-    return generic_settle_activity(toolbox)
+def _make_generic_settle_activity(_: AnyTool, toolbox: CrashingRuntime) -> Any:
+    return create_generic_settle_activity(toolbox)
 
 
-async def _in_activity(function: Callable[[Any], Any], argument: BaseModel | None, number: int) -> Any:
+async def _run_as_activity(function: Callable[[Any], Any], argument: BaseModel | None, number: int) -> Any:
     """Run a function as an activity attempt, in its own context as a worker would."""
     environment = ActivityEnvironment()
     info = environment.info
-    started = info.scheduled_time + (number - 1) * _PACE
+    started = info.scheduled_time + (number - 1) * _REPORTED_RETRY_INTERVAL
     environment.info = dataclasses.replace(info, attempt=number, started_time=started)
-    return await asyncio.create_task(_awaited(environment, function, argument))
+    return await asyncio.create_task(_run_in_environment(environment, function, argument))
 
 
-async def _awaited(environment: ActivityEnvironment, function: Any, argument: object) -> Any:
+async def _run_in_environment(environment: ActivityEnvironment, function: Any, argument: object) -> Any:
     return await environment.run(function, argument)
 
 
-def _left(error: ApplicationError) -> RecordState | None:
+def _get_state_from_error(error: ApplicationError) -> RecordState | None:
     detail = next(iter(error.details), None)
     return detail.state if isinstance(detail, FailedAttempt) else None
 
 
-_SKIP = (
+_EXPIRE_IN_FLIGHT_SQL = (
     "with landed as (update rescind.effect set landing = '-infinity', landings = null, undo_landing = '-infinity'"
     " where saga = $1 returning 1) select jsonb_build_object('effects', count(*)) from landed"
 )
 
 
-class Killed(BaseException):
+class SimulatedCrash(BaseException):
     """Simulates SIGKILL: the rest of the attempt does not run."""
 
 
@@ -331,6 +343,6 @@ class NoTestLedger(RescindError):
     """No usable test ledger is available."""
 
 
-def stopping_bench(catalogue: Catalogue, dsn: str) -> StoppingToolbox:
+def create_crashing_runtime(catalogue: Catalogue, dsn: str) -> CrashingRuntime:
     """Create a runtime sized for one check at a time."""
-    return StoppingToolbox(catalogue, dsn, connections=4, threads=4)
+    return CrashingRuntime(catalogue, dsn, connections=4, threads=4)

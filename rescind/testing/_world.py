@@ -70,7 +70,7 @@ class Prepared(Protocol):
         ...
 
 
-def described(world: World) -> str:
+def describe_snapshots(world: World) -> str:
     """Return a description of the snapshot contents."""
     if isinstance(world, Described):
         return world.compares

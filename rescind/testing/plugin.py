@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from rescind.contract._models import Req, Res
+from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._tool import Tool
 from rescind.protocol._certificate import Certificate
 from rescind.testing._world import World
@@ -35,7 +35,12 @@ class CheckTool(Protocol):
     """The type of the `rescind_check_tool` fixture: `check_tool`, bound to a ledger."""
 
     def __call__(
-        self, tool: Tool[Req, Res], request: Req | Callable[[], Req], world: World, *, case: str = ""
+        self,
+        tool: Tool[RequestT, ToolResultT],
+        request: RequestT | Callable[[], RequestT],
+        world: World,
+        *,
+        case: str = "",
     ) -> Awaitable[Certificate]:
         """Run every conformance check on a tool."""
         ...

@@ -8,28 +8,28 @@ from typing import Any
 from temporalio import activity
 
 from rescind.approvals._messages import (
-    APPROVAL,
-    ASK,
-    DECIDE,
-    LOOK,
-    WAITS_FOR,
-    AskOrder,
-    DecideOrder,
-    Standing,
+    POLL_APPROVAL_ACTIVITY,
+    RECORD_DECISION_ACTIVITY,
+    REQUEST_APPROVAL_ACTIVITY,
+    WAITS_FOR_APPROVAL,
+    WAITS_FOR_ATTRIBUTE,
+    ApprovalStatus,
+    RecordDecisionInput,
+    RequestApprovalInput,
 )
 from rescind.ledger import GateAnswer, Refused, Said, TakenOver
 from rescind.protocol._keys import approval_digest
 from rescind.protocol._states import GateState
-from rescind.worker._failures import refused_by_ledger, taken_over
-from rescind.worker._runtime import Toolbox
-from rescind.worker._search_attributes import can_search, is_shown
+from rescind.worker._failures import ledger_rejection_error, taken_over_error
+from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._search_attributes import can_search_by_attribute, has_state_attribute
 
 
-def approval_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
+def create_approval_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the approval activities for a worker to register."""
 
-    @activity.defn(name=ASK.name)
-    async def ask(params: AskOrder) -> Standing:
+    @activity.defn(name=REQUEST_APPROVAL_ACTIVITY.name)
+    async def ask(params: RequestApprovalInput) -> ApprovalStatus:
         info = activity.info()
         display = {
             "step": params.step,
@@ -38,30 +38,32 @@ def approval_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
             "request": params.request,
         }
         ledger_call = toolbox.ledger.ask(
-            toolbox.address(params),
+            toolbox.effect_address(params),
             run=info.workflow_run_id or "",
             digest=approval_digest(params.tool, params.request, params.key),
             people=params.people,
             seconds=params.seconds,
             shown=display,
         )
-        status = await _answered(ledger_call, params)
+        status = await _await_approval_status(ledger_call, params)
         client = activity.client()
         attributes = {
-            "searchable": await can_search(client, WAITS_FOR, APPROVAL),
-            "shown": await is_shown(client),
+            "searchable": await can_search_by_attribute(client, WAITS_FOR_ATTRIBUTE, WAITS_FOR_APPROVAL),
+            "shown": await has_state_attribute(client),
         }
         return status.model_copy(update=attributes)
 
-    @activity.defn(name=LOOK.name)
-    async def look(params: AskOrder) -> Standing:
-        return await _answered(toolbox.ledger.look_at_gate(toolbox.address(params)), params)
+    @activity.defn(name=POLL_APPROVAL_ACTIVITY.name)
+    async def look(params: RequestApprovalInput) -> ApprovalStatus:
+        return await _await_approval_status(
+            toolbox.ledger.look_at_gate(toolbox.effect_address(params)), params
+        )
 
-    @activity.defn(name=DECIDE.name)
-    async def decide(params: DecideOrder) -> Standing:
+    @activity.defn(name=RECORD_DECISION_ACTIVITY.name)
+    async def decide(params: RecordDecisionInput) -> ApprovalStatus:
         try:
             status = await toolbox.ledger.decide(
-                toolbox.address(params),
+                toolbox.effect_address(params),
                 digest=params.digest,
                 verdict=params.verdict.value,
                 who=params.who,
@@ -69,36 +71,38 @@ def approval_activities(toolbox: Toolbox) -> list[Callable[..., Any]]:
                 word=params.word,
             )
         except TakenOver as error:
-            return Standing(state=GateState.WAITING, refused=str(error))
+            return ApprovalStatus(state=GateState.WAITING, refused=str(error))
         if isinstance(status, Refused):
-            return Standing(state=GateState.WAITING, refused=f"{params.step}: {status.why.sentence}")
-        return _standing(status)
+            return ApprovalStatus(state=GateState.WAITING, refused=f"{params.step}: {status.why.sentence}")
+        return _to_approval_status(status)
 
     return [ask, look, decide]
 
 
-async def _answered(ledger_call: Awaitable[GateAnswer | Refused], params: AskOrder) -> Standing:
+async def _await_approval_status(
+    ledger_call: Awaitable[GateAnswer | Refused], params: RequestApprovalInput
+) -> ApprovalStatus:
     try:
         status = await ledger_call
     except TakenOver as error:
-        raise taken_over(error) from error
+        raise taken_over_error(error) from error
     if isinstance(status, Refused):
-        raise refused_by_ledger(status, params.step)
-    return _standing(status)
+        raise ledger_rejection_error(status, params.step)
+    return _to_approval_status(status)
 
 
-def _standing(status: GateAnswer) -> Standing:
+def _to_approval_status(status: GateAnswer) -> ApprovalStatus:
     reason = {
-        GateState.REJECTED: status.refused and f"rejected by {_in_words(status.refused)}",
+        GateState.REJECTED: status.refused and f"rejected by {_format_decision(status.refused)}",
         GateState.EXPIRED: "the approval request has expired",
     }.get(status.state)
-    return Standing(
+    return ApprovalStatus(
         state=status.state,
-        given=[_in_words(decision) for decision in status.given],
+        given=[_format_decision(decision) for decision in status.given],
         why=reason,
         left=status.left,
     )
 
 
-def _in_words(decision: Said) -> str:
+def _format_decision(decision: Said) -> str:
     return f"{decision.who}: {decision.note}" if decision.note else decision.who

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-from rescind.contract._models import Before
-from rescind.contract._serialization import written
+from rescind.contract._models import BeforeImageT
+from rescind.contract._serialization import dump_request
 
 
 @dataclass(slots=True)
-class Attempt:
+class AttemptContext:
     """The context of one attempt of a tool's activity.
 
     Attributes:
@@ -27,20 +27,22 @@ class Attempt:
     """
 
     before: JsonValue
-    store: Callable[[JsonValue], Awaitable[JsonValue]]
-    ends: float
+    store_before_image: Callable[[JsonValue], Awaitable[JsonValue]]
+    deadline: float
     loop: asyncio.AbstractEventLoop
 
 
-_current: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("rescind_attempt", default=None)
+_current_attempt: contextvars.ContextVar[AttemptContext | None] = contextvars.ContextVar(
+    "rescind_attempt", default=None
+)
 
 
-def enter(attempt: Attempt) -> None:
+def set_current_attempt(attempt: AttemptContext) -> None:
     """Set the attempt for the current context and for threads that receive a copy of it."""
-    _current.set(attempt)
+    _current_attempt.set(attempt)
 
 
-async def remember(before: Before) -> Before:
+async def remember(before: BeforeImageT) -> BeforeImageT:
     """Store the state that the call is about to overwrite. Use this in `async def` activities.
 
     Always continue with the returned image. While the outcome of an earlier attempt is unknown, the ledger keeps the
@@ -55,30 +57,32 @@ async def remember(before: Before) -> Before:
     Raises:
         rescind.ledger.EffectFenced: The saga abandoned this call. Nothing was stored, and the tool must not act.
     """
-    attempt = _current.get()
+    attempt = _current_attempt.get()
     if attempt is None:
         return before
-    attempt.before = await attempt.store(written(before))
-    return _read(attempt.before, before)
+    attempt.before = await attempt.store_before_image(dump_request(before))
+    return _parse_before_image(attempt.before, before)
 
 
-def remember_blocking(before: Before) -> Before:
+def remember_blocking(before: BeforeImageT) -> BeforeImageT:
     """Store a before-image from a synchronous (`def`) activity. See `remember`."""
-    attempt = _current.get()
+    attempt = _current_attempt.get()
     if attempt is None:
         return before
-    stored = asyncio.run_coroutine_threadsafe(_stored(attempt, written(before)), attempt.loop)
+    stored = asyncio.run_coroutine_threadsafe(
+        _store_before_image(attempt, dump_request(before)), attempt.loop
+    )
     attempt.before = stored.result()
-    return _read(attempt.before, before)
+    return _parse_before_image(attempt.before, before)
 
 
-def remembered(model: type[Before]) -> Before | None:
+def remembered(model: type[BeforeImageT]) -> BeforeImageT | None:
     """Return the before-image stored by an attempt of this call, or None. Mainly useful in lookups.
 
     Args:
         model: The class of the stored image.
     """
-    attempt = _current.get()
+    attempt = _current_attempt.get()
     if attempt is None or attempt.before is None:
         return None
     return model.model_validate_json(to_json(attempt.before))
@@ -90,18 +94,18 @@ def time_left(default: float = 10.0) -> float:
     Args:
         default: The value to return outside a saga.
     """
-    attempt = _current.get()
-    return default if attempt is None else max(0.1, attempt.ends - time.monotonic())
+    attempt = _current_attempt.get()
+    return default if attempt is None else max(0.1, attempt.deadline - time.monotonic())
 
 
-async def _stored(attempt: Attempt, image: JsonValue) -> JsonValue:
-    return await attempt.store(image)
+async def _store_before_image(attempt: AttemptContext, image: JsonValue) -> JsonValue:
+    return await attempt.store_before_image(image)
 
 
-def _read(stored: JsonValue, template: Before) -> Before:
+def _parse_before_image(stored: JsonValue, template: BeforeImageT) -> BeforeImageT:
     return type(template).model_validate_json(to_json(stored))
 
 
-async def refuse_to_store(_: JsonValue) -> JsonValue:
+async def reject_before_image(_: JsonValue) -> JsonValue:
     """Raise TypeError. Used as the storage callback of functions that may not call `remember`."""
     raise TypeError("remember() is only available in the forward activity of a tool that is not read-only")

@@ -8,35 +8,37 @@ from datetime import timedelta
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import fit
+from rescind.contract._errors import sanitize_message
 from rescind.evidence import Evidence, NothingHappened
 from rescind.evidence._classification import StatedEvidence
-from rescind.evidence._exception_utils import causes, said
+from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import IllegalTransition, Refusal, Refused, TakenOver
 from rescind.protocol._messages import FailedAttempt
-from rescind.protocol._saga_activities import TAKEN_OVER
+from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._states import RecordState
 
-_SOON = 0.05
+_RETRY_MARGIN_SECONDS = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
 
-_LOOK_AGAIN = 5.0
+_IN_FLIGHT_POLL_SECONDS = 5.0
 """Polling interval for an attempt in flight. A long wait is polled at a sixtieth of its length instead."""
 
-_OUR_TYPES = frozenset({TAKEN_OVER, "ContractBroken", "ResultTooLarge", "KeyReused"})
+_RESERVED_FAILURE_TYPES = frozenset(
+    {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused"}
+)
 """The workflow infers a step's outcome from these failure types, so tool errors must not use them."""
 
-_KINDS = {
-    Refusal.SAGA_NOT_OPEN: TAKEN_OVER,
-    Refusal.SAGA_COMMITTED: TAKEN_OVER,
-    Refusal.SAGA_CLOSED: TAKEN_OVER,
+_FAILURE_TYPE_BY_REFUSAL = {
+    Refusal.SAGA_NOT_OPEN: TAKEN_OVER_FAILURE_TYPE,
+    Refusal.SAGA_COMMITTED: TAKEN_OVER_FAILURE_TYPE,
+    Refusal.SAGA_CLOSED: TAKEN_OVER_FAILURE_TYPE,
     Refusal.KEY_REUSED: "KeyReused",
 }
 """Ledger rejections that have their own failure type."""
 
 
 @contextmanager
-def as_an_error() -> Generator[None]:
+def convert_base_exceptions() -> Generator[None]:
     """Convert a tool's `BaseException` to RuntimeError, so that the attempt is recorded and the worker survives.
 
     `sys.exit()` would otherwise stop every worker that retries the call, and a task cancelled inside a tool does not
@@ -50,18 +52,18 @@ def as_an_error() -> Generator[None]:
         task = asyncio.current_task()
         if task is not None and task.cancelling():
             raise
-        raise _ended_by(error) from None
+        raise _to_runtime_error(error) from None
     except BaseException as error:  # noqa: BLE001  (not an `Exception`, so nothing else would classify it)
-        raise _ended_by(error) from None
+        raise _to_runtime_error(error) from None
 
 
-def _ended_by(error: BaseException) -> RuntimeError:
-    message = said(error)
+def _to_runtime_error(error: BaseException) -> RuntimeError:
+    message = error_message(error)
     return RuntimeError(f"the tool was interrupted by {type(error).__name__}{message and f': {message}'}")
 
 
 @contextmanager
-def in_fit_words() -> Generator[None]:
+def sanitize_errors() -> Generator[None]:
     """Sanitize the message of any exception raised in the block, in place because it is classified by its type.
 
     Temporal cannot receive a 4 MB failure (some clients include the whole response) or a lone surrogate (left by
@@ -71,65 +73,71 @@ def in_fit_words() -> Generator[None]:
     try:
         yield
     except Exception as error:
-        _put_in_fit_words(error)
+        _sanitize_error_chain(error)
         raise
 
 
-def _put_in_fit_words(error: BaseException) -> None:
+def _sanitize_error_chain(error: BaseException) -> None:
     seen: list[BaseException] = []
     current: BaseException | None = error
     while current is not None and current not in seen:
         seen.append(current)
-        current.args = tuple(fit(arg) if isinstance(arg, str) else arg for arg in current.args)
-        if not said(current):
-            current.args = (_unsaid(current),)
+        current.args = tuple(sanitize_message(arg) if isinstance(arg, str) else arg for arg in current.args)
+        if not error_message(current):
+            current.args = (_fallback_message(current),)
         current = current.__cause__ or current.__context__
 
 
-def words_of(error: BaseException) -> str:
+def sanitized_message(error: BaseException) -> str:
     """Return the error's sanitized message, or its type name if the message is empty."""
-    return fit(said(error)) or _unsaid(error)
+    return sanitize_message(error_message(error)) or _fallback_message(error)
 
 
-def _unsaid(error: BaseException) -> str:
+def _fallback_message(error: BaseException) -> str:
     """Describe an error without a message by its type, or by its cause if it only wraps one to classify it."""
     current = error
-    for current in causes(error):
-        if said(current):
-            return fit(said(current))
+    for current in iter_causes(error):
+        if error_message(current):
+            return sanitize_message(error_message(current))
         if not isinstance(current, StatedEvidence):
             break
     return type(current).__name__
 
 
-def weighed(error: BaseException, evidence: Evidence, state: RecordState) -> ApplicationError:
+def to_application_error(error: BaseException, evidence: Evidence, state: RecordState) -> ApplicationError:
     """Build the activity failure for a classified error, keeping the provider's message."""
     return ApplicationError(
-        words_of(error),
+        sanitized_message(error),
         FailedAttempt(state=state),
-        type=kind_of(error),
+        type=get_tool_error_type(error),
         non_retryable=not evidence.try_again,
         next_retry_delay=None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after),
     )
 
 
-def kind_of(error: BaseException) -> str:
+def get_tool_error_type(error: BaseException) -> str:
     """Return the failure type that callers and retry policies see: `ApplicationError.type` or the class name."""
     declared_type = error.type if isinstance(error, ApplicationError) else None
-    return declared_type if declared_type and declared_type not in _OUR_TYPES else type(error).__name__
+    return (
+        declared_type
+        if declared_type and declared_type not in _RESERVED_FAILURE_TYPES
+        else type(error).__name__
+    )
 
 
-def in_flight(wait: float) -> ApplicationError:
+def in_flight_error(wait: float) -> ApplicationError:
     """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
     return ApplicationError(
         f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
         type="InFlight",
-        next_retry_delay=timedelta(seconds=min(wait + _SOON, max(_LOOK_AGAIN, wait / 60))),
+        next_retry_delay=timedelta(
+            seconds=min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, wait / 60))
+        ),
     )
 
 
-def overloaded(threads: int) -> ApplicationError:
+def overloaded_error(threads: int) -> ApplicationError:
     """Build the failure for a full thread pool. It does not count against the tool's attempt limit."""
     return ApplicationError(
         f"all {threads} threads of this worker are busy; the tool was not called and will be retried. Increase "
@@ -144,47 +152,49 @@ class TooLate(NothingHappened):
     """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
 
 
-def lookup_failed(error: BaseException) -> ApplicationError:
+def lookup_failed_error(error: BaseException) -> ApplicationError:
     """Build the retryable failure for a lookup error. The step stays unsettled."""
     return ApplicationError(
-        f"the lookup failed: {type(error).__name__}: {words_of(error)}",
+        f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}",
         FailedAttempt(state=None),
         type="LookupFailed",
     )
 
 
-def refused_by_ledger(refused: Refused, step: str) -> ApplicationError:
+def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
     """Build the failure for an attempt that the ledger rejected. Nothing was sent to the provider."""
     state = refused.state if isinstance(refused.state, RecordState) else None
     return ApplicationError(
         f"{step} was not started: {refused.why.sentence} (state: {refused.state.value.replace('_', ' ')})",
         FailedAttempt(state=state),
-        type=_KINDS.get(refused.why, "RefusedByLedger"),
+        type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"),
         non_retryable=True,
     )
 
 
-def seal_refused(refused: Refused) -> ApplicationError:
+def seal_rejected_error(refused: Refused) -> ApplicationError:
     """Build the failure for a seal that the ledger rejected."""
     return ApplicationError(
         f"the saga was not sealed: {refused.why.sentence}",
         FailedAttempt(state=None),
-        type=_KINDS.get(refused.why, "SealRefused"),
+        type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"),
         non_retryable=True,
     )
 
 
-def taken_over(error: TakenOver | IllegalTransition) -> ApplicationError:
+def taken_over_error(error: TakenOver | IllegalTransition) -> ApplicationError:
     """Build the failure for a saga that another workflow has claimed or finished."""
-    return ApplicationError(str(error), FailedAttempt(state=None), type=TAKEN_OVER, non_retryable=True)
+    return ApplicationError(
+        str(error), FailedAttempt(state=None), type=TAKEN_OVER_FAILURE_TYPE, non_retryable=True
+    )
 
 
-def contract_broken(message: str, *, state: RecordState | None) -> ApplicationError:
+def contract_broken_error(message: str, *, state: RecordState | None) -> ApplicationError:
     """Build the failure for a request or result that does not match the tool's models."""
     return ApplicationError(message, FailedAttempt(state=state), type="ContractBroken", non_retryable=True)
 
 
-def too_large(tool: str) -> ApplicationError:
+def result_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for an applied step whose result exceeds Temporal's payload limit."""
     return ApplicationError(
         f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone",
@@ -194,7 +204,7 @@ def too_large(tool: str) -> ApplicationError:
     )
 
 
-def read_too_large(tool: str) -> ApplicationError:
+def read_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for a read-only result that exceeds Temporal's payload limit."""
     return ApplicationError(
         f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",

@@ -18,44 +18,46 @@ from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterc
 
 
 @dataclass(slots=True)
-class _Beating:
+class _HeartbeatState:
     """The event loop that sends an attempt's heartbeats, and the tool's latest details."""
 
     loop: asyncio.AbstractEventLoop
     details: Sequence[Any] = ()
 
 
-_beating: ContextVar[_Beating | None] = ContextVar("rescind_beating", default=None)
+_heartbeat_state: ContextVar[_HeartbeatState | None] = ContextVar("rescind_beating", default=None)
 
-_idle: ContextVar[int] = ContextVar("rescind_idle", default=0)
+_uncounted_attempts: ContextVar[int] = ContextVar("rescind_idle", default=0)
 """Number of earlier attempts in which the worker did not call the tool."""
 
-_IDLE = "rescind_idle"
+_UNCOUNTED_ATTEMPTS_KEY = "rescind_idle"
 
 
-def try_number() -> int:
+def counted_attempt_number() -> int:
     """Return the attempt number, excluding attempts that made no call."""
-    return activity.info().attempt - _idle.get()
+    return activity.info().attempt - _uncounted_attempts.get()
 
 
-async def count_for_no_try() -> None:
+async def exclude_attempt_from_budget() -> None:
     """Record in the heartbeat details that this attempt made no call."""
-    _idle.set(_idle.get() + 1)
+    _uncounted_attempts.set(_uncounted_attempts.get() + 1)
     activity.heartbeat(*activity.info().heartbeat_details)
     await asyncio.sleep(0)  # let the event loop send the heartbeat
 
 
 @contextmanager
-def beating(*, manual: bool = False) -> Generator[None]:
+def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
     """Send heartbeats while the block runs, if the activity has a heartbeat timeout.
 
     Args:
         manual: The tool sends its own heartbeats and should time out if it stops, so send none.
     """
-    _beating.set(_Beating(asyncio.get_running_loop()))
+    _heartbeat_state.set(_HeartbeatState(asyncio.get_running_loop()))
     interval = activity.info().heartbeat_timeout
     task = (
-        asyncio.ensure_future(_heartbeats(interval.total_seconds() / 3)) if interval and not manual else None
+        asyncio.ensure_future(_heartbeat_forever(interval.total_seconds() / 3))
+        if interval and not manual
+        else None
     )
     try:
         yield
@@ -64,13 +66,13 @@ def beating(*, manual: bool = False) -> Generator[None]:
             task.cancel()
 
 
-async def _heartbeats(seconds: float) -> NoReturn:
+async def _heartbeat_forever(seconds: float) -> NoReturn:
     while True:
         activity.heartbeat()
         await asyncio.sleep(seconds)
 
 
-class StepHeartbeats(Interceptor):
+class StepHeartbeatInterceptor(Interceptor):
     """Forwards step heartbeats to the worker's event loop. Other activities are unaffected.
 
     The wrapper is an async activity, so Temporal expects its heartbeats on the event loop, but the wrapped tool may run
@@ -79,18 +81,18 @@ class StepHeartbeats(Interceptor):
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
-        return _Inbound(next)
+        return _HeartbeatInboundInterceptor(next)
 
 
-class _Inbound(ActivityInboundInterceptor):
+class _HeartbeatInboundInterceptor(ActivityInboundInterceptor):
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
         details = list(outbound.info().heartbeat_details)
-        if details and isinstance(details[-1], dict) and _IDLE in details[-1]:
-            _idle.set(cast("dict[str, int]", details.pop())[_IDLE])
-        super().init(_Outbound(outbound, details))
+        if details and isinstance(details[-1], dict) and _UNCOUNTED_ATTEMPTS_KEY in details[-1]:
+            _uncounted_attempts.set(cast("dict[str, int]", details.pop())[_UNCOUNTED_ATTEMPTS_KEY])
+        super().init(_HeartbeatOutboundInterceptor(outbound, details))
 
 
-class _Outbound(ActivityOutboundInterceptor):
+class _HeartbeatOutboundInterceptor(ActivityOutboundInterceptor):
     def __init__(self, outbound: ActivityOutboundInterceptor, details: Sequence[Any]) -> None:
         super().__init__(outbound)
         self._info = dataclasses.replace(outbound.info(), heartbeat_details=details)
@@ -101,10 +103,10 @@ class _Outbound(ActivityOutboundInterceptor):
 
     def heartbeat(self, *details: Any) -> None:
         """Send a heartbeat, repeating the latest details if none are given."""
-        state = _beating.get()
+        state = _heartbeat_state.get()
         if state is None:
             self.next.heartbeat(*details)
             return
         state.details = details or state.details
-        marker = [{_IDLE: _idle.get()}] if _idle.get() else []
+        marker = [{_UNCOUNTED_ATTEMPTS_KEY: _uncounted_attempts.get()}] if _uncounted_attempts.get() else []
         state.loop.call_soon_threadsafe(self.next.heartbeat, *(*state.details, *marker))

@@ -9,17 +9,17 @@ from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import fit
-from rescind.contract._serialization import without_computed
-from rescind.worker._failures import words_of
+from rescind.contract._errors import sanitize_message
+from rescind.contract._serialization import strip_computed_fields
+from rescind.worker._failures import sanitized_message
 
-_SHOWN = 500
+_MAX_REPR_CHARS = 500
 
-_strict = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class SerializedResult:
     """A tool's result after serialization.
 
     Attributes:
@@ -29,11 +29,11 @@ class Written:
     """
 
     value: JsonValue
-    why: str | None = None
+    error: str | None = None
     size: int = 0
 
 
-def written(tool: AnyTool | None, result: object) -> Written:
+def serialize_result(tool: AnyTool | None, result: object) -> SerializedResult:
     """Serialize and validate a result. Never raises, because the effect has already been applied.
 
     Lone surrogates, bytes that are not UTF-8, NaN and infinities are not JSON-serializable.
@@ -44,22 +44,23 @@ def written(tool: AnyTool | None, result: object) -> Written:
     """
     try:
         value = to_jsonable_python(result, round_trip=True, fallback=repr)
-        value = value if tool is None else without_computed(tool.result_type, value)
-        text = _strict(value).encode()
+        value = value if tool is None else strip_computed_fields(tool.result_type, value)
+        text = _encode_strict_json(value).encode()
     except Exception as error:  # noqa: BLE001  (a tool's own serializer may raise anything)
-        return Written(
-            None, f"returned a value that is not JSON-serializable ({words_of(error)}): {_shown(result)}"
+        return SerializedResult(
+            None,
+            f"returned a value that is not JSON-serializable ({sanitized_message(error)}): {_safe_repr(result)}",
         )
     try:
         if tool is not None:
             tool.result_type.model_validate_json(text)
     except Exception as error:  # noqa: BLE001  (a tool's own validator may raise anything)
-        return Written(value, f"returned an invalid result: {words_of(error)}", len(text))
-    return Written(value, size=len(text))
+        return SerializedResult(value, f"returned an invalid result: {sanitized_message(error)}", len(text))
+    return SerializedResult(value, size=len(text))
 
 
-def _shown(result: object) -> str:
+def _safe_repr(result: object) -> str:
     try:
-        return fit(repr(result)[:_SHOWN])
+        return sanitize_message(repr(result)[:_MAX_REPR_CHARS])
     except Exception:  # noqa: BLE001  (a custom `repr` may raise anything)
         return f"a {type(result).__name__}"

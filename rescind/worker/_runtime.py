@@ -18,32 +18,38 @@ from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._models import Absent, Applied, Call, Unknown
-from rescind.contract._tool import SLACK
+from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Unproven
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
-from rescind.protocol._formatting import in_words
-from rescind.protocol._keys import key_of, namespace_of
-from rescind.protocol._messages import EffectOrder
+from rescind.protocol._formatting import format_step_summary
+from rescind.protocol._keys import get_foreign_namespace_id, make_step_key
+from rescind.protocol._messages import StepRef
 from rescind.worker import _attempt
-from rescind.worker._failures import TooLate, as_an_error, contract_broken, in_fit_words, overloaded
-from rescind.worker._heartbeats import beating, count_for_no_try
+from rescind.worker._failures import (
+    TooLate,
+    contract_broken_error,
+    convert_base_exceptions,
+    overloaded_error,
+    sanitize_errors,
+)
+from rescind.worker._heartbeats import auto_heartbeat, exclude_attempt_from_budget
 
 T = TypeVar("T")
 
-Found: TypeAlias = Applied[Any] | Absent | Unknown
+LookupResult: TypeAlias = Applied[Any] | Absent | Unknown
 
-disturbing: contextvars.ContextVar[Callable[[Callable[[Any], Any]], Callable[[Any], Any]] | None]
-disturbing = contextvars.ContextVar("rescind_disturbing", default=None)
+fault_injector: contextvars.ContextVar[Callable[[Callable[[Any], Any]], Callable[[Any], Any]] | None]
+fault_injector = contextvars.ContextVar("rescind_disturbing", default=None)
 """Hook that injects faults between the ledger and the provider. Set only by saga tests."""
 
-_PATIENCE = SLACK.total_seconds() / 3
+_THREAD_WAIT_SECONDS = ATTEMPT_OVERHEAD.total_seconds() / 3
 """How long an attempt waits for a thread. The rest of the timeout margin is reserved for the ledger."""
 
-UNDO_PAGE = 200
+MAX_UNDO_STEPS_PER_RUN = 200
 """Undoing this many steps takes about 1,200 of the 51,200 events that Temporal allows in a history."""
 
 
-class Toolbox:
+class WorkerRuntime:
     """The tool catalogue, ledger client and thread pool of a running worker.
 
     Args:
@@ -61,45 +67,45 @@ class Toolbox:
         *,
         connections: int,
         threads: int,
-        page: int = UNDO_PAGE,
+        page: int = MAX_UNDO_STEPS_PER_RUN,
     ) -> None:
         self.catalogue = catalogue
-        self.page = page
+        self.undo_page_size = page
         self._dsn = dsn
         self._connections = connections
         self._thread_count = threads
-        self._places = asyncio.Semaphore(threads)
-        self._users = 0
+        self._thread_slots = asyncio.Semaphore(threads)
+        self._worker_count = 0
         self._namespace_id: str | None = None
         self._ledger: Ledger | None = None
-        self._threads: ThreadPoolExecutor | None = None
-        self._opening = asyncio.Lock()
+        self._executor: ThreadPoolExecutor | None = None
+        self._lifecycle_lock = asyncio.Lock()
 
     @asynccontextmanager
-    async def opened(self, namespace_id: str) -> AsyncGenerator[Toolbox]:
+    async def open_for_worker(self, namespace_id: str) -> AsyncGenerator[WorkerRuntime]:
         """Open the ledger and the thread pool, or share them with another worker in this process.
 
         Raises:
             rescind.ledger.LedgerError: The ledger is unreachable or not installed. No activity was started.
         """
-        async with self._opening:  # workers may start concurrently
+        async with self._lifecycle_lock:  # workers may start concurrently
             await self._open(namespace_id)
         try:
             yield self
         finally:
-            async with self._opening:
+            async with self._lifecycle_lock:
                 await self._close()
 
     async def _open(self, namespace_id: str) -> None:
-        if self._users and namespace_id != self._namespace_id:
+        if self._worker_count and namespace_id != self._namespace_id:
             raise RuntimeError("one RescindPlugin serves one namespace; create a separate plugin for each")
-        if not self._users:
-            self._ledger = await self._reached()
-            self._threads = ThreadPoolExecutor(self._thread_count, thread_name_prefix="rescind-tool")
+        if not self._worker_count:
+            self._ledger = await self._connect_ledger()
+            self._executor = ThreadPoolExecutor(self._thread_count, thread_name_prefix="rescind-tool")
             self._namespace_id = namespace_id
-        self._users += 1
+        self._worker_count += 1
 
-    async def _reached(self) -> Ledger:
+    async def _connect_ledger(self) -> Ledger:
         if not self._dsn:
             raise LedgerUnavailable(
                 "Cannot start the worker: no ledger DSN is configured. Pass RescindPlugin(ledger=...), set "
@@ -110,15 +116,15 @@ class Toolbox:
             return await Ledger(self._dsn, connections=self._connections).__aenter__()
         except LedgerUnavailable as error:
             raise LedgerUnavailable(
-                f"Cannot start the worker: the ledger is unreachable at {_place(self._dsn)}. No activity was started "
-                "and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
+                f"Cannot start the worker: the ledger is unreachable at {_describe_dsn(self._dsn)}. No activity was "
+                "started and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
                 ran=False,
             ) from error
 
     async def _close(self) -> None:
-        self._users -= 1
-        if not self._users and self._ledger and self._threads:
-            self._threads.shutdown(wait=False, cancel_futures=True)
+        self._worker_count -= 1
+        if not self._worker_count and self._ledger and self._executor:
+            self._executor.shutdown(wait=False, cancel_futures=True)
             await self._ledger.__aexit__(None, None, None)
 
     @property
@@ -137,26 +143,27 @@ class Toolbox:
             raise RuntimeError("the worker was not started through RescindPlugin.run_worker")
         return self._namespace_id
 
-    def saga(self, saga_id: str) -> str:
+    def ledger_saga_id(self, saga_id: str) -> str:
         """Return the saga's ledger ID, which is prefixed with the namespace ID."""
-        return f"{namespace_of(saga_id) or self._namespace_id}/{key_of(saga_id, '').removesuffix('/')}"
+        namespace_id = get_foreign_namespace_id(saga_id) or self._namespace_id
+        return f"{namespace_id}/{make_step_key(saga_id, '').removesuffix('/')}"
 
-    def in_words(self, tool: str, request: JsonValue) -> str:
+    def summarize_step(self, tool: str, request: JsonValue) -> str:
         """Return the same step summary as the workflow, restoring the field order that jsonb discards."""
         definition = self.catalogue.get(tool)
         if definition and isinstance(request, dict):
             request = {
                 name: request[name] for name in definition.request_type.model_fields if name in request
             }
-        return in_words(tool, request)
+        return format_step_summary(tool, request)
 
-    def address(self, params: EffectOrder) -> EffectAddress:
+    def effect_address(self, params: StepRef) -> EffectAddress:
         """Return the ledger address of a step's effect."""
-        refuse_a_plain_call(params)
-        return EffectAddress(self.saga(params.saga), params.epoch, params.key, params.seq)
+        require_saga_call(params)
+        return EffectAddress(self.ledger_saga_id(params.saga), params.epoch, params.key, params.seq)
 
     @asynccontextmanager
-    async def place(self, tool: AnyTool) -> AsyncGenerator[None]:
+    async def reserve_thread(self, tool: AnyTool) -> AsyncGenerator[None]:
         """Reserve a thread if the tool has synchronous functions. Call this before recording the attempt.
 
         Raises:
@@ -167,21 +174,21 @@ class Toolbox:
             yield
             return
         try:
-            async with asyncio.timeout(_PATIENCE):
-                await self._places.acquire()
+            async with asyncio.timeout(_THREAD_WAIT_SECONDS):
+                await self._thread_slots.acquire()
         except TimeoutError:
-            await count_for_no_try()
-            raise overloaded(self._thread_count) from None
+            await exclude_attempt_from_budget()
+            raise overloaded_error(self._thread_count) from None
         try:
             yield
         finally:
-            self._places.release()
+            self._thread_slots.release()
 
-    async def run(
+    async def run_tool_function(
         self,
         function: Callable[[Any], Any],
         argument: object,
-        attempt: _attempt.Attempt,
+        attempt: _attempt.AttemptContext,
         *,
         limit: timedelta,
     ) -> Any:
@@ -192,22 +199,22 @@ class Toolbox:
             TimeoutError: An async function exceeded `limit` and was cancelled.
             Exception: The function's own error, with a sanitized message.
         """
-        _attempt.enter(attempt)
-        with in_fit_words(), as_an_error(), _completed_here():
+        _attempt.set_current_attempt(attempt)
+        with sanitize_errors(), convert_base_exceptions(), _reject_async_completion():
             if inspect.iscoroutinefunction(function):
-                _refuse_if_late(attempt, limit)
-                return await _within(limit, function(argument))
+                _require_time_for_call(attempt, limit)
+                return await _await_with_timeout(limit, function(argument))
             context = contextvars.copy_context()
             return await attempt.loop.run_in_executor(
-                self._threads, _in_thread, context, function, argument, attempt, limit
+                self._executor, _run_in_thread, context, function, argument, attempt, limit
             )
 
-    async def look_up(
-        self, tool: AnyTool, call: Call[Any], attempt: _attempt.Attempt, *, limit: timedelta
-    ) -> Found:
+    async def run_lookup(
+        self, tool: AnyTool, call: Call[Any], attempt: _attempt.AttemptContext, *, limit: timedelta
+    ) -> LookupResult:
         """Run the tool's lookup. Raise TypeError if it returns an invalid type."""
         assert tool.lookup is not None  # noqa: S101  (checked by the caller)
-        result: Found = await self.run(tool.lookup, call, attempt, limit=limit)
+        result: LookupResult = await self.run_tool_function(tool.lookup, call, attempt, limit=limit)
         if not isinstance(cast("object", result), Applied | Absent | Unknown):
             raise TypeError(
                 f"{tool.name}: the lookup returned {type(result).__name__}; expected Applied, Absent or Unknown"
@@ -215,23 +222,23 @@ class Toolbox:
         return result
 
 
-def disturbed(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
+def with_fault_injection(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Wrap a forward or compensation function with the fault injection hook, if a test has set one."""
-    inject_fault = disturbing.get()
+    inject_fault = fault_injector.get()
     return inject_fault(function) if inject_fault else function
 
 
-def refuse_a_plain_call(params: EffectOrder) -> None:
+def require_saga_call(params: StepRef) -> None:
     """Fail with `ContractBroken` if the call comes from outside a saga and so has no idempotency key."""
     if not params.saga:
-        raise contract_broken(
+        raise contract_broken_error(
             f"{activity.info().activity_type} belongs to a tool and was not run. Call tools with `saga.step(...)`, "
             "not execute_activity. Outside a saga, use a regular activity",
             state=None,
         )
 
 
-def _place(dsn: str) -> str:
+def _describe_dsn(dsn: str) -> str:
     """Return the host, port and database name, without the password."""
     parts = conninfo_to_dict(dsn)
     return (
@@ -239,43 +246,43 @@ def _place(dsn: str) -> str:
     )
 
 
-def _in_thread(
+def _run_in_thread(
     context: contextvars.Context,
     function: Callable[[Any], Any],
     argument: object,
-    attempt: _attempt.Attempt,
+    attempt: _attempt.AttemptContext,
     limit: timedelta,
 ) -> Any:
-    _refuse_if_late(attempt, limit)
+    _require_time_for_call(attempt, limit)
     try:
         return context.run(function, argument)
     except StopIteration as error:  # asyncio would never wake the awaiting task
         raise RuntimeError("the tool was interrupted by StopIteration") from error
 
 
-def _completes_later() -> type[BaseException]:
+def _get_complete_async_error_type() -> type[BaseException]:
     try:
         activity.raise_complete_async()
     except BaseException as error:  # noqa: BLE001  (not an `Exception`, and it has no public name)
         return type(error)
 
 
-_COMPLETES_LATER = _completes_later()
+_COMPLETE_ASYNC_ERROR = _get_complete_async_error_type()
 
 
 @contextmanager
-def _completed_here() -> Generator[None]:
+def _reject_async_completion() -> Generator[None]:
     """Reject asynchronous completion: the workflow would mistake the external result for a step result."""
     try:
         yield
-    except _COMPLETES_LATER:
+    except _COMPLETE_ASYNC_ERROR:
         raise Unproven(
             "saga steps do not support asynchronous completion (`raise_complete_async`); the work already started "
             "may still take effect. Declare no undo for this activity, or make it wait for its result"
         ) from None
 
 
-async def _within(limit: timedelta, work: Awaitable[T]) -> T:
+async def _await_with_timeout(limit: timedelta, work: Awaitable[T]) -> T:
     """Await `work` with a timeout, adding a message to the otherwise empty TimeoutError."""
     timeout = asyncio.timeout(limit.total_seconds())
     try:
@@ -287,28 +294,28 @@ async def _within(limit: timedelta, work: Awaitable[T]) -> T:
         raise TimeoutError(f"the call timed out after {limit.total_seconds():g} s") from None
 
 
-def _refuse_if_late(attempt: _attempt.Attempt, limit: timedelta) -> None:
-    if time.monotonic() + limit.total_seconds() > attempt.ends:
+def _require_time_for_call(attempt: _attempt.AttemptContext, limit: timedelta) -> None:
+    if time.monotonic() + limit.total_seconds() > attempt.deadline:
         raise TooLate(
             "the attempt started too late to meet its deadline (the worker was paused or overloaded); the call was "
             "not made"
         )
 
 
-def limit_of(tool: AnyTool) -> timedelta:
+def get_call_timeout(tool: AnyTool) -> timedelta:
     """Return the call timeout that the workflow scheduled (a plan can override it), or else the tool's default."""
     scheduled = activity.info().start_to_close_timeout
-    return scheduled - SLACK if scheduled and scheduled > SLACK else tool.timeout
+    return scheduled - ATTEMPT_OVERHEAD if scheduled and scheduled > ATTEMPT_OVERHEAD else tool.timeout
 
 
-def deadline(limit: timedelta) -> float:
+def compute_attempt_deadline(limit: timedelta) -> float:
     """Return the monotonic deadline of an attempt that starts now. Call this first in the attempt."""
-    return time.monotonic() + (limit + SLACK).total_seconds()
+    return time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
 
 
-async def to_its_end(work: Coroutine[Any, Any, T], *, beats_itself: bool = False) -> T:
+async def run_shielded_with_heartbeat(work: Coroutine[Any, Any, T], *, beats_itself: bool = False) -> T:
     """Run an attempt to completion with heartbeats, ignoring cancellation so that its effect is recorded."""
-    with beating(manual=beats_itself):
+    with auto_heartbeat(manual=beats_itself):
         task = asyncio.ensure_future(work)
         while not task.done():
             with suppress(asyncio.CancelledError):

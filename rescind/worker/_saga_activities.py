@@ -8,107 +8,120 @@ from typing import Any
 from temporalio import activity
 
 from rescind.ledger import IllegalTransition, Refused, Standing, TakenOver
-from rescind.ledger._report import inner, is_done, of_workflow
-from rescind.protocol._checkpoint import SurveyOrder
-from rescind.protocol._keys import key_of
+from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
+from rescind.protocol._checkpoint import BeginUnwindInput
+from rescind.protocol._keys import make_step_key
 from rescind.protocol._messages import (
-    ChildOrder,
-    DoneBefore,
-    Orphan,
-    PartOrder,
-    ReportOrder,
-    SagaOrder,
-    SealOrder,
-    Survey,
-    UndoOrder,
-    reversal_of,
+    BeginChildUnwindInput,
+    BeginUnwindResult,
+    ChildWorkflowRef,
+    CompletedSagas,
+    OutstandingEffect,
+    SagaRef,
+    SealInput,
+    StoreReportInput,
+    UndoInput,
+    build_undo_spec,
 )
 from rescind.protocol._saga_activities import (
-    DONE_BEFORE,
-    GIVE_UP,
-    HAS_CLOSED,
-    OPEN_PART,
-    OPEN_UNWIND,
-    REPORT,
-    SEAL,
+    BEGIN_CHILD_UNWIND_ACTIVITY,
+    BEGIN_UNWIND_ACTIVITY,
+    FIND_COMPLETED_SAGAS_ACTIVITY,
+    HAS_CHILD_CLOSED_ACTIVITY,
+    MARK_STUCK_ACTIVITY,
+    SEAL_ACTIVITY_NAME,
+    STORE_REPORT_ACTIVITY,
 )
-from rescind.worker._failures import seal_refused, taken_over
-from rescind.worker._runtime import Toolbox
-from rescind.worker._search_attributes import is_shown
-from rescind.worker._workflow_status import OwnerState, owner_of
+from rescind.worker._failures import seal_rejected_error, taken_over_error
+from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._search_attributes import has_state_attribute
+from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
 
 
-def saga_activities(runtime: Toolbox) -> Sequence[Any]:
+def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     """Return the saga-level activities for a worker to register."""
 
-    @activity.defn(name=OPEN_UNWIND.name)
-    async def open_unwind(params: SurveyOrder) -> Survey:
-        with _taken_over_is_final():
-            saga = runtime.saga(params.saga)
-            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.page + 1)
-        lost = await runtime.ledger.missing(key_of(params.saga, step) for step in params.expected.changes())
-        return Survey(
-            standing=[_orphan(runtime, params, effect) for effect in outstanding[: runtime.page]],
-            more=len(outstanding) > runtime.page,
-            lost=[_step(params, key) for key in lost],
-            shown=await is_shown(activity.client()),
+    @activity.defn(name=BEGIN_UNWIND_ACTIVITY.name)
+    async def open_unwind(params: BeginUnwindInput) -> BeginUnwindResult:
+        with _fail_on_takeover():
+            saga = runtime.ledger_saga_id(params.saga)
+            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
+        lost = await runtime.ledger.missing(
+            make_step_key(params.saga, step) for step in params.expected.changes()
+        )
+        return BeginUnwindResult(
+            standing=[
+                _to_outstanding_effect(runtime, params, effect)
+                for effect in outstanding[: runtime.undo_page_size]
+            ],
+            more=len(outstanding) > runtime.undo_page_size,
+            lost=[_step_id_from_key(params, key) for key in lost],
+            shown=await has_state_attribute(activity.client()),
         )
 
-    @activity.defn(name=OPEN_PART.name)
-    async def open_part(params: PartOrder) -> Survey:
-        with _taken_over_is_final():
-            outstanding = await runtime.ledger.part(runtime.saga(params.saga), params.epoch, params.place)
-        return Survey(
-            standing=[_orphan(runtime, params, effect) for effect in outstanding],
-            shown=await is_shown(activity.client()),
+    @activity.defn(name=BEGIN_CHILD_UNWIND_ACTIVITY.name)
+    async def open_part(params: BeginChildUnwindInput) -> BeginUnwindResult:
+        with _fail_on_takeover():
+            outstanding = await runtime.ledger.part(
+                runtime.ledger_saga_id(params.saga), params.epoch, params.place
+            )
+        return BeginUnwindResult(
+            standing=[_to_outstanding_effect(runtime, params, effect) for effect in outstanding],
+            shown=await has_state_attribute(activity.client()),
         )
 
-    @activity.defn(name=GIVE_UP.name)
-    async def give_up(params: UndoOrder) -> None:
-        with _taken_over_is_final():
-            await runtime.ledger.give_up(runtime.address(params), _why_given_up(runtime, params.tool))
+    @activity.defn(name=MARK_STUCK_ACTIVITY.name)
+    async def give_up(params: UndoInput) -> None:
+        with _fail_on_takeover():
+            await runtime.ledger.give_up(
+                runtime.effect_address(params), _format_give_up_reason(runtime, params.tool)
+            )
 
-    @activity.defn(name=SEAL)
-    async def seal(params: SealOrder) -> list[str]:
-        with _taken_over_is_final():
-            sealed = await runtime.ledger.seal(runtime.saga(params.saga), params.epoch, params.digest)
+    @activity.defn(name=SEAL_ACTIVITY_NAME)
+    async def seal(params: SealInput) -> list[str]:
+        with _fail_on_takeover():
+            sealed = await runtime.ledger.seal(
+                runtime.ledger_saga_id(params.saga), params.epoch, params.digest
+            )
         if isinstance(sealed, Refused):
-            raise seal_refused(sealed)
+            raise seal_rejected_error(sealed)
         if params.final:
-            await runtime.ledger.promote(runtime.saga(params.saga))
+            await runtime.ledger.promote(runtime.ledger_saga_id(params.saga))
         return params.table
 
-    @activity.defn(name=REPORT.name)
-    async def report(params: ReportOrder) -> list[str]:
-        with _taken_over_is_final():
-            await runtime.ledger.report(runtime.saga(params.saga), params.epoch, params.report)
+    @activity.defn(name=STORE_REPORT_ACTIVITY.name)
+    async def report(params: StoreReportInput) -> list[str]:
+        with _fail_on_takeover():
+            await runtime.ledger.report(runtime.ledger_saga_id(params.saga), params.epoch, params.report)
         return params.table
 
-    @activity.defn(name=DONE_BEFORE.name)
-    async def done_before(params: SagaOrder) -> DoneBefore:
+    @activity.defn(name=FIND_COMPLETED_SAGAS_ACTIVITY.name)
+    async def done_before(params: SagaRef) -> CompletedSagas:
         workflow_id = params.saga.rpartition("/")[0]
-        summaries = await of_workflow(runtime.ledger, runtime.namespace_id, workflow_id)
-        committed = (inner(saga.id) for saga in summaries if is_done(saga))
-        return DoneBefore(sagas=[saga for saga in committed if saga != params.saga])
+        summaries = await list_workflow_sagas(runtime.ledger, runtime.namespace_id, workflow_id)
+        committed = (strip_namespace(saga.id) for saga in summaries if has_committed_effects(saga))
+        return CompletedSagas(sagas=[saga for saga in committed if saga != params.saga])
 
-    @activity.defn(name=HAS_CLOSED.name)
-    async def has_closed(params: ChildOrder) -> bool:
-        return (await owner_of(activity.client(), params.child)).fate is not OwnerState.RUNNING
+    @activity.defn(name=HAS_CHILD_CLOSED_ACTIVITY.name)
+    async def has_closed(params: ChildWorkflowRef) -> bool:
+        return (
+            await describe_owner_workflow(activity.client(), params.child)
+        ).state is not OwnerState.RUNNING
 
     return (open_unwind, open_part, give_up, seal, report, done_before, has_closed)
 
 
-class _taken_over_is_final:  # noqa: N801  (used like a context manager function)
+class _fail_on_takeover:  # noqa: N801  (used like a context manager function)
     """Raises a non-retryable failure if the ledger reports that this run no longer owns the saga."""
 
     def __enter__(self) -> None: ...
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if isinstance(error, TakenOver | IllegalTransition):
-            raise taken_over(error) from error
+            raise taken_over_error(error) from error
 
 
-def _why_given_up(runtime: Toolbox, tool: str) -> str:
+def _format_give_up_reason(runtime: WorkerRuntime, tool: str) -> str:
     if tool in runtime.catalogue:
         return f"{tool} cannot be undone and needs an operator"
     return (
@@ -117,17 +130,17 @@ def _why_given_up(runtime: Toolbox, tool: str) -> str:
     )
 
 
-def _step(params: SagaOrder, key: str) -> str:
-    return key.removeprefix(key_of(params.saga, ""))
+def _step_id_from_key(params: SagaRef, key: str) -> str:
+    return key.removeprefix(make_step_key(params.saga, ""))
 
 
-def _orphan(runtime: Toolbox, params: SagaOrder, effect: Standing) -> Orphan:
+def _to_outstanding_effect(runtime: WorkerRuntime, params: SagaRef, effect: Standing) -> OutstandingEffect:
     is_registered = effect.tool in runtime.catalogue
-    return Orphan(
-        step=_step(params, effect.key),
+    return OutstandingEffect(
+        step=_step_id_from_key(params, effect.key),
         seq=effect.seq,
         tool=effect.tool,
         state=effect.state,
         changed=effect.changed,
-        reversal=reversal_of(runtime.catalogue[effect.tool]) if is_registered else None,
+        reversal=build_undo_spec(runtime.catalogue[effect.tool]) if is_registered else None,
     )

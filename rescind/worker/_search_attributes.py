@@ -11,33 +11,35 @@ from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.protocol._search_attributes import STATE, Shown
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE, StateAttributeValue
 
-_PATIENCE = timedelta(seconds=2)
+_PROBE_TIMEOUT = timedelta(seconds=2)
 """Kept short so that a slow visibility store does not delay an undo."""
 
-_BELIEVED_FOR = 30
+_CACHE_TTL_SECONDS = 30
 """Many sagas unwind at once during an outage, and Temporal Cloud rate-limits visibility queries."""
 
-_answers: WeakKeyDictionary[Client, tuple[float, bool]] = WeakKeyDictionary()
+_availability_cache: WeakKeyDictionary[Client, tuple[float, bool]] = WeakKeyDictionary()
 
 
-async def is_shown(client: Client) -> bool:
+async def has_state_attribute(client: Client) -> bool:
     """Return True if the client's namespace has the `RescindState` search attribute."""
-    checked_at, available = _answers.get(client, (0.0, False))
-    if not checked_at or time.monotonic() - checked_at > _BELIEVED_FOR:
-        available = await _has_it(client)
-        _answers[client] = time.monotonic(), available
+    checked_at, available = _availability_cache.get(client, (0.0, False))
+    if not checked_at or time.monotonic() - checked_at > _CACHE_TTL_SECONDS:
+        available = await _probe_state_attribute(client)
+        _availability_cache[client] = time.monotonic(), available
     return available
 
 
-async def _has_it(client: Client) -> bool:
+async def _probe_state_attribute(client: Client) -> bool:
     with suppress(RPCError):
-        return await can_search(client, STATE, Shown.WAITS, within=_PATIENCE)
+        return await can_search_by_attribute(
+            client, STATE_ATTRIBUTE, StateAttributeValue.WAITS, within=_PROBE_TIMEOUT
+        )
     return False
 
 
-async def can_search(
+async def can_search_by_attribute(
     client: Client, attribute: SearchAttributeKey[str], value: str, *, within: timedelta | None = None
 ) -> bool:
     """Return True if a visibility query on the attribute succeeds. This needs no admin permission.

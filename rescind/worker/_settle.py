@@ -9,156 +9,171 @@ from typing import Any
 import stamina
 from temporalio import activity
 
-from rescind.contract._catalogue import AnyTool, activity_names
-from rescind.contract._errors import cause_of, fit
+from rescind.contract._catalogue import AnyTool, get_activity_names
+from rescind.contract._errors import get_serializable_cause, sanitize_message
 from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.ledger import Fenced, Wait
 from rescind.protocol._keys import provider_key
 from rescind.protocol._messages import (
-    GENERIC_SETTLE,
-    PAYLOAD_LIMIT,
-    EffectOrder,
-    StepAnswer,
-    says_changed,
+    GENERIC_SETTLE_ACTIVITY,
+    MAX_PAYLOAD_BYTES,
+    StepRef,
+    StepResult,
+    is_changed_result,
 )
 from rescind.protocol._states import RecordState
-from rescind.worker._attempt import Attempt, refuse_to_store
-from rescind.worker._call import call_of
+from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._call import build_call
 from rescind.worker._failures import (
     TooLate,
-    in_flight,
-    lookup_failed,
-    words_of,
+    in_flight_error,
+    lookup_failed_error,
+    sanitized_message,
 )
-from rescind.worker._result import Written, written
-from rescind.worker._runtime import Found, Toolbox, deadline, to_its_end
+from rescind.worker._result import SerializedResult, serialize_result
+from rescind.worker._runtime import (
+    LookupResult,
+    WorkerRuntime,
+    compute_attempt_deadline,
+    run_shielded_with_heartbeat,
+)
 
-LOOKUP_TRIES = 4
+MAX_LOOKUPS_PER_ATTEMPT = 4
 
-_OUTAGE = 8.0
+_LOOKUP_RETRY_SECONDS = 8.0
 """How long a failing lookup is retried. Long enough to outlast a brief outage."""
 
-_HANGING = 5
+_HUNG_LOOKUP_TIMEOUT_FACTOR = 5
 """A lookup that hangs is retried for this multiple of its timeout."""
 
-WORTH_WAITING = 60
+MAX_IN_FLIGHT_WAIT_SECONDS = 60
 """Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
 
-_PARTIAL = "the step was only partially applied"
+_PARTIAL_EFFECT_MESSAGE = "the step was only partially applied"
 
-_NO_RESULT = Written(None)
+_NO_RESULT = SerializedResult(None)
 
-_SHORT = 60
+_MAX_HINT_FIELD_CHARS = 60
 
 
-def settle_activity(tool: AnyTool, runtime: Toolbox) -> Any:
+def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's lookup activity."""
 
-    @activity.defn(name=activity_names(tool)["lookup"])
-    async def settle(params: EffectOrder) -> StepAnswer:
-        return await to_its_end(_in_a_place(tool, runtime, params))
+    @activity.defn(name=get_activity_names(tool)["lookup"])
+    async def settle(params: StepRef) -> StepResult:
+        return await run_shielded_with_heartbeat(_settle_with_reserved_thread(tool, runtime, params))
 
     return settle
 
 
-async def _in_a_place(tool: AnyTool, runtime: Toolbox, params: EffectOrder) -> StepAnswer:
-    async with runtime.place(tool):
-        return await _settle(tool, runtime, params)
+async def _settle_with_reserved_thread(tool: AnyTool, runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    async with runtime.reserve_thread(tool):
+        return await _fence_and_settle(tool, runtime, params)
 
 
-def generic_settle_activity(runtime: Toolbox) -> Any:
+def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
     """Return the settle activity for tools that have no lookup or are not registered."""
 
-    @activity.defn(name=GENERIC_SETTLE)
-    async def settle(params: EffectOrder) -> StepAnswer:
+    @activity.defn(name=GENERIC_SETTLE_ACTIVITY)
+    async def settle(params: StepRef) -> StepResult:
         if params.tool not in runtime.catalogue:
-            return await to_its_end(_settle_unknown(runtime, params))
-        return await to_its_end(_settle(runtime.catalogue[params.tool], runtime, params))
+            return await run_shielded_with_heartbeat(_settle_unregistered_tool(runtime, params))
+        return await run_shielded_with_heartbeat(
+            _fence_and_settle(runtime.catalogue[params.tool], runtime, params)
+        )
 
     return settle
 
 
-async def _settle_unknown(runtime: Toolbox, params: EffectOrder) -> StepAnswer:
-    fenced = await runtime.ledger.fence(runtime.address(params))
+async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    fenced = await runtime.ledger.fence(runtime.effect_address(params))
     if fenced.state is not RecordState.INTENDED:
-        return _known(fenced, written(None, fenced.result))
+        return _recorded_step_result(fenced, serialize_result(None, fenced.result))
     if fenced.wait > 0:
-        raise in_flight(fenced.wait)
+        raise in_flight_error(fenced.wait)
     reason = f"the tool {params.tool!r} is not registered on this worker; look for the key {provider_key(params.key)}"
-    settled = await runtime.ledger.settle(runtime.address(params), RecordState.IN_DOUBT, note=reason)
+    settled = await runtime.ledger.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
     if isinstance(settled, Wait):
-        raise in_flight(settled.wait)
-    return StepAnswer(state=settled, why=reason)
+        raise in_flight_error(settled.wait)
+    return StepResult(state=settled, why=reason)
 
 
-async def _settle(tool: AnyTool, runtime: Toolbox, params: EffectOrder) -> StepAnswer:
-    ends_at = deadline(tool.undo_timeout)
-    fenced = await runtime.ledger.fence(runtime.address(params))
+async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    ends_at = compute_attempt_deadline(tool.undo_timeout)
+    fenced = await runtime.ledger.fence(runtime.effect_address(params))
     if fenced.state not in (RecordState.INTENDED, RecordState.IN_DOUBT):
-        return await _asked_again(tool, runtime, params, fenced, ends_at)
-    if fenced.wait > 0 and (tool.lookup or tool.undo_if_unsure or fenced.wait <= WORTH_WAITING):
-        raise in_flight(fenced.wait)
-    lookup_result = await _ask(tool, runtime, params, fenced, ends_at)
-    serialized = written(tool, lookup_result.result) if isinstance(lookup_result, Applied) else _NO_RESULT
-    verdict, reason = _verdict(lookup_result)
+        return await _already_settled_result(tool, runtime, params, fenced, ends_at)
+    if fenced.wait > 0 and (tool.lookup or tool.undo_if_unsure or fenced.wait <= MAX_IN_FLIGHT_WAIT_SECONDS):
+        raise in_flight_error(fenced.wait)
+    lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
+    serialized = (
+        serialize_result(tool, lookup_result.result) if isinstance(lookup_result, Applied) else _NO_RESULT
+    )
+    verdict, reason = _state_from_lookup(lookup_result)
     settled = await runtime.ledger.settle(
-        runtime.address(params), verdict, result=serialized.value, note=reason
+        runtime.effect_address(params), verdict, result=serialized.value, note=reason
     )
     if isinstance(settled, Wait):
-        raise in_flight(settled.wait)
+        raise in_flight_error(settled.wait)
     if settled is not RecordState.APPLIED or _is_partial(lookup_result):
-        return StepAnswer(state=settled, recovered=settled is RecordState.APPLIED, why=reason)
-    return _taken_effect(serialized, recovered=True)
+        return StepResult(state=settled, recovered=settled is RecordState.APPLIED, why=reason)
+    return _applied_step_result(serialized, recovered=True)
 
 
-async def _asked_again(
-    tool: AnyTool, runtime: Toolbox, params: EffectOrder, fenced: Fenced, ends_at: float
-) -> StepAnswer:
+async def _already_settled_result(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> StepResult:
     """Return the result of a step whose outcome is already recorded.
 
     An earlier attempt of this activity may have recorded it and crashed, so a retry checks again for a partial effect.
     """
     can_settle = tool.lookup is not None or tool.undo_if_unsure
     if fenced.state is RecordState.APPLIED and can_settle and activity.info().attempt > 1:
-        lookup_result = await _ask(tool, runtime, params, fenced, ends_at)
+        lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
         if isinstance(lookup_result, Applied) and lookup_result.partial:
-            return StepAnswer(state=fenced.state, recovered=True, why=lookup_result.why or _PARTIAL)
-    return _known(fenced, _NO_RESULT if fenced.result is None else written(tool, fenced.result))
+            return StepResult(
+                state=fenced.state, recovered=True, why=lookup_result.why or _PARTIAL_EFFECT_MESSAGE
+            )
+    return _recorded_step_result(
+        fenced, _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result)
+    )
 
 
-def _known(fenced: Fenced, serialized: Written) -> StepAnswer:
+def _recorded_step_result(fenced: Fenced, serialized: SerializedResult) -> StepResult:
     if fenced.state is not RecordState.APPLIED:
-        return StepAnswer(state=fenced.state)
-    return _taken_effect(serialized, recovered=False)
+        return StepResult(state=fenced.state)
+    return _applied_step_result(serialized, recovered=False)
 
 
-def _taken_effect(serialized: Written, *, recovered: bool) -> StepAnswer:
+def _applied_step_result(serialized: SerializedResult, *, recovered: bool) -> StepResult:
     """Return the result of an applied step. Without a usable tool result the step counts as failed."""
-    reason = serialized.why or (
-        None if serialized.size <= PAYLOAD_LIMIT else "its result is too large for Temporal"
+    reason = serialized.error or (
+        None if serialized.size <= MAX_PAYLOAD_BYTES else "its result is too large for Temporal"
     )
     result = None if reason else serialized.value
-    return StepAnswer(
+    return StepResult(
         state=RecordState.APPLIED,
         result=result,
-        changed=says_changed(result),
+        changed=is_changed_result(result),
         recovered=recovered,
         why=reason,
     )
 
 
-async def _ask(tool: AnyTool, runtime: Toolbox, params: EffectOrder, fenced: Fenced, ends_at: float) -> Found:
+async def _lookup_or_assume_applied(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> LookupResult:
     """Run the lookup. With `undo_if_unsure`, treat an unknown outcome as partially applied so that it is undone."""
-    lookup_result = await _asked(tool, runtime, params, fenced, ends_at)
+    lookup_result = await _lookup_with_retries(tool, runtime, params, fenced, ends_at)
     if not isinstance(lookup_result, Unknown) or not tool.undo_if_unsure or fenced.request is None:
         return lookup_result
     reason = f"the outcome of {params.step} is unknown; it will be undone because undo_if_unsure is set"
     return Applied[tool.result_type](result=tool.result_type(), partial=True, why=reason)  # type: ignore[name-defined]
 
 
-async def _asked(
-    tool: AnyTool, runtime: Toolbox, params: EffectOrder, fenced: Fenced, ends_at: float
-) -> Found:
+async def _lookup_with_retries(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> LookupResult:
     if fenced.request is None:
         return Unknown(
             why=(
@@ -167,54 +182,61 @@ async def _asked(
             )
         )
     try:
-        call = call_of(tool, params.key, fenced.request)
+        call = build_call(tool, params.key, fenced.request)
     except ValueError as error:
         reason = (
             f"the current version of {tool.name} cannot read the request; look for {provider_key(params.key)}"
         )
-        return Unknown(why=f"{reason}: {words_of(error)}")
+        return Unknown(why=f"{reason}: {sanitized_message(error)}")
     if tool.lookup is None:
-        return Unknown(why=f"{tool.name} has no lookup; {_to_check(tool, params, call)}")
-    attempt = Attempt(fenced.before, refuse_to_store, ends_at, asyncio.get_running_loop())
+        return Unknown(why=f"{tool.name} has no lookup; {_format_operator_hint(tool, params, call)}")
+    attempt = AttemptContext(fenced.before, reject_before_image, ends_at, asyncio.get_running_loop())
     limit, lookup_count = tool.undo_timeout, 0
     try:
         async for retry in stamina.retry_context(
-            on=Exception, attempts=LOOKUP_TRIES, timeout=limit, wait_initial=0.2
+            on=Exception, attempts=MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
         ):
             with retry:
                 lookup_count += time.monotonic() + limit.total_seconds() <= ends_at
-                lookup_result = await runtime.look_up(tool, call, attempt, limit=limit)
-                return _with_what_to_check(lookup_result, tool, params, call)
+                lookup_result = await runtime.run_lookup(tool, call, attempt, limit=limit)
+                return _add_operator_hint(lookup_result, tool, params, call)
     except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
-        retry_seconds = _OUTAGE if lookup_count >= LOOKUP_TRIES else _HANGING * limit.total_seconds()
-        if isinstance(error, TooLate) or _asked_for(fenced) < retry_seconds:
-            raise lookup_failed(error) from cause_of(error)
+        retry_seconds = (
+            _LOOKUP_RETRY_SECONDS
+            if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT
+            else _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
+        )
+        if isinstance(error, TooLate) or _lookup_elapsed_seconds(fenced) < retry_seconds:
+            raise lookup_failed_error(error) from get_serializable_cause(error)
         reason = (
-            f"the lookup failed: {type(error).__name__}: {words_of(error)}; {_to_check(tool, params, call)}"
+            f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}; "
+            f"{_format_operator_hint(tool, params, call)}"
         )
         return Unknown(why=reason)
     raise AssertionError("stamina either returns or raises")
 
 
-def _asked_for(fenced: Fenced) -> float:
+def _lookup_elapsed_seconds(fenced: Fenced) -> float:
     """Return the seconds since this activity was scheduled or the in-flight deadline passed, whichever is less."""
     info = activity.info()
     elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
     return elapsed if fenced.quiet is None else min(elapsed, fenced.quiet)
 
 
-def _with_what_to_check(lookup_result: Found, tool: AnyTool, params: EffectOrder, call: Call[Any]) -> Found:
+def _add_operator_hint(
+    lookup_result: LookupResult, tool: AnyTool, params: StepRef, call: Call[Any]
+) -> LookupResult:
     if not isinstance(lookup_result, Unknown):
         return lookup_result
-    return Unknown(why=f"{fit(lookup_result.why)}; {_to_check(tool, params, call)}")
+    return Unknown(why=f"{sanitize_message(lookup_result.why)}; {_format_operator_hint(tool, params, call)}")
 
 
-def _to_check(tool: AnyTool, params: EffectOrder, call: Call[Any]) -> str:
+def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:
     """Describe where and by which key an operator can find the effect."""
     fields = ", ".join(
         f"{name}={value}"
         for name, value in call.request
-        if isinstance(value, str | int) and len(str(value)) <= _SHORT
+        if isinstance(value, str | int) and len(str(value)) <= _MAX_HINT_FIELD_CHARS
     )
     system = tool.name.partition(".")[0]
     if system == "activity":  # an existing activity may never have sent the key to its provider
@@ -225,14 +247,14 @@ def _to_check(tool: AnyTool, params: EffectOrder, call: Call[Any]) -> str:
     )
 
 
-def _is_partial(lookup_result: Found) -> bool:
+def _is_partial(lookup_result: LookupResult) -> bool:
     return isinstance(lookup_result, Applied) and lookup_result.partial
 
 
-def _verdict(lookup_result: Found) -> tuple[RecordState, str | None]:
+def _state_from_lookup(lookup_result: LookupResult) -> tuple[RecordState, str | None]:
     match lookup_result:
         case Applied(partial=partial, why=reason):
-            return RecordState.APPLIED, (reason or _PARTIAL) if partial else None
+            return RecordState.APPLIED, (reason or _PARTIAL_EFFECT_MESSAGE) if partial else None
         case Absent():
             return RecordState.ABSENT, None
         case Unknown(why=reason):

@@ -11,108 +11,120 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._catalogue import AnyTool, activity_names
-from rescind.contract._errors import cause_of, fit
+from rescind.contract._catalogue import AnyTool, get_activity_names
+from rescind.contract._errors import get_serializable_cause, sanitize_message
 from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration
-from rescind.contract._serialization import without_computed
-from rescind.contract._tool import SLACK
-from rescind.evidence import Conflict, Refused, weigh
+from rescind.contract._serialization import strip_computed_fields
+from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind.evidence import Conflict, Refused, classify_error
 from rescind.evidence._classification import StatedEvidence
-from rescind.evidence._exception_utils import leaves
+from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
 from rescind.protocol._messages import (
     FailedAttempt,
-    UndoOrder,
+    UndoInput,
 )
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker._attempt import Attempt, refuse_to_store
-from rescind.worker._call import call_of, read_as
+from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._call import build_call, parse_json_as_model
 from rescind.worker._failures import (
     TooLate,
-    in_flight,
-    kind_of,
-    refused_by_ledger,
-    taken_over,
-    words_of,
+    get_tool_error_type,
+    in_flight_error,
+    ledger_rejection_error,
+    sanitized_message,
+    taken_over_error,
 )
-from rescind.worker._runtime import Found, Toolbox, deadline, disturbed, to_its_end
+from rescind.worker._runtime import (
+    LookupResult,
+    WorkerRuntime,
+    compute_attempt_deadline,
+    run_shielded_with_heartbeat,
+    with_fault_injection,
+)
 
-STANDS = "the request specifies that the effect is kept, so no compensation was run"
+KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
-_TO_REPORT = timedelta(seconds=1)
+_LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
 
-_SHORTEST = timedelta(milliseconds=100)
+_MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
 
-def undo_activity(tool: AnyTool, runtime: Toolbox) -> Any:
+def create_undo_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's compensation activity."""
 
-    @activity.defn(name=activity_names(tool)["compensate"])
-    async def compensate(params: UndoOrder) -> Restoration:
-        return await to_its_end(_Undo(tool, runtime, params).run())
+    @activity.defn(name=get_activity_names(tool)["compensate"])
+    async def compensate(params: UndoInput) -> Restoration:
+        return await run_shielded_with_heartbeat(_UndoAttempt(tool, runtime, params).run())
 
     return compensate
 
 
-class _Undo:
+class _UndoAttempt:
     """One attempt to undo one step."""
 
-    def __init__(self, tool: AnyTool, runtime: Toolbox, params: UndoOrder) -> None:
-        self.tool, self.toolbox, self.order = tool, runtime, params
-        self.at = runtime.address(params)
-        self.time = tool.undo_timeout * (2 if params.look_first else 1)
-        self.ends = deadline(self.time)
+    def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: UndoInput) -> None:
+        self.tool, self.runtime, self.params = tool, runtime, params
+        self.address = runtime.effect_address(params)
+        self.timeout = tool.undo_timeout * (2 if params.look_first else 1)
+        self.deadline = compute_attempt_deadline(self.timeout)
         self.before: JsonValue = None
-        self.last_try = params.last_try or tool.undo_retries.tries
+        self.max_attempts = params.last_try or tool.undo_retries.tries
         self._has_called = False
 
     async def run(self) -> Restoration:
-        async with self.toolbox.place(self.tool):
-            return await self._run()
+        async with self.runtime.reserve_thread(self.tool):
+            return await self._begin_and_execute()
 
-    async def _run(self) -> Restoration:
-        ttl = (self.time + SLACK).total_seconds()
+    async def _begin_and_execute(self) -> Restoration:
+        ttl = (self.timeout + ATTEMPT_OVERHEAD).total_seconds()
         try:
-            admission = await self.toolbox.ledger.undo_begin(self.at, ttl=ttl, whole=self.order.whole)
+            admission = await self.runtime.ledger.undo_begin(self.address, ttl=ttl, whole=self.params.whole)
         except (TakenOver, IllegalTransition) as error:
-            raise taken_over(error) from error
+            raise taken_over_error(error) from error
         match admission:
             case UndoDone():
                 return Restoration.model_validate(admission.restoration)
             case Busy():
-                raise in_flight(admission.wait)
+                raise in_flight_error(admission.wait)
             case LedgerRefused():
-                raise refused_by_ledger(admission, self.order.step)
+                raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
-                return await self._within_budget(admission)
+                return await self._validate_and_compensate(admission)
 
-    async def _within_budget(self, admission: UndoGo) -> Restoration:
-        if admission.tries > self.last_try:
-            reason = f"{self.last_try} attempts were started and none reported success"
-            await self._give_up_unsent(admission, reason, None)
+    async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
+        if admission.tries > self.max_attempts:
+            reason = f"{self.max_attempts} attempts were started and none reported success"
+            await self._mark_stuck_without_call(admission, reason, None)
         try:
-            receipt = await self._receipt(admission)
+            receipt = await self._build_receipt(admission)
         except ValueError as error:
-            reason = f"the current version of {self.tool.name} cannot read the receipt: {words_of(error)}"
-            await self._give_up_unsent(admission, reason, error)
+            reason = (
+                f"the current version of {self.tool.name} cannot read the receipt: {sanitized_message(error)}"
+            )
+            await self._mark_stuck_without_call(admission, reason, error)
         if self.tool.stands(receipt.call.request):
-            await self._give_up_unsent(admission, STANDS, None)
-        return await self._compensate(receipt, admission)
+            await self._mark_stuck_without_call(admission, KEEP_EFFECT_MESSAGE, None)
+        return await self._compensate_and_record(receipt, admission)
 
-    async def _compensate(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
+    async def _compensate_and_record(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
         try:
-            restoration = await self._undone(receipt, admission)
+            restoration = await self._compensate_with_duplicates(receipt, admission)
         except Conflict as error:
-            await self._finish(admission, UndoOutcome.CONFLICT, error=words_of(error))
-            raise _stuck(f"conflict, nothing was changed: {words_of(error)}", "Conflict") from cause_of(error)
+            await self._record_outcome(admission, UndoOutcome.CONFLICT, error=sanitized_message(error))
+            raise _stuck_error(
+                f"conflict, nothing was changed: {sanitized_message(error)}", "Conflict"
+            ) from get_serializable_cause(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            if _is_final(error):
-                await self._finish(admission, UndoOutcome.FINAL, error=words_of(error))
-                raise _stuck(words_of(error), kind_of(error)) from cause_of(error)
-            await self._failed(admission, error)
-        state = await self._finish(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
+            if _is_non_retryable(error):
+                await self._record_outcome(admission, UndoOutcome.FINAL, error=sanitized_message(error))
+                raise _stuck_error(
+                    sanitized_message(error), get_tool_error_type(error)
+                ) from get_serializable_cause(error)
+            await self._handle_failure(admission, error)
+        state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
             raise ApplicationError(
                 "the effect was applied twice; the compensation will run again",
@@ -121,20 +133,22 @@ class _Undo:
             )
         return restoration
 
-    async def _undone(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
+    async def _compensate_with_duplicates(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
         """Compensate, then look up and undo duplicates: at most one for each attempt that never reported."""
-        if self.order.look_first and await self._is_gone(receipt.call):
+        if self.params.look_first and await self._is_effect_absent(receipt.call):
             return Restoration.nothing("the lookup no longer finds the effect")
-        restoration = await self._restored(receipt)
+        restoration = await self._call_compensation(receipt)
         if self.tool.repeats is not Repeat.LOOKED_UP or not admission.unproven:
             return restoration
         for _ in admission.unproven:
-            lookup_result = await self._look_up(receipt.call)
+            lookup_result = await self._run_lookup(receipt.call)
             if not isinstance(lookup_result, Applied):
                 return restoration
-            repeated = await self._restored(receipt.model_copy(update={"result": lookup_result.result}))
+            repeated = await self._call_compensation(
+                receipt.model_copy(update={"result": lookup_result.result})
+            )
             restoration = restoration if repeated.grade is Grade.NOTHING else repeated
-        if isinstance(await self._look_up(receipt.call), Applied):
+        if isinstance(await self._run_lookup(receipt.call), Applied):
             raise StillFound(
                 f"the lookup still finds the effect after the compensation returned {restoration.grade.value!r}. "
                 "Check the provider. If the effect is gone, run `rescind resolve` and fix the lookup, which must not "
@@ -142,96 +156,107 @@ class _Undo:
             )
         return restoration
 
-    async def _restored(self, receipt: Receipt[Any, Any]) -> Restoration:
+    async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
-        restoration = await self.toolbox.run(
-            disturbed(self.tool.compensate), receipt, self._attempt(), limit=self._time_for_a_call()
+        restoration = await self.runtime.run_tool_function(
+            with_fault_injection(self.tool.compensate),
+            receipt,
+            self._build_context(),
+            limit=self._next_call_timeout(),
         )
         if not isinstance(restoration, Restoration):
             raise TypeError(
                 f"{self.tool.name}: the compensation returned {type(restoration).__name__}; expected Restoration"
             )
-        return restoration.model_copy(update={"detail": restoration.detail and fit(restoration.detail)})
+        return restoration.model_copy(
+            update={"detail": restoration.detail and sanitize_message(restoration.detail)}
+        )
 
-    async def _is_gone(self, call: Call[Any]) -> bool:
+    async def _is_effect_absent(self, call: Call[Any]) -> bool:
         """Return True only if the lookup confirms absence. Otherwise the compensation does its own check."""
         if self.tool.lookup is None:
             return False
         try:
-            return isinstance(await self._look_up(call), Absent)
+            return isinstance(await self._run_lookup(call), Absent)
         except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
-            activity.logger.warning("%s: the lookup failed: %s", self.order.step, error)
+            activity.logger.warning("%s: the lookup failed: %s", self.params.step, error)
             return False
 
-    async def _look_up(self, call: Call[Any]) -> Found:
-        return await self.toolbox.look_up(self.tool, call, self._attempt(), limit=self._time_for_a_call())
+    async def _run_lookup(self, call: Call[Any]) -> LookupResult:
+        return await self.runtime.run_lookup(
+            self.tool, call, self._build_context(), limit=self._next_call_timeout()
+        )
 
-    def _time_for_a_call(self) -> timedelta:
+    def _next_call_timeout(self) -> timedelta:
         """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""
-        remaining = timedelta(seconds=self.ends - time.monotonic()) - _TO_REPORT
+        remaining = timedelta(seconds=self.deadline - time.monotonic()) - _LEDGER_WRITE_RESERVE
         timeout = self.tool.undo_timeout
         first, self._has_called = not self._has_called, True
-        return timeout if first else max(_SHORTEST, min(timeout, remaining))
+        return timeout if first else max(_MIN_CALL_TIMEOUT, min(timeout, remaining))
 
-    def _attempt(self) -> Attempt:
-        return Attempt(self.before, refuse_to_store, self.ends, asyncio.get_running_loop())
+    def _build_context(self) -> AttemptContext:
+        return AttemptContext(self.before, reject_before_image, self.deadline, asyncio.get_running_loop())
 
-    async def _receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
+    async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
         """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
         if admission.version > self.tool.version:
             raise ValueError(
                 f"it was written by version {admission.version}, and this worker has {self.tool.version}"
             )
         self.before = admission.before
-        call = call_of(self.tool, self.order.key, admission.request)
+        call = build_call(self.tool, self.params.key, admission.request)
         try:
-            stored = without_computed(self.tool.result_type, admission.result)
-            result = read_as(self.tool.result_type, stored)
+            stored = strip_computed_fields(self.tool.result_type, admission.result)
+            result = parse_json_as_model(self.tool.result_type, stored)
         except ValueError:
-            result = await self._found_result(call)
+            result = await self._recover_result(call)
         return Receipt[self.tool.request_type, self.tool.result_type].model_construct(  # type: ignore[name-defined]
             call=call, before=admission.before, result=result
         )
 
-    async def _found_result(self, call: Call[Any]) -> Any:
-        lookup_result = await self._look_up(call) if self.tool.lookup else None
+    async def _recover_result(self, call: Call[Any]) -> Any:
+        lookup_result = await self._run_lookup(call) if self.tool.lookup else None
         if not isinstance(lookup_result, Applied):
             raise ValueError("the stored result is invalid and no lookup could recover it")
         return lookup_result.result
 
-    async def _failed(self, admission: UndoGo, error: Exception) -> NoReturn:
-        message = f"{type(error).__name__}: {words_of(error)}"
+    async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
+        message = f"{type(error).__name__}: {sanitized_message(error)}"
         not_sent = isinstance(error, TooLate) and not self._has_called
-        await self._finish(admission, UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED, error=message)
-        if admission.tries >= self.last_try and not not_sent:
-            await self._give_up(f"all {admission.tries} attempts failed, the last with {message}", error)
-        evidence = weigh(error, self.tool.proves)
+        await self._record_outcome(
+            admission, UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED, error=message
+        )
+        if admission.tries >= self.max_attempts and not not_sent:
+            await self._mark_stuck(f"all {admission.tries} attempts failed, the last with {message}", error)
+        evidence = classify_error(error, self.tool.proves)
         raise ApplicationError(
-            words_of(error),
+            sanitized_message(error),
             FailedAttempt(state=RecordState.UNDOING),
-            type=kind_of(error),
+            type=get_tool_error_type(error),
             next_retry_delay=None
             if evidence.retry_after is None
             else timedelta(seconds=evidence.retry_after),
-        ) from cause_of(error)
+        ) from get_serializable_cause(error)
 
-    async def _give_up_unsent(self, admission: UndoGo, reason: str, error: Exception | None) -> NoReturn:
+    async def _mark_stuck_without_call(
+        self, admission: UndoGo, reason: str, error: Exception | None
+    ) -> NoReturn:
         """Record the attempt as failed, so that the next one need not wait for it, and mark the step stuck."""
-        await self._finish(admission, UndoOutcome.FAILED, error=reason)
-        await self._give_up(reason, error)
+        await self._record_outcome(admission, UndoOutcome.FAILED, error=reason)
+        await self._mark_stuck(reason, error)
 
-    async def _give_up(self, reason: str, error: Exception | None) -> NoReturn:
-        await self.toolbox.ledger.give_up(self.at, reason)
-        cause = None if error is None else cause_of(error)
-        raise _stuck(
-            f"{self.order.step} could not be undone and is still applied: {reason}", "Stuck"
+    async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
+        await self.runtime.ledger.give_up(self.address, reason)
+        cause = None if error is None else get_serializable_cause(error)
+        raise _stuck_error(
+            f"{self.params.step} could not be undone and is still applied: {reason}", "Stuck"
         ) from cause
 
-    async def _finish(
+    async def _record_outcome(
         self, admission: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
     ) -> RecordState:
-        return await self.toolbox.ledger.undo_finish(
-            self.at, admission.attempt, outcome, restoration=restoration, error=error
+        return await self.runtime.ledger.undo_finish(
+            self.address, admission.attempt, outcome, restoration=restoration, error=error
         )
 
 
@@ -239,13 +264,15 @@ class StillFound(Refused):
     """The lookup still finds the effect after every allowed compensation reported success."""
 
 
-def _is_final(error: Exception) -> bool:
+def _is_non_retryable(error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
-    explicit = [leaf for leaf in leaves(error) if isinstance(leaf, StatedEvidence | ApplicationError)]
-    return any(not weigh(leaf, None).try_again for leaf in explicit)
+    explicit = [
+        leaf for leaf in iter_leaf_errors(error) if isinstance(leaf, StatedEvidence | ApplicationError)
+    ]
+    return any(not classify_error(leaf, None).try_again for leaf in explicit)
 
 
-def _stuck(message: str, failure_type: str) -> ApplicationError:
+def _stuck_error(message: str, failure_type: str) -> ApplicationError:
     return ApplicationError(
         message, FailedAttempt(state=RecordState.STUCK), type=failure_type, non_retryable=True
     )

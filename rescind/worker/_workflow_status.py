@@ -9,11 +9,11 @@ from enum import StrEnum
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.contract._errors import fit
+from rescind.contract._errors import sanitize_message
 
-_LIMIT = timedelta(seconds=5)
+_DESCRIBE_TIMEOUT = timedelta(seconds=5)
 
-_RUNS = 50
+_MAX_RUNS_SEARCHED = 50
 """How many runs to search for a saga whose workflow ID has been reused."""
 
 
@@ -27,7 +27,7 @@ class OwnerState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Owner:
+class OwnerWorkflow:
     """The workflow that owns a saga.
 
     Attributes:
@@ -38,14 +38,14 @@ class Owner:
         blocked_reason: Describes a pending activity that keeps failing or that no worker can run.
     """
 
-    fate: OwnerState
-    words: str
+    state: OwnerState
+    status_text: str
     task_queue: str | None = None
-    stalled: int = 0
-    held_up: str | None = None
+    task_failures: int = 0
+    blocked_reason: str | None = None
 
 
-async def owner_of(client: Client, saga: str) -> Owner:
+async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflow:
     """Describe the latest run of a saga's workflow, following resets and continue-as-new.
 
     Args:
@@ -56,43 +56,47 @@ async def owner_of(client: Client, saga: str) -> Owner:
         temporalio.service.RPCError: The server is unavailable.
     """
     workflow_id, _, first_run = saga.rpartition("/")
-    last = await described(client, workflow_id)
-    if last is not None and first_run_of(last) != first_run:
-        last = await _last_of(client, workflow_id, first_run)
+    last = await describe_workflow_or_none(client, workflow_id)
+    if last is not None and get_first_run_id(last) != first_run:
+        last = await _find_last_run_in_chain(client, workflow_id, first_run)
     if last is None:
-        return Owner(OwnerState.GONE, "no longer known to Temporal")
-    return _owner(last)
+        return OwnerWorkflow(OwnerState.GONE, "no longer known to Temporal")
+    return _to_owner_workflow(last)
 
 
-def first_run_of(run: WorkflowExecutionDescription) -> str:
+def get_first_run_id(run: WorkflowExecutionDescription) -> str:
     """Return the ID of the first run in the execution chain."""
     return run.raw_description.workflow_execution_info.first_run_id or run.run_id
 
 
-async def described(
+async def describe_workflow_or_none(
     client: Client, workflow_id: str, run_id: str | None = None
 ) -> WorkflowExecutionDescription | None:
     """Describe the given run, by default the latest. Return None if it does not exist."""
     try:
-        return await client.get_workflow_handle(workflow_id, run_id=run_id).describe(rpc_timeout=_LIMIT)
+        return await client.get_workflow_handle(workflow_id, run_id=run_id).describe(
+            rpc_timeout=_DESCRIBE_TIMEOUT
+        )
     except RPCError as error:
         if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
             return None
         raise
 
 
-async def _last_of(client: Client, workflow_id: str, first_run: str) -> WorkflowExecutionDescription | None:
+async def _find_last_run_in_chain(
+    client: Client, workflow_id: str, first_run: str
+) -> WorkflowExecutionDescription | None:
     """Find the last run of a closed execution chain whose workflow ID has been reused."""
     quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
-    runs = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_RUNS)
+    runs = client.list_workflows(f"WorkflowId = '{quoted}'", limit=_MAX_RUNS_SEARCHED)
     async for run in runs:  # newest first
-        description = await described(client, workflow_id, run.run_id)
-        if description is not None and first_run_of(description) == first_run:
+        description = await describe_workflow_or_none(client, workflow_id, run.run_id)
+        if description is not None and get_first_run_id(description) == first_run:
             return description
-    return await described(client, workflow_id, first_run)
+    return await describe_workflow_or_none(client, workflow_id, first_run)
 
 
-def _owner(run: WorkflowExecutionDescription) -> Owner:
+def _to_owner_workflow(run: WorkflowExecutionDescription) -> OwnerWorkflow:
     status = run.status or WorkflowExecutionStatus.RUNNING
     state = {
         WorkflowExecutionStatus.RUNNING: OwnerState.RUNNING,
@@ -101,29 +105,35 @@ def _owner(run: WorkflowExecutionDescription) -> Owner:
     }.get(status, OwnerState.CLOSED)
     failures = max(0, run.raw_description.pending_workflow_task.attempt - 1)
     status_text = status.name.lower().replace("_", " ")
-    return Owner(state, status_text, run.task_queue, failures, _held_up(run))
+    return OwnerWorkflow(state, status_text, run.task_queue, failures, _describe_blocking_activity(run))
 
 
-_REFUSED = 5
+_UNRUNNABLE_ALERT_ATTEMPTS = 5
 """Fewer rejected attempts than this can be caused by a rolling upgrade."""
 
 # Matched against the Temporal SDK's error messages.
-_UNTAKEN = ("is not registered on this worker", "Failed decoding arguments")
+_UNRUNNABLE_ERROR_FRAGMENTS = ("is not registered on this worker", "Failed decoding arguments")
 
-_MANY = 100
+_FAILURE_ALERT_ATTEMPTS = 100
 """Failures of one activity before operators are alerted. About an hour with most retry policies."""
 
 
-def _held_up(run: WorkflowExecutionDescription) -> str | None:
+def _describe_blocking_activity(run: WorkflowExecutionDescription) -> str | None:
     for pending in run.raw_description.pending_activities:
         name, failure, failures = pending.activity_type.name, pending.last_failure, pending.attempt - 1
-        if failures >= _REFUSED and any(fragment in failure.message for fragment in _UNTAKEN):
+        if failures >= _UNRUNNABLE_ALERT_ATTEMPTS and any(
+            fragment in failure.message for fragment in _UNRUNNABLE_ERROR_FRAGMENTS
+        ):
             reason = failure.message.partition(", available")[0]
             return f"no worker on its task queue can run the activity {name!r} ({reason})"
-        if failures >= _MANY and failure.application_failure_info.type not in _OF_OURS:
-            return f"the activity {name!r} has failed {failures} times, the last with: {fit(failure.message)}"
+        if (
+            failures >= _FAILURE_ALERT_ATTEMPTS
+            and failure.application_failure_info.type not in _INFRASTRUCTURE_FAILURE_TYPES
+        ):
+            last_error = sanitize_message(failure.message)
+            return f"the activity {name!r} has failed {failures} times, the last with: {last_error}"
     return None
 
 
-_OF_OURS = frozenset({"LedgerUnavailable", "InFlight", "Overloaded"})
+_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded"})
 """Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""

@@ -7,13 +7,13 @@ from typing import TypeVar
 
 from pydantic import JsonValue
 
-from rescind.worker._attempt import Attempt, enter
+from rescind.worker._attempt import AttemptContext, set_current_attempt
 
-Given = TypeVar("Given")
-Answer = TypeVar("Answer")
+InputT = TypeVar("InputT")
+ResultT = TypeVar("ResultT")
 
 
-class Remembering:
+class AttemptRunner:
     """The part of the ledger that keeps one call's first before-image."""
 
     def __init__(self) -> None:
@@ -25,25 +25,25 @@ class Remembering:
         return self.image
 
     async def run(
-        self, activity: Callable[[Given], Answer], given: Given, *, seconds: float = 15.0
-    ) -> Answer:
+        self, activity: Callable[[InputT], ResultT], given: InputT, *, seconds: float = 15.0
+    ) -> ResultT:
         """Run a blocking activity in a thread, as one attempt that has so many seconds."""
 
-        def attempt() -> Answer:
-            enter(Attempt(self.image, self.store, time.monotonic() + seconds, loop))
+        def attempt() -> ResultT:
+            set_current_attempt(AttemptContext(self.image, self.store, time.monotonic() + seconds, loop))
             return activity(given)
 
         loop = asyncio.get_running_loop()
         return await asyncio.to_thread(attempt)
 
     async def run_async(
-        self, activity: Callable[[Given], Awaitable[Answer]], given: Given, *, seconds: float = 15.0
-    ) -> Answer:
+        self, activity: Callable[[InputT], Awaitable[ResultT]], given: InputT, *, seconds: float = 15.0
+    ) -> ResultT:
         """Run an activity on the event loop, as one attempt that has so many seconds."""
         loop = asyncio.get_running_loop()
 
-        async def attempt() -> Answer:
-            enter(Attempt(self.image, self.store, time.monotonic() + seconds, loop))
+        async def attempt() -> ResultT:
+            set_current_attempt(AttemptContext(self.image, self.store, time.monotonic() + seconds, loop))
             return await activity(given)
 
         return await asyncio.create_task(attempt())

@@ -8,9 +8,9 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from tests.activities.docker_world import client, docker_host
-from tests.activities.postgres_world import database, server
-from tests.activities.sandbox_world import sandbox
+from tests.activities.docker_fixtures import client, docker_host
+from tests.activities.fake_providers import sandbox
+from tests.activities.postgres_fixtures import database, server
 from tests.faults import servers
 
 if TYPE_CHECKING:

@@ -17,15 +17,15 @@ from activities.billing import (
     find_invoice,
 )
 from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import Conflict, Refused, Unproven, weigh
-from tests.activities.attempts import Remembering
-from tests.activities.sandbox_world import Sandbox, call_of
+from rescind.evidence import Conflict, Refused, Unproven, classify_error
+from tests.activities.attempts import AttemptRunner
+from tests.activities.fake_providers import FakeProviders, make_call
 
 Made = Call[CreateInvoice]
 
 
-async def for_new_customer(sandbox: Sandbox) -> Made:
-    return call_of(
+async def for_new_customer(sandbox: FakeProviders) -> Made:
+    return make_call(
         CreateInvoice(
             customer=await sandbox.new_customer(),
             order="O-1",
@@ -40,11 +40,11 @@ def receipt(call: Made, result: Invoice) -> Receipt[CreateInvoice, Invoice]:
     return Receipt(call=call, result=result)
 
 
-async def statuses(sandbox: Sandbox, call: Made) -> list[Any]:
+async def statuses(sandbox: FakeProviders, call: Made) -> list[Any]:
     return [each.status for each in await sandbox.invoices(call.request.customer)]
 
 
-async def test_made_out_and_voided(sandbox: Sandbox) -> None:
+async def test_made_out_and_voided(sandbox: FakeProviders) -> None:
     """One open invoice over the amount, however often it is asked for; the undo voids it, twice as once."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
@@ -58,11 +58,11 @@ async def test_made_out_and_voided(sandbox: Sandbox) -> None:
     assert await find_invoice(call) == Absent()
 
 
-async def test_pending_items_of_the_customer(sandbox: Sandbox) -> None:
+async def test_pending_items_of_the_customer(sandbox: FakeProviders) -> None:
     """They stay off the invoice."""
     call = await for_new_customer(sandbox)
     pending = {"customer": call.request.customer, "amount": 999, "currency": "eur"}
-    await sandbox.at_stripe(sandbox.stripe.v1.invoice_items.create, pending)
+    await sandbox.call_stripe(sandbox.stripe.v1.invoice_items.create, pending)
     await create_invoice(call)
     assert [each.total for each in await sandbox.invoices(call.request.customer)] == [4200]
 
@@ -76,13 +76,13 @@ async def test_pending_items_of_the_customer(sandbox: Sandbox) -> None:
         for fault in ("error_after", "drop_after", "hang_after", "drop_before")
     ],
 )
-async def test_stopped_in_between(sandbox: Sandbox, operation: str, fault: str) -> None:
+async def test_stopped_in_between(sandbox: FakeProviders, operation: str, fault: str) -> None:
     """The attempt is unknown; the lookup tells a part from the whole, and the next attempt completes it."""
     call = await for_new_customer(sandbox)
-    await sandbox.misbehave(operation, fault)
+    await sandbox.inject_fault(operation, fault)
     with pytest.raises((stripe.StripeError, InvoiceUnfinished)) as failed:
         await create_invoice(call)
-    assert not weigh(failed.value, CREATE_INVOICE.proves).nothing_happened
+    assert not classify_error(failed.value, CREATE_INVOICE.proves).nothing_happened
     found = await find_invoice(call)
     if isinstance(found, Applied):
         assert found.partial == (found.result.status == "draft")
@@ -94,10 +94,10 @@ async def test_stopped_in_between(sandbox: Sandbox, operation: str, fault: str) 
 
 
 @pytest.mark.parametrize("operation", ["create_item", "finalize_invoice"])
-async def test_a_part_of_it_is_undone(sandbox: Sandbox, operation: str) -> None:
+async def test_a_part_of_it_is_undone(sandbox: FakeProviders, operation: str) -> None:
     """The draft is deleted without a trace; asked again, it is gone."""
     call = await for_new_customer(sandbox)
-    await sandbox.misbehave(f"stripe.{operation}", "refuse")
+    await sandbox.inject_fault(f"stripe.{operation}", "refuse")
     with pytest.raises(Unproven, match="not finalized"):
         await create_invoice(call)
     found = await find_invoice(call)
@@ -108,14 +108,14 @@ async def test_a_part_of_it_is_undone(sandbox: Sandbox, operation: str) -> None:
     assert (await cancel_invoice(receipt(call, found.result))).grade is Grade.NOTHING
 
 
-async def test_refused_at_once(sandbox: Sandbox) -> None:
+async def test_refused_at_once(sandbox: FakeProviders) -> None:
     """An unknown customer is named, with Stripe's words, and there is nothing to find."""
     request = CreateInvoice(customer="cus_none", order="O-1", amount=1, currency="eur", description="x")
     with pytest.raises(
         Refused, match=r"rejected the invoice for the customer cus_none: .*[Nn]ot [Ff]ound. No invoice"
     ):
-        await create_invoice(call_of(request))
-    assert await find_invoice(call_of(request)) == Absent()
+        await create_invoice(make_call(request))
+    assert await find_invoice(make_call(request)) == Absent()
 
 
 REQUESTS = ("create_invoice", "create_item", "finalize_invoice")
@@ -123,10 +123,10 @@ REQUESTS = ("create_invoice", "create_item", "finalize_invoice")
 
 @pytest.mark.parametrize("operation", REQUESTS)
 @pytest.mark.parametrize("fault", ["error_before", "error_after", "forget"])
-async def test_what_stripe_keeps_with_a_key(sandbox: Sandbox, operation: str, fault: str) -> None:
+async def test_what_stripe_keeps_with_a_key(sandbox: FakeProviders, operation: str, fault: str) -> None:
     """Neither an error that it repeats for a day nor a key that it has forgotten since is in the way of one invoice."""
-    call, attempts = await for_new_customer(sandbox), Remembering()
-    await sandbox.misbehave(f"stripe.{operation}", fault)
+    call, attempts = await for_new_customer(sandbox), AttemptRunner()
+    await sandbox.inject_fault(f"stripe.{operation}", fault)
     with pytest.raises((stripe.StripeError, InvoiceUnfinished)):
         await attempts.run_async(create_invoice, call)
     assert (await attempts.run_async(create_invoice, call)).status == "open"
@@ -134,16 +134,16 @@ async def test_what_stripe_keeps_with_a_key(sandbox: Sandbox, operation: str, fa
     assert (invoice.status, invoice.total) == ("open", 4200)
 
 
-async def test_an_answer_that_was_lost_a_day_ago(sandbox: Sandbox) -> None:
+async def test_an_answer_that_was_lost_a_day_ago(sandbox: FakeProviders) -> None:
     """Stripe does not know the key any more, and the next attempt makes no second invoice."""
-    call, attempts = await for_new_customer(sandbox), Remembering()
+    call, attempts = await for_new_customer(sandbox), AttemptRunner()
     made = await attempts.run_async(create_invoice, call)
     await a_day_goes_by(sandbox)
     assert await attempts.run_async(create_invoice, call) == made
     assert await statuses(sandbox, call) == ["open"]
 
 
-async def test_two_invoices_of_one_call(sandbox: Sandbox) -> None:
+async def test_two_invoices_of_one_call(sandbox: FakeProviders) -> None:
     """The lookup shows each of them until it is void, so that the undo leaves none to be paid."""
     call = await for_new_customer(sandbox)
     await create_invoice(call)
@@ -157,7 +157,7 @@ async def test_two_invoices_of_one_call(sandbox: Sandbox) -> None:
     assert await find_invoice(call) == Absent()
 
 
-async def test_the_newer_of_two_invoices_is_paid(sandbox: Sandbox) -> None:
+async def test_the_newer_of_two_invoices_is_paid(sandbox: FakeProviders) -> None:
     """Once it is given back, the lookup still shows the other one, which could be paid as well."""
     call = await for_new_customer(sandbox)
     older = await create_invoice(call)
@@ -168,28 +168,28 @@ async def test_the_newer_of_two_invoices_is_paid(sandbox: Sandbox) -> None:
     assert await find_invoice(call) == Applied(result=older)
 
 
-async def test_voided_before_the_answer_came(sandbox: Sandbox) -> None:
+async def test_voided_before_the_answer_came(sandbox: FakeProviders) -> None:
     """Somebody did not want it, so no other one is made out in its place."""
-    call, attempts = await for_new_customer(sandbox), Remembering()
+    call, attempts = await for_new_customer(sandbox), AttemptRunner()
     made = await attempts.run_async(create_invoice, call)
-    await sandbox.at_stripe(sandbox.stripe.v1.invoices.void_invoice, made.invoice)
+    await sandbox.call_stripe(sandbox.stripe.v1.invoices.void_invoice, made.invoice)
     with pytest.raises(Conflict, match="has been voided"):
         await attempts.run_async(create_invoice, call)
     assert await statuses(sandbox, call) == ["void"]
 
 
-async def test_an_error_at_the_void(sandbox: Sandbox) -> None:
+async def test_an_error_at_the_void(sandbox: FakeProviders) -> None:
     """The next try is a new request, and not the answer of the first."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
-    await sandbox.misbehave("stripe.void_invoice", "error_before")
+    await sandbox.inject_fault("stripe.void_invoice", "error_before")
     with pytest.raises(stripe.APIError):
         await cancel_invoice(receipt(call, made))
     assert (await cancel_invoice(receipt(call, made))).grade is Grade.EQUIVALENT
     assert await statuses(sandbox, call) == ["void"]
 
 
-async def a_day_goes_by(sandbox: Sandbox) -> None:
+async def a_day_goes_by(sandbox: FakeProviders) -> None:
     dsn = make_conninfo(sandbox.environment["RESCIND_LEDGER_ADMIN_DSN"], dbname="sandbox")
     async with await psycopg.AsyncConnection.connect(dsn) as connection:
         await connection.execute(
@@ -197,17 +197,17 @@ async def a_day_goes_by(sandbox: Sandbox) -> None:
         )
 
 
-async def pay_by_card(sandbox: Sandbox, customer: str, invoice: str) -> None:
+async def pay_by_card(sandbox: FakeProviders, customer: str, invoice: str) -> None:
     client = sandbox.stripe.v1
     card = {"number": "4242424242424242", "exp_month": 12, "exp_year": 2040, "cvc": "123"}
-    method = await sandbox.at_stripe(client.payment_methods.create, {"type": "card", "card": card})
-    await sandbox.at_stripe(client.payment_methods.attach, method.id, {"customer": customer})
+    method = await sandbox.call_stripe(client.payment_methods.create, {"type": "card", "card": card})
+    await sandbox.call_stripe(client.payment_methods.attach, method.id, {"customer": customer})
     default = {"invoice_settings": {"default_payment_method": method.id}}
-    await sandbox.at_stripe(client.customers.update, customer, default)
-    await sandbox.at_stripe(client.invoices.pay, invoice)
+    await sandbox.call_stripe(client.customers.update, customer, default)
+    await sandbox.call_stripe(client.invoices.pay, invoice)
 
 
-async def test_paid_since(sandbox: Sandbox) -> None:
+async def test_paid_since(sandbox: FakeProviders) -> None:
     """A credit note refunds all of it, once; the invoice and the note are what is left."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
@@ -216,37 +216,37 @@ async def test_paid_since(sandbox: Sandbox) -> None:
         undone = await cancel_invoice(receipt(call, made))
         assert undone.grade is Grade.RESIDUE
         assert "credit note" in (undone.detail or "")
-    notes = await sandbox.at_stripe(sandbox.stripe.v1.credit_notes.list, {"invoice": made.invoice})
+    notes = await sandbox.call_stripe(sandbox.stripe.v1.credit_notes.list, {"invoice": made.invoice})
     assert [note.amount for note in notes.data] == [4200]
     assert await find_invoice(call) == Absent()
 
 
-async def test_paid_and_given_back_in_part(sandbox: Sandbox) -> None:
+async def test_paid_and_given_back_in_part(sandbox: FakeProviders) -> None:
     """No more goes back than was paid: what is left to give back is for a person, in Stripe's words."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
     await pay_by_card(sandbox, call.request.customer, made.invoice)
     (charge,) = (
-        await sandbox.at_stripe(sandbox.stripe.v1.charges.list, {"customer": call.request.customer})
+        await sandbox.call_stripe(sandbox.stripe.v1.charges.list, {"customer": call.request.customer})
     ).data
-    await sandbox.at_stripe(sandbox.stripe.v1.refunds.create, {"charge": charge.id, "amount": 1200})
+    await sandbox.call_stripe(sandbox.stripe.v1.refunds.create, {"charge": charge.id, "amount": 1200})
     with pytest.raises(Conflict, match=r"greater than unrefunded .* Refund it manually"):
         await cancel_invoice(receipt(call, made))
-    assert (await sandbox.at_stripe(sandbox.stripe.v1.charges.retrieve, charge.id)).amount_refunded == 1200
+    assert (await sandbox.call_stripe(sandbox.stripe.v1.charges.retrieve, charge.id)).amount_refunded == 1200
 
 
-async def test_paid_outside_stripe(sandbox: Sandbox) -> None:
+async def test_paid_outside_stripe(sandbox: FakeProviders) -> None:
     """Stripe can't refund what it was not paid: a conflict, in its own words, for a person."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
     paid = {"paid_out_of_band": True}
-    await sandbox.at_stripe(sandbox.stripe.v1.invoices.pay, made.invoice, paid)
+    await sandbox.call_stripe(sandbox.stripe.v1.invoices.pay, made.invoice, paid)
     with pytest.raises(Conflict, match="Refund it manually"):
         await cancel_invoice(receipt(call, made))
     assert await statuses(sandbox, call) == ["paid"]
 
 
-async def test_not_ours(sandbox: Sandbox) -> None:
+async def test_not_ours(sandbox: FakeProviders) -> None:
     """An invoice without our key is a conflict and stays."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
@@ -256,11 +256,11 @@ async def test_not_ours(sandbox: Sandbox) -> None:
     assert await statuses(sandbox, call) == ["open"]
 
 
-async def test_an_old_read_during_the_undo(sandbox: Sandbox) -> None:
+async def test_an_old_read_during_the_undo(sandbox: FakeProviders) -> None:
     """A read that does not find the invoice is not believed."""
     call = await for_new_customer(sandbox)
     made = await create_invoice(call)
-    await sandbox.misbehave("stripe.get_invoice", "stale", seconds=600)
+    await sandbox.inject_fault("stripe.get_invoice", "stale", seconds=600)
     with pytest.raises(stripe.InvalidRequestError):
         await cancel_invoice(receipt(call, made))
     assert await statuses(sandbox, call) == ["open"]
@@ -271,20 +271,22 @@ async def test_an_old_read_during_the_undo(sandbox: Sandbox) -> None:
     ("fault", "nothing", "again"),
     [("refuse", True, False), ("throttled", True, True), ("unavailable", False, True)],
 )
-async def test_what_the_status_proves(sandbox: Sandbox, fault: str, *, nothing: bool, again: bool) -> None:
+async def test_what_the_status_proves(
+    sandbox: FakeProviders, fault: str, *, nothing: bool, again: bool
+) -> None:
     """4xx is a refusal, 429 nothing yet, 503 nothing known."""
     call = await for_new_customer(sandbox)
-    await sandbox.misbehave("stripe.create_invoice", fault)
+    await sandbox.inject_fault("stripe.create_invoice", fault)
     with pytest.raises((stripe.StripeError, Refused)) as failed:
         await create_invoice(call)
-    evidence = weigh(failed.value, CREATE_INVOICE.proves)
+    evidence = classify_error(failed.value, CREATE_INVOICE.proves)
     assert (evidence.nothing_happened, evidence.try_again) == (nothing, again)
 
 
-async def test_nobody_listens(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nobody_listens(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing happened."""
     call = await for_new_customer(sandbox)
     monkeypatch.setenv("RESCIND_STRIPE_API_BASE", "http://127.0.0.1:1")
     with pytest.raises(stripe.APIConnectionError) as failed:
         await create_invoice(call)
-    assert weigh(failed.value, CREATE_INVOICE.proves).nothing_happened
+    assert classify_error(failed.value, CREATE_INVOICE.proves).nothing_happened

@@ -8,7 +8,7 @@ import pytest
 
 from activities.chat import NOTIFY, Notification, Notify, notify
 from rescind import Call
-from rescind.evidence import NothingHappened, Refused, Unproven, weigh
+from rescind.evidence import NothingHappened, Refused, Unproven, classify_error
 from tests.activities.webhook import webhook
 
 CALL: Call[Notify] = Call(
@@ -64,7 +64,7 @@ async def test_an_answer_that_is_no_success(
             await notify(CALL)
         assert len(hook.bodies) == 1
     assert "hush" not in f"{caught.value!r} {caught.value.__cause__!r}"
-    wait = weigh(caught.value, NOTIFY.proves).retry_after
+    wait = classify_error(caught.value, NOTIFY.proves).retry_after
     assert wait == (7 if b"429" in answer else None)
 
 

@@ -10,7 +10,7 @@ import docker
 import pytest
 import requests
 
-from activities._deployment import Before
+from activities._deployment import DeploymentBeforeImage
 from activities.container import (
     DeployContainer,
     DeployedContainer,
@@ -22,8 +22,8 @@ from activities.container import (
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.evidence.docker import proves
-from tests.activities.attempts import Remembering
-from tests.activities.docker_world import IMAGE, snapshot
+from tests.activities.attempts import AttemptRunner
+from tests.activities.docker_fixtures import IMAGE, snapshot
 
 pytestmark = pytest.mark.docker
 
@@ -56,7 +56,7 @@ def never_made(call: Call[DeployContainer]) -> Receipt[DeployContainer, Deployed
 
 async def test_the_first_revision(client: docker.DockerClient) -> None:
     """It runs, is found, is deployed once for two calls, and its undo leaves nothing."""
-    before, attempts = snapshot(client), Remembering()
+    before, attempts = snapshot(client), AttemptRunner()
     result = await attempts.run(deploy_container, wanted(), seconds=60)
     after = snapshot(client)
     assert client.containers.get(result.id).status == "running"
@@ -74,8 +74,8 @@ async def test_the_first_revision(client: docker.DockerClient) -> None:
 
 async def test_a_second_revision(client: docker.DockerClient) -> None:
     """It replaces the first, and its undo lets the very same first container run again."""
-    await Remembering().run(deploy_container, wanted(), seconds=60)
-    before, attempts, call = snapshot(client), Remembering(), wanted("2", "rsc-2")
+    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
     result = await attempts.run(deploy_container, call, seconds=60)
     assert [each.id for each in client.containers.list()] == [result.id]
     assert await attempts.run(find_container, call, seconds=60) == Applied[DeployedContainer](result=result)
@@ -103,8 +103,8 @@ async def test_a_revision_that_does_not_come_up(
     client: docker.DockerClient, changes: dict[str, object], why: str
 ) -> None:
     """It is refused or fails with nothing left, and what ran before still runs."""
-    await Remembering().run(deploy_container, wanted(), seconds=60)
-    before, attempts, call = snapshot(client), Remembering(), wanted("2", "rsc-2", **changes)
+    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2", **changes)
     with pytest.raises((Refused, NothingHappened), match=f"(?s){why}"):
         await attempts.run(deploy_container, call, seconds=60)
     assert snapshot(client) == before
@@ -121,14 +121,14 @@ async def test_a_revision_that_was_started_again(
     failing = ["/bin/busybox", "sh", "-c", "/bin/busybox sleep 0.5; exit 3"]
     before, call = snapshot(client), wanted(command=failing, stays_up=5.0)
     with pytest.raises(Refused, match="exit code 3"):
-        await Remembering().run(deploy_container, call, seconds=60)
+        await AttemptRunner().run(deploy_container, call, seconds=60)
     assert snapshot(client) == before
 
 
 async def test_the_same_revision_again(client: docker.DockerClient) -> None:
     """Another call changes nothing and says so, and its undo changes nothing."""
-    first = await Remembering().run(deploy_container, wanted(), seconds=60)
-    before, attempts, call = snapshot(client), Remembering(), wanted(key="rsc-2")
+    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    before, attempts, call = snapshot(client), AttemptRunner(), wanted(key="rsc-2")
     result = await attempts.run(deploy_container, call, seconds=60)
     assert (result.changed, result.id) == (False, first.id)
     assert (await attempts.run(restore_container, receipt(call, result), seconds=60)).grade is Grade.NOTHING
@@ -137,10 +137,10 @@ async def test_the_same_revision_again(client: docker.DockerClient) -> None:
 
 async def test_somebody_deployed_since(client: docker.DockerClient) -> None:
     """The undo is a conflict, and theirs goes on running."""
-    await Remembering().run(deploy_container, wanted(), seconds=60)
-    attempts, call = Remembering(), wanted("2", "rsc-2")
+    await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    attempts, call = AttemptRunner(), wanted("2", "rsc-2")
     result = await attempts.run(deploy_container, call, seconds=60)
-    await Remembering().run(deploy_container, wanted("3", "rsc-3"), seconds=60)
+    await AttemptRunner().run(deploy_container, wanted("3", "rsc-3"), seconds=60)
     after = snapshot(client)
     with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_container, receipt(call, result), seconds=60)
@@ -149,8 +149,8 @@ async def test_somebody_deployed_since(client: docker.DockerClient) -> None:
 
 async def test_the_previous_container_was_removed_since(client: docker.DockerClient) -> None:
     """The undo is a conflict, and the new revision goes on running."""
-    first = await Remembering().run(deploy_container, wanted(), seconds=60)
-    attempts, call = Remembering(), wanted("2", "rsc-2")
+    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    attempts, call = AttemptRunner(), wanted("2", "rsc-2")
     result = await attempts.run(deploy_container, call, seconds=60)
     client.containers.get(first.id).remove()
     after = snapshot(client)
@@ -161,7 +161,7 @@ async def test_the_previous_container_was_removed_since(client: docker.DockerCli
 
 async def test_the_new_container_was_renamed_or_remade(client: docker.DockerClient) -> None:
     """The undo is a conflict, and the container stays."""
-    attempts = Remembering()
+    attempts = AttemptRunner()
     result = await attempts.run(deploy_container, wanted(), seconds=60)
     client.containers.get(result.id).rename("mine-now")
     after = snapshot(client)
@@ -172,9 +172,9 @@ async def test_the_new_container_was_renamed_or_remade(client: docker.DockerClie
 
 async def test_the_new_container_was_removed_by_hand(client: docker.DockerClient) -> None:
     """With nothing before it there is nothing to undo; with a previous revision, that runs again."""
-    attempts = Remembering()
+    attempts = AttemptRunner()
     first = await attempts.run(deploy_container, wanted(), seconds=60)
-    before, second, call = snapshot(client), Remembering(), wanted("2", "rsc-2")
+    before, second, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
     result = await second.run(deploy_container, call, seconds=60)
     client.containers.get(result.id).remove(force=True)
     assert isinstance(await second.run(find_container, call, seconds=60), Unknown)
@@ -191,9 +191,9 @@ async def test_an_attempt_that_ended_half_way(
     client: docker.DockerClient, point: str, activity: object
 ) -> None:
     """A lookup takes it back or finds it complete; another attempt completes it; both undo to what was before."""
-    first = await Remembering().run(deploy_container, wanted(), seconds=60)
-    before, attempts, call = snapshot(client), Remembering(), wanted("2", "rsc-2")
-    attempts.image = Before(previous=first.id).model_dump()
+    first = await AttemptRunner().run(deploy_container, wanted(), seconds=60)
+    before, attempts, call = snapshot(client), AttemptRunner(), wanted("2", "rsc-2")
+    attempts.image = DeploymentBeforeImage(previous=first.id).model_dump()
     labels = {"rescind.service": "web", "rescind.key": "rsc-2", "rescind.revision": "x"}
     ours = client.containers.create(IMAGE, SLEEP, name="web-rsc-2", labels=labels, network_mode="host")
     if point != "created":
@@ -221,7 +221,7 @@ async def test_two_containers_of_one_service(client: docker.DockerClient) -> Non
         )
     before = snapshot(client)
     with pytest.raises(Refused, match="more than one container"):
-        await Remembering().run(deploy_container, wanted(), seconds=60)
+        await AttemptRunner().run(deploy_container, wanted(), seconds=60)
     assert snapshot(client) == before
 
 
@@ -236,7 +236,7 @@ async def test_a_container_with_more_than_the_tool_gives(
     client.containers.run(IMAGE, SLEEP, name="one", labels=labels, network_mode="host", detach=True, **more)
     before = snapshot(client)
     with pytest.raises(Refused, match=called):
-        await Remembering().run(deploy_container, wanted(), seconds=60)
+        await AttemptRunner().run(deploy_container, wanted(), seconds=60)
     assert snapshot(client) == before
 
 
@@ -244,7 +244,7 @@ async def test_no_engine(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing happened, another attempt makes sense, and the error says where none was found."""
     monkeypatch.setenv("RESCIND_DOCKER_HOST", "unix:///no/such/docker")
     with pytest.raises(NothingHappened, match="docker: No such file"):
-        await Remembering().run(deploy_container, wanted(), seconds=5)
+        await AttemptRunner().run(deploy_container, wanted(), seconds=5)
 
 
 async def test_a_connection_to_the_engine_that_is_cut(tmp_path: Path) -> None:

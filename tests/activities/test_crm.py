@@ -9,22 +9,22 @@ from activities._http import Unreadable
 from activities.crm import OrderStatus, SetStatus, find_status, set_status, set_status_back
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
-from tests.activities.attempts import Remembering
-from tests.activities.sandbox_world import Sandbox, call_of
+from tests.activities.attempts import AttemptRunner
+from tests.activities.fake_providers import FakeProviders, make_call
 
 Set = Call[SetStatus]
 
 
-async def set_on(sandbox: Sandbox, status: str = "pending") -> tuple[Remembering, Set]:
+async def set_on(sandbox: FakeProviders, status: str = "pending") -> tuple[AttemptRunner, Set]:
     name = await sandbox.new_order(status)
-    return Remembering(), call_of(SetStatus(order=name, status="confirmed"))
+    return AttemptRunner(), make_call(SetStatus(order=name, status="confirmed"))
 
 
-def receipt(ledger: Remembering, call: Set, result: OrderStatus) -> Receipt[SetStatus, OrderStatus]:
+def receipt(ledger: AttemptRunner, call: Set, result: OrderStatus) -> Receipt[SetStatus, OrderStatus]:
     return Receipt(call=call, before=ledger.image, result=result)
 
 
-async def test_set_and_set_back(sandbox: Sandbox) -> None:
+async def test_set_and_set_back(sandbox: FakeProviders) -> None:
     """The order is exactly as before, at the second undo too; before is not a constant."""
     for status in ("pending", "on_hold"):
         ledger, call = await set_on(sandbox, status)
@@ -40,7 +40,7 @@ async def test_set_and_set_back(sandbox: Sandbox) -> None:
         assert await ledger.run_async(find_status, call) == Absent()
 
 
-async def test_a_second_attempt_of_one_call(sandbox: Sandbox) -> None:
+async def test_a_second_attempt_of_one_call(sandbox: FakeProviders) -> None:
     """It sees its own work, is no no-op, and keeps the first before-image."""
     ledger, call = await set_on(sandbox)
     assert await ledger.run_async(set_status, call) == await ledger.run_async(set_status, call)
@@ -48,20 +48,20 @@ async def test_a_second_attempt_of_one_call(sandbox: Sandbox) -> None:
     assert ledger.image is not None
 
 
-async def test_already_so(sandbox: Sandbox) -> None:
+async def test_already_so(sandbox: FakeProviders) -> None:
     """Nothing is changed, and the result says so."""
     ledger, call = await set_on(sandbox, "confirmed")
     assert not (await ledger.run_async(set_status, call)).changed
     assert (await sandbox.order(call.request.order))["reference"] is None
 
 
-async def test_no_such_order(sandbox: Sandbox) -> None:
+async def test_no_such_order(sandbox: FakeProviders) -> None:
     """It is refused in words."""
     with pytest.raises(Refused, match="no order 'O-none'"):
-        await Remembering().run_async(set_status, call_of(SetStatus(order="O-none", status="confirmed")))
+        await AttemptRunner().run_async(set_status, make_call(SetStatus(order="O-none", status="confirmed")))
 
 
-async def test_somebody_changed_it_since(sandbox: Sandbox) -> None:
+async def test_somebody_changed_it_since(sandbox: FakeProviders) -> None:
     """Conflict; their status stays, and the same status with another reference is theirs too."""
     for status in ("shipped", "confirmed"):
         ledger, call = await set_on(sandbox)
@@ -73,21 +73,21 @@ async def test_somebody_changed_it_since(sandbox: Sandbox) -> None:
         assert isinstance(await ledger.run_async(find_status, call), Unknown)
 
 
-async def test_somebody_else_in_the_same_moment(sandbox: Sandbox) -> None:
+async def test_somebody_else_in_the_same_moment(sandbox: FakeProviders) -> None:
     """The conditional write is not taken, nothing of theirs is lost, and the next attempt looks again."""
     ledger, call = await set_on(sandbox)
-    await sandbox.misbehave("crm.get", "stale", seconds=600, calls=1)
+    await sandbox.inject_fault("crm.get", "stale", seconds=600, calls=1)
     with pytest.raises((NothingHappened, Refused)):
         await ledger.run_async(set_status, call)
     assert (await sandbox.order(call.request.order))["status"] == "pending"
 
 
 @pytest.mark.parametrize("fault", ["error_after", "drop_after", "hang_after", "garbage", "no_http"])
-async def test_the_answer_is_lost(sandbox: Sandbox, fault: str) -> None:
+async def test_the_answer_is_lost(sandbox: FakeProviders, fault: str) -> None:
     """It took effect, the lookup finds it, and an undo of it is exact."""
     ledger, call = await set_on(sandbox)
     before = await sandbox.order(call.request.order)
-    await sandbox.misbehave("crm.change", fault)
+    await sandbox.inject_fault("crm.change", fault)
     with pytest.raises((httpx.HTTPError, Unreadable)):
         await ledger.run_async(set_status, call)
     found = await ledger.run_async(find_status, call)
@@ -96,11 +96,11 @@ async def test_the_answer_is_lost(sandbox: Sandbox, fault: str) -> None:
     assert await sandbox.order(call.request.order) == before
 
 
-async def test_an_old_read_during_the_undo(sandbox: Sandbox) -> None:
+async def test_an_old_read_during_the_undo(sandbox: FakeProviders) -> None:
     """An answer that shows the time before the step is not taken for an undone step."""
     ledger, call = await set_on(sandbox)
     result = await ledger.run_async(set_status, call)
-    await sandbox.misbehave("crm.get", "stale", seconds=600)
+    await sandbox.inject_fault("crm.get", "stale", seconds=600)
     undone = None
     with suppress(Unreadable):
         undone = await ledger.run_async(set_status_back, receipt(ledger, call, result))

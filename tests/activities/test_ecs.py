@@ -13,7 +13,7 @@ import pytest
 from botocore.config import Config
 
 from activities._aws import ecs_client
-from activities._deployment import Before
+from activities._deployment import DeploymentBeforeImage
 from activities.ecs import (
     DeployedService,
     DeployService,
@@ -25,8 +25,8 @@ from activities.ecs._read import StillRollingOut
 from embedded.aws import Remembering as RememberingAws
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
-from tests.activities.attempts import Remembering
-from tests.activities.aws_answers import answering, serving
+from tests.activities.attempts import AttemptRunner
+from tests.activities.aws_stubs import serve_fake_aws, stub_aws_response
 from tests.faults import servers
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def snapshot(ecs: "ECSClient", service: str) -> dict[str, Any]:
 
 async def test_a_new_service(ecs: "ECSClient", service: str) -> None:
     """It runs the image, is found, is deployed once for two calls, and its undo deletes it."""
-    before, attempts, call = snapshot(ecs, service), Remembering(), wanted(service)
+    before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call, seconds=30)
     after = snapshot(ecs, service)
     assert after["services"][0]["taskDefinition"] == result.task_definition
@@ -102,8 +102,8 @@ async def test_a_new_service(ecs: "ECSClient", service: str) -> None:
 
 async def test_a_new_revision(ecs: "ECSClient", service: str) -> None:
     """It replaces the first in the same service, and its undo lets the service run the first again."""
-    await Remembering().run(deploy_service, wanted(service), seconds=30)
-    before, attempts, call = snapshot(ecs, service), Remembering(), wanted(service, "2")
+    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service, "2")
     result = await attempts.run(deploy_service, call, seconds=30)
     assert snapshot(ecs, service)["services"][0]["taskDefinition"] == result.task_definition
     assert await attempts.run(deploy_service, call, seconds=30) == result
@@ -117,16 +117,16 @@ async def test_a_new_revision(ecs: "ECSClient", service: str) -> None:
 @pytest.fixture
 def lagging(aws: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator["ECSClient"]:
     """The client of an ECS that shows the tools what was there up to a second ago."""
-    with serving(RememberingAws(tmp_path / "aws.jsonl")) as url:
+    with serve_fake_aws(RememberingAws(tmp_path / "aws.jsonl")) as url:
         monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "2")
         yield with_cluster(url, monkeypatch)
 
 
 async def test_ecs_shows_what_was_there_before(lagging: "ECSClient", service: str) -> None:
     """Old answers neither fail a deployment nor let its undo, or a lookup, believe that there is none."""
-    before, attempts, call = snapshot(lagging, service), Remembering(), wanted(service)
+    before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call, seconds=30)
-    newer, second = Remembering(), wanted(service, "2")
+    newer, second = AttemptRunner(), wanted(service, "2")
     changed = await newer.run(deploy_service, second, seconds=30)
     assert snapshot(lagging, service)["services"][0]["taskDefinition"] == changed.task_definition
     assert await newer.run(find_service, second, seconds=30) == Applied[DeployedService](result=changed)
@@ -143,8 +143,8 @@ async def test_an_old_answer_that_comes_late(
 ) -> None:
     """It tells of when it was asked for; by then ECS could still show what was there before."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
-    first = await Remembering().run(deploy_service, wanted(service), seconds=30)
-    attempts, call = Remembering(), wanted(service, "2")
+    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    attempts, call = AttemptRunner(), wanted(service, "2")
     changed = await attempts.run(deploy_service, call, seconds=30)
     events, asked = ecs_client().meta.events, list[str]()
 
@@ -180,7 +180,7 @@ async def test_a_service_that_one_answer_does_not_show(
     lagging: "ECSClient", disagreeing: list[str], service: str
 ) -> None:
     """The undo has seen it, so it is deleted, whatever the next answer is."""
-    before, attempts, call = snapshot(lagging, service), Remembering(), wanted(service)
+    before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call, seconds=30)
     disagreeing.clear()
     undo = receipt(call, result).model_copy(update={"before": attempts.image})
@@ -201,7 +201,7 @@ async def test_an_unhealthy_service_that_one_answer_does_not_show(
     events.register("after-call.ecs.DescribeServices", failed)
     try:
         with pytest.raises(Refused, match="previous state was restored"):
-            await Remembering().run(deploy_service, wanted(service), seconds=30)
+            await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
     finally:
         events.unregister("after-call.ecs.DescribeServices", failed)
     assert snapshot(lagging, service) == before
@@ -209,11 +209,11 @@ async def test_an_unhealthy_service_that_one_answer_does_not_show(
 
 async def test_ecs_has_too_many_questions(ecs: "ECSClient", service: str) -> None:
     """A question that is refused during a deployment says nothing of it: it goes on, and another attempt watches."""
-    await Remembering().run(deploy_service, wanted(service), seconds=30)
-    attempts, call = Remembering(), wanted(service, "2")
+    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    attempts, call = AttemptRunner(), wanted(service, "2")
 
     def throttled(**_: Any) -> None:
-        room.enter_context(answering("DescribeServices", 400, "ThrottlingException"))
+        room.enter_context(stub_aws_response("DescribeServices", 400, "ThrottlingException"))
 
     events = ecs_client().meta.events
     with ExitStack() as room:
@@ -237,18 +237,18 @@ async def test_a_deployment_without_a_state(ecs: "ECSClient", service: str) -> N
 
     events.register("after-call.ecs.DescribeServices", without)
     try:
-        assert (await Remembering().run(deploy_service, wanted(service), seconds=30)).changed
+        assert (await AttemptRunner().run(deploy_service, wanted(service), seconds=30)).changed
     finally:
         events.unregister("after-call.ecs.DescribeServices", without)
 
 
 async def test_a_service_that_runs_a_retired_revision(ecs: "ECSClient", service: str) -> None:
     """It could not be deployed again, so the step is refused before anything is done."""
-    first = await Remembering().run(deploy_service, wanted(service), seconds=30)
+    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     before = snapshot(ecs, service)
     with pytest.raises(Refused, match="an undo could not redeploy it"):
-        await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
     assert snapshot(ecs, service) == before
 
 
@@ -288,7 +288,7 @@ def furnished(ecs: "ECSClient", service: str, *containers: str) -> None:
 async def test_another_image_for_a_furnished_service(ecs: "ECSClient", service: str) -> None:
     """Ports, secrets, log, roles and size stay; a variable of the request is set beside those that are there."""
     furnished(ecs, service, "proxy", service)
-    result = await Remembering().run(deploy_service, wanted(service, "2", memory=4096), seconds=30)
+    result = await AttemptRunner().run(deploy_service, wanted(service, "2", memory=4096), seconds=30)
     now: Any = ecs.describe_task_definition(taskDefinition=result.task_definition)["taskDefinition"]
     assert {name: now[name] for name in FURNISHED} == FURNISHED | {"memory": "4096"}
     proxy, main = now["containerDefinitions"]
@@ -308,7 +308,7 @@ async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", servic
     furnished(ecs, service, "one", "two")
     before = snapshot(ecs, service)
     with pytest.raises(Refused, match="cannot choose a container"):
-        await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
     assert snapshot(ecs, service) == before
 
 
@@ -323,11 +323,11 @@ async def test_a_deployment_that_is_never_complete(
 
 
 async def never_complete(ecs: "ECSClient", service: str) -> None:
-    before, attempts = snapshot(ecs, service), Remembering()
+    before, attempts = snapshot(ecs, service), AttemptRunner()
     with pytest.raises(Refused, match="was not healthy after"):
         await attempts.run(deploy_service, wanted(service, healthy_within=0.2), seconds=30)
     assert snapshot(ecs, service) == before
-    slow = Remembering()
+    slow = AttemptRunner()
     with pytest.raises(Exception, match="not complete yet"):
         await slow.run(deploy_service, wanted(service, "2"), seconds=9)
     assert len(snapshot(ecs, service)["services"]) == 1
@@ -343,16 +343,16 @@ async def test_there_is_no_such_cluster(ecs: "ECSClient", service: str) -> None:
     """The call is refused before anything is registered."""
     before = snapshot(ecs, service)
     with pytest.raises(Exception, match="Cluster not found"):
-        await Remembering().run(deploy_service, wanted(service, cluster="nowhere"), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service, cluster="nowhere"), seconds=30)
     assert snapshot(ecs, service) == before
 
 
 async def test_a_service_that_somebody_deployed_since(ecs: "ECSClient", service: str) -> None:
     """The undo is a conflict, and what they deployed goes on running."""
-    await Remembering().run(deploy_service, wanted(service), seconds=30)
-    attempts, call = Remembering(), wanted(service, "2")
+    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    attempts, call = AttemptRunner(), wanted(service, "2")
     result = await attempts.run(deploy_service, call, seconds=30)
-    await Remembering().run(deploy_service, wanted(service, "3"), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service, "3"), seconds=30)
     after = snapshot(ecs, service)
     with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
@@ -361,14 +361,14 @@ async def test_a_service_that_somebody_deployed_since(ecs: "ECSClient", service:
 
 async def test_a_service_that_somebody_deployed_to_or_scaled(ecs: "ECSClient", service: str) -> None:
     """The service that the step made is not deleted."""
-    attempts, call = Remembering(), wanted(service)
+    attempts, call = AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call, seconds=30)
     ecs.update_service(cluster="test", service=service, desiredCount=3)
     after = snapshot(ecs, service)
     with pytest.raises(Conflict, match="scaled to 3"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
     assert snapshot(ecs, service) == after
-    await Remembering().run(deploy_service, wanted(service, "2"), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
     after = snapshot(ecs, service)
     assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
@@ -378,8 +378,8 @@ async def test_a_service_that_somebody_deployed_to_or_scaled(ecs: "ECSClient", s
 
 async def test_the_previous_definition_was_retired_since(ecs: "ECSClient", service: str) -> None:
     """The undo is a conflict, and the new revision goes on running."""
-    first = await Remembering().run(deploy_service, wanted(service), seconds=30)
-    attempts, call = Remembering(), wanted(service, "2")
+    first = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    attempts, call = AttemptRunner(), wanted(service, "2")
     result = await attempts.run(deploy_service, call, seconds=30)
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
     after = snapshot(ecs, service)
@@ -390,19 +390,19 @@ async def test_the_previous_definition_was_retired_since(ecs: "ECSClient", servi
 
 async def test_undoing_a_deployment_that_never_was(ecs: "ECSClient", service: str) -> None:
     """Nothing is undone, although the service is there."""
-    await Remembering().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
     before, call = snapshot(ecs, service), wanted(service, "2")
     never = DeployedService(
         service=service, task_definition=f"arn:aws:ecs::task-definition/{service}:9", previous=None
     )
-    undone = await Remembering().run(restore_service, receipt(call, never), seconds=30)
+    undone = await AttemptRunner().run(restore_service, receipt(call, never), seconds=30)
     assert undone.grade is Grade.NOTHING
     assert snapshot(ecs, service) == before
 
 
 async def test_the_service_was_deleted_by_hand(ecs: "ECSClient", service: str) -> None:
     """The undo retires the task definition, and there is nothing else to do."""
-    before, attempts, call = snapshot(ecs, service), Remembering(), wanted(service)
+    before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call, seconds=30)
     ecs.delete_service(cluster="test", service=service, force=True)
     await attempts.run(restore_service, receipt(call, result), seconds=30)
@@ -417,10 +417,10 @@ async def test_an_attempt_that_ended_half_way(
     """The lookup takes a registration back and finds a deployment; another attempt completes either."""
     previous = None
     if there:
-        previous = (await Remembering().run(deploy_service, wanted(service), seconds=30)).task_definition
+        previous = (await AttemptRunner().run(deploy_service, wanted(service), seconds=30)).task_definition
     before, call = snapshot(ecs, service), wanted(service, "2")
-    attempts = Remembering()
-    attempts.image = Before(previous=previous).model_dump()
+    attempts = AttemptRunner()
+    attempts.image = DeploymentBeforeImage(previous=previous).model_dump()
 
     def half_way() -> str:
         tags: Any = [{"key": "rescind:key", "value": call.key}]
@@ -458,12 +458,12 @@ async def test_nobody_listens(ecs: "ECSClient", service: str, monkeypatch: pytes
         port = free.getsockname()[1]
     monkeypatch.setenv("RESCIND_ECS_ENDPOINT", f"http://127.0.0.1:{port}")
     with pytest.raises(Exception, match="Could not connect"):
-        await Remembering().run(deploy_service, wanted(service), seconds=30)
+        await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
 
 
 async def test_no_time_is_left(ecs: "ECSClient", service: str) -> None:
     """Nothing is sent that could not be answered within the attempt."""
     before = snapshot(ecs, service)
     with pytest.raises(NothingHappened):
-        await Remembering().run(deploy_service, wanted(service), seconds=3)
+        await AttemptRunner().run(deploy_service, wanted(service), seconds=3)
     assert snapshot(ecs, service) == before

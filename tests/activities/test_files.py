@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from activities._safe_file import LARGEST
+from activities._safe_file import MAX_FILE_BYTES
 from activities.files import FileBefore, WriteFile, WrittenFile, find_file, put_file_back, write_file
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
-from tests.activities.attempts import Remembering
-from tests.activities.sandbox_world import call_of
+from tests.activities.attempts import AttemptRunner
+from tests.activities.fake_providers import make_call
 
 
 @pytest.fixture
@@ -28,11 +28,11 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def wanted(path: str = "a/kept.txt", text: str = "new\n") -> Call[WriteFile]:
-    return call_of(WriteFile(folder="notes", path=path, text=text))
+    return make_call(WriteFile(folder="notes", path=path, text=text))
 
 
 def receipt(
-    call: Call[WriteFile], made: WrittenFile, attempts: Remembering
+    call: Call[WriteFile], made: WrittenFile, attempts: AttemptRunner
 ) -> Receipt[WriteFile, WrittenFile]:
     return Receipt(call=call, before=attempts.image, result=made)
 
@@ -49,7 +49,7 @@ def snapshot(root: Path) -> dict[str, tuple[bytes, int, int, list[str]]]:
 @pytest.mark.parametrize("path", ["a/kept.txt", "a/new.txt", "new.txt"])
 async def test_write_look_up_put_back(root: Path, path: str) -> None:
     """It holds the text with the permissions it had, is found, and twice put back everything is as it was."""
-    before, attempts, call = snapshot(root), Remembering(), wanted(path)
+    before, attempts, call = snapshot(root), AttemptRunner(), wanted(path)
     assert await attempts.run(find_file, call) == Absent()
     made = await attempts.run(write_file, call)
     assert (root / path).read_text() == "new\n"
@@ -64,7 +64,7 @@ async def test_write_look_up_put_back(root: Path, path: str) -> None:
 
 async def test_two_steps_on_one_file(root: Path) -> None:
     """Undone last first, each finds the file as it had left it."""
-    before, steps = snapshot(root), [(Remembering(), wanted(text=text)) for text in ("one", "two")]
+    before, steps = snapshot(root), [(AttemptRunner(), wanted(text=text)) for text in ("one", "two")]
     made = [await attempts.run(write_file, call) for attempts, call in steps]
     for (attempts, call), result in reversed(list(zip(steps, made, strict=True))):
         undone = await attempts.run(put_file_back, receipt(call, result, attempts))
@@ -75,7 +75,7 @@ async def test_two_steps_on_one_file(root: Path) -> None:
 @pytest.mark.parametrize("change", ["edited", "replaced", "removed", "the same text again"])
 async def test_somebody_has_changed_it_since(root: Path, change: str) -> None:
     """Conflict, and what they did stays."""
-    file, attempts, call = root / "a/kept.txt", Remembering(), wanted()
+    file, attempts, call = root / "a/kept.txt", AttemptRunner(), wanted()
     made = await attempts.run(write_file, call)
     if change == "edited":
         with file.open("a") as opened:
@@ -95,7 +95,7 @@ async def test_somebody_has_changed_it_since(root: Path, change: str) -> None:
 async def test_it_holds_the_text_already(root: Path) -> None:
     """Nothing is changed, and the result says so."""
     before = snapshot(root)
-    assert not (await Remembering().run(write_file, wanted(text="old\n"))).changed
+    assert not (await AttemptRunner().run(write_file, wanted(text="old\n"))).changed
     assert snapshot(root) == before
 
 
@@ -117,13 +117,13 @@ async def test_a_link_on_the_way(root: Path, path: str) -> None:
     (root / "loop").symlink_to("loop")
     before = snapshot(root)
     with pytest.raises(Refused, match="link"):
-        await Remembering().run(write_file, wanted(path))
+        await AttemptRunner().run(write_file, wanted(path))
     assert snapshot(root) == before
 
 
 async def test_a_folder_that_becomes_a_link_before_the_undo(root: Path, tmp_path: Path) -> None:
     """The undo does not follow it either."""
-    attempts, call = Remembering(), wanted("a/secret.txt")
+    attempts, call = AttemptRunner(), wanted("a/secret.txt")
     made = await attempts.run(write_file, call)
     (root / "a").rename(root / "b")
     (root / "a").symlink_to(tmp_path)
@@ -143,16 +143,16 @@ async def test_what_is_no_ordinary_file(root: Path, kind: str) -> None:
     elif kind == "two names":
         place.hardlink_to(root / "a/kept.txt")
     elif kind == "too large":
-        place.write_bytes(b"x" * (LARGEST + 1))
+        place.write_bytes(b"x" * (MAX_FILE_BYTES + 1))
     before = snapshot(root)
     with pytest.raises(Refused, match="Nothing was changed"):
-        await Remembering().run(write_file, wanted("nowhere/x" if kind == "no such folder" else "x"))
+        await AttemptRunner().run(write_file, wanted("nowhere/x" if kind == "no such folder" else "x"))
     assert snapshot(root) == before
 
 
 async def test_drafts_of_a_killed_attempt(root: Path) -> None:
     """The lookup and the undo remove them; those of another call stay."""
-    attempts, call = Remembering(), wanted()
+    attempts, call = AttemptRunner(), wanted()
     (root / "a" / f".rescind-{call.key}-1").write_text("half")
     (root / "a" / ".rescind-another-1").write_text("half")
     assert await attempts.run(find_file, call) == Absent()
@@ -165,15 +165,15 @@ async def test_no_time_left(root: Path) -> None:
     """Nothing is written in the attempt's last moment."""
     before = snapshot(root)
     with pytest.raises(NothingHappened, match="too little of the attempt's time"):
-        await Remembering().run(write_file, wanted(), seconds=0.2)
+        await AttemptRunner().run(write_file, wanted(), seconds=0.2)
     assert snapshot(root) == before
 
 
 async def test_a_folder_that_the_worker_does_not_know(root: Path) -> None:
     """The call is refused with those that it knows."""
-    call = call_of(WriteFile(folder="other", path="x", text=""))
+    call = make_call(WriteFile(folder="other", path="x", text=""))
     with pytest.raises(Refused, match=r"known: notes.*RESCIND_FILE_ROOTS"):
-        await Remembering().run(write_file, call)
+        await AttemptRunner().run(write_file, call)
 
 
 async def test_who_may_read_it_besides(root: Path) -> None:
@@ -183,7 +183,7 @@ async def test_who_may_read_it_besides(root: Path) -> None:
     file = root / "a/kept.txt"
     os.chown(file, -1, 33)
     os.setxattr(file, "user.mime_type", b"text/plain")
-    attempts, call = Remembering(), wanted()
+    attempts, call = AttemptRunner(), wanted()
     made = await attempts.run(write_file, call)
     assert (file.stat().st_gid, os.getxattr(file, "user.mime_type")) == (33, b"text/plain")
     assert (await attempts.run(put_file_back, receipt(call, made, attempts))).grade is Grade.EXACT
@@ -193,7 +193,7 @@ async def test_who_may_read_it_besides(root: Path) -> None:
 
 async def test_a_file_before_of_an_earlier_version(root: Path) -> None:
     """It has no group and no attributes; the file is put back all the same, and known as it was."""
-    attempts, call = Remembering(), wanted()
+    attempts, call = AttemptRunner(), wanted()
     made = await attempts.run(write_file, call)
     for name in ("group", "attributes"):
         del attempts.image["file"][name]  # type: ignore[index, call-overload, union-attr]

@@ -13,12 +13,12 @@ from activities.git.find import FIND_BRANCH, FindBranch, read_branch
 from activities.s3.find import FIND_BUCKET, FindBucket, read_bucket
 from embedded.world import snapshot
 from rescind.evidence import NothingHappened, Refused
-from tests.activities.attempts import Remembering
-from tests.activities.sandbox_world import Sandbox, call_of
+from tests.activities.attempts import AttemptRunner
+from tests.activities.fake_providers import FakeProviders, make_call
 
 
 @pytest.fixture(autouse=True)
-def reached(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def reached(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker's environment reaches the stand-ins."""
     for name, value in sandbox.environment.items():
         if name.startswith("AWS_"):
@@ -26,13 +26,13 @@ def reached(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def run(activity: Any, request: Any) -> Any:
-    return await Remembering().run(activity, call_of(request), seconds=15)
+    return await AttemptRunner().run(activity, make_call(request), seconds=15)
 
 
-async def test_an_order(sandbox: Sandbox) -> None:
+async def test_an_order(sandbox: FakeProviders) -> None:
     """It is as the CRM has it; what is not there is refused, and an answer that is lost is only asked for again."""
     order = await sandbox.new_order("confirmed")
-    found = await read_order(call_of(FindOrder(order=order)))
+    found = await read_order(make_call(FindOrder(order=order)))
     assert found.model_dump(exclude={"changed"}) == {
         "order": order,
         "status": "confirmed",
@@ -42,13 +42,13 @@ async def test_an_order(sandbox: Sandbox) -> None:
         "currency": "eur",
     }
     with pytest.raises(Refused, match="no order"):
-        await read_order(call_of(FindOrder(order="nobody")))
-    await sandbox.misbehave("crm.get", "unavailable")
+        await read_order(make_call(FindOrder(order="nobody")))
+    await sandbox.inject_fault("crm.get", "unavailable")
     with pytest.raises(httpx.HTTPStatusError):
-        await read_order(call_of(FindOrder(order=order)))
+        await read_order(make_call(FindOrder(order=order)))
 
 
-async def test_a_branch(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_branch(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its commit is that of the remote; no such branch, remote or repository is refused."""
     found = await run(read_branch, FindBranch(remote="app", branch="main"))
     assert found.commit == snapshot(sandbox.environment).git["app"]["refs/heads/main"]
@@ -65,7 +65,7 @@ async def test_a_branch(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> No
         await run(read_branch, FindBranch(remote="down", branch="main"))
 
 
-async def test_a_bucket(sandbox: Sandbox) -> None:
+async def test_a_bucket(sandbox: FakeProviders) -> None:
     """Region and tags are those of the bucket; one that is not there is refused."""
     s3 = boto3.Session().client("s3", endpoint_url=sandbox.environment["RESCIND_S3_ENDPOINT"])
     name = f"b-{uuid.uuid4().hex}"

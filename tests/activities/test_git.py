@@ -16,8 +16,8 @@ from pydantic import JsonValue, ValidationError
 
 from activities.git import CREATE_BRANCH, Branch, CreateBranch, create_branch, delete_branch, find_branch
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import NOTHING, REFUSED, Conflict, Evidence, Refused, weigh
-from tests.activities.attempts import Remembering
+from rescind.evidence import NOTHING, REFUSED, Conflict, Evidence, Refused, classify_error
+from tests.activities.attempts import AttemptRunner
 from tests.faults import Fault
 from tests.faults.git import GitFaults
 
@@ -145,7 +145,7 @@ def test_somebody_deleted_the_branch(bare: Path) -> None:
 
 async def test_a_branch_without_our_marker_after_an_attempt(bare: Path) -> None:
     """When an attempt was about to push and an unmarked branch is there, nobody guesses whose it is."""
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(create_branch, asked())
     git(bare, "update-ref", "-d", "refs/rescind/key-1")
     assert isinstance(await ledger.run(find_branch, asked()), Unknown)
@@ -262,7 +262,7 @@ def test_a_lock_on_the_remote_passes_later(bare: Path) -> None:
     lock.touch()
     with pytest.raises(Exception, match="atomic transaction failed") as caught:
         create_branch(asked("x"))
-    assert weigh(caught.value, CREATE_BRANCH.proves) == NOTHING
+    assert classify_error(caught.value, CREATE_BRANCH.proves) == NOTHING
     assert snapshot(bare) == before
     lock.unlink()
     assert create_branch(asked("x")).changed
@@ -280,7 +280,7 @@ async def test_a_branch_that_appears_between_the_look_and_the_push(bare: Path) -
 
 async def _race(bare: Path, main: str, created: list[str]) -> None:
     """Another's branch appears while our before-image is stored."""
-    ledger = Remembering()
+    ledger = AttemptRunner()
     store = ledger.store
 
     async def slow(image: JsonValue) -> JsonValue:
@@ -312,10 +312,10 @@ async def test_what_a_failing_remote_proves(
     async with GitFaults(bare) as remote:
         known_as(monkeypatch, remote.url)
         await remote.plan("create", [fault])
-        ledger = Remembering()
+        ledger = AttemptRunner()
         with pytest.raises(Exception, match="push") as caught:
             await ledger.run(create_branch, asked(), seconds=4)
-        evidence = weigh(caught.value, CREATE_BRANCH.proves)
+        evidence = classify_error(caught.value, CREATE_BRANCH.proves)
         assert evidence == (OUTCOMES[fault] or Evidence(nothing_happened=False, try_again=True))
         await remote.release()
         found = await ledger.run(find_branch, asked())
@@ -331,7 +331,7 @@ async def test_the_reply_to_the_undo_is_lost(bare: Path, monkeypatch: pytest.Mon
     before = snapshot(bare)
     async with GitFaults(bare) as remote:
         known_as(monkeypatch, remote.url)
-        ledger = Remembering()
+        ledger = AttemptRunner()
         made = await ledger.run(create_branch, asked())
         await remote.plan("delete", [Fault.DROP_AFTER])
         with pytest.raises(Exception, match="push"):
@@ -345,7 +345,7 @@ def test_a_remote_that_refuses_connections(monkeypatch: pytest.MonkeyPatch) -> N
     known_as(monkeypatch, "git://127.0.0.1:1/app.git")
     with pytest.raises(Exception, match="The remote is unchanged") as caught:
         create_branch(asked())
-    assert weigh(caught.value, CREATE_BRANCH.proves) == NOTHING
+    assert classify_error(caught.value, CREATE_BRANCH.proves) == NOTHING
 
 
 @pytest.fixture

@@ -5,17 +5,17 @@ import pytest
 from pydantic import ValidationError
 from temporalio.testing import ActivityEnvironment
 
-from activities._smtp import message_id
+from activities._smtp import build_message_id
 from activities.mail import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from activities.settings import Settings
 from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
-from rescind.evidence import Refused, Unproven, weigh
+from rescind.evidence import Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import install
-from rescind.protocol._messages import EffectOrder
-from rescind.testing._harness import Point, TriedStep, stopping_bench
-from rescind.worker._settle import generic_settle_activity
-from tests.activities.sandbox_world import Sandbox, call_of, new_address
+from rescind.protocol._messages import StepRef
+from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
+from rescind.worker._settle import create_generic_settle_activity
+from tests.activities.fake_providers import FakeProviders, make_call, new_address
 
 # The sandbox says no as 550, "later" as 451, "too many" as 421.
 BEFORE = [
@@ -25,39 +25,41 @@ BEFORE = [
 ]
 
 
-async def test_sent_and_corrected(sandbox: Sandbox) -> None:
+async def test_sent_and_corrected(sandbox: FakeProviders) -> None:
     """The Message-ID is made of the key; the correction answers the mail and has one of its own."""
     to = new_address()
-    call = call_of(SendEmail(to=to, subject="50 % · 日本", text="Grüße\n.\nend", correction="Not so."))
+    call = make_call(SendEmail(to=to, subject="50 % · 日本", text="Grüße\n.\nend", correction="Not so."))
     result = await send_email(call)
     (mail,) = await sandbox.mails(to)
-    assert mail["message_id"] == result.message_id == message_id(call.key)
+    assert mail["message_id"] == result.message_id == build_message_id(call.key)
     assert mail["subject"] == "50 % · 日本"
     assert mail["text"].splitlines() == ["Grüße", ".", "end"]
     undone = await correct_email(Receipt(call=call, result=result))
     assert undone.grade is Grade.RESIDUE
     _, correction = await sandbox.mails(to)
-    assert correction["message_id"] == message_id(call.undo_key)
+    assert correction["message_id"] == build_message_id(call.undo_key)
     assert correction["headers"]["In-Reply-To"] == result.message_id
     assert correction["text"].strip() == "Not so."
 
 
-async def test_a_correction_by_default(sandbox: Sandbox) -> None:
+async def test_a_correction_by_default(sandbox: FakeProviders) -> None:
     """It names the mail's subject."""
-    call = call_of(SendEmail(to=new_address(), subject="Booked", text="x"))
+    call = make_call(SendEmail(to=new_address(), subject="Booked", text="x"))
     await correct_email(Receipt(call=call, result=Email(message_id="<a@b>", to=call.request.to)))
     (correction,) = await sandbox.mails(call.request.to)
     assert "“Booked” no longer applies" in correction["text"]
 
 
 @pytest.mark.parametrize(("stage", "fault", "outcome"), BEFORE)
-async def test_before_the_message(sandbox: Sandbox, stage: str, fault: str, outcome: AttemptOutcome) -> None:
+async def test_before_the_message(
+    sandbox: FakeProviders, stage: str, fault: str, outcome: AttemptOutcome
+) -> None:
     """Nothing was sent: for good with a 5xx, for now with anything else; the server's words are kept."""
-    call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
-    await sandbox.misbehave(stage, fault)
+    call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
+    await sandbox.inject_fault(stage, fault)
     with pytest.raises(Exception, match="Nothing was sent") as failed:
         await send_email(call)
-    assert weigh(failed.value, SEND_EMAIL.proves).outcome is outcome
+    assert classify_error(failed.value, SEND_EMAIL.proves).outcome is outcome
     assert await sandbox.mails(call.request.to) == []
 
 
@@ -69,13 +71,13 @@ async def test_before_the_message(sandbox: Sandbox, stage: str, fault: str, outc
         ("error_after", AttemptOutcome.NOTHING),
     ],
 )
-async def test_the_final_dot_is_refused(sandbox: Sandbox, fault: str, outcome: AttemptOutcome) -> None:
+async def test_the_final_dot_is_refused(sandbox: FakeProviders, fault: str, outcome: AttemptOutcome) -> None:
     """The server must not deliver the mail then, so nothing was sent."""
-    call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
-    await sandbox.misbehave("mail.end", fault)
+    call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
+    await sandbox.inject_fault("mail.end", fault)
     with pytest.raises(Exception, match=r"rejected the email: .* Nothing was sent") as failed:
         await send_email(call)
-    assert weigh(failed.value, SEND_EMAIL.proves).outcome is outcome
+    assert classify_error(failed.value, SEND_EMAIL.proves).outcome is outcome
     assert await sandbox.mails(call.request.to) == []
 
 
@@ -83,42 +85,42 @@ async def test_the_final_dot_is_refused(sandbox: Sandbox, fault: str, outcome: A
     ("fault", "arrives"),
     [("drop_before", False), ("hang", False), ("drop_after", True), ("hang_after", True), ("garbage", True)],
 )
-async def test_the_final_dot_is_not_answered(sandbox: Sandbox, fault: str, *, arrives: bool) -> None:
+async def test_the_final_dot_is_not_answered(sandbox: FakeProviders, fault: str, *, arrives: bool) -> None:
     """It is unknown whether the mail arrives, and the error says what to look for."""
-    call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
-    await sandbox.misbehave("mail.end", fault)
+    call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
+    await sandbox.inject_fault("mail.end", fault)
     with pytest.raises(SentUnproven, match=call.key) as failed:
         await send_email(call)
-    assert weigh(failed.value, SEND_EMAIL.proves).outcome is AttemptOutcome.UNKNOWN
+    assert classify_error(failed.value, SEND_EMAIL.proves).outcome is AttemptOutcome.UNKNOWN
     assert len(await sandbox.mails(call.request.to)) == arrives
     assert isinstance(failed.value.__cause__, aiosmtplib.SMTPException)
 
 
-async def test_the_final_dot_is_answered_late(sandbox: Sandbox) -> None:
+async def test_the_final_dot_is_answered_late(sandbox: FakeProviders) -> None:
     """The server has longer for that than for anything else, since it has the mail all the while."""
-    call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
-    await sandbox.misbehave("mail.end", "slow", seconds=2)
-    assert (await send_email(call)).message_id == message_id(call.key)
+    call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
+    await sandbox.inject_fault("mail.end", "slow", seconds=2)
+    assert (await send_email(call)).message_id == build_message_id(call.key)
     assert (
         SEND_EMAIL.timeout.total_seconds() > Settings.model_fields["mail_seconds"].default >= 600
     )  # RFC 5321, 4.5.3.2.6
 
 
-async def test_a_correction_that_is_not_confirmed(sandbox: Sandbox) -> None:
+async def test_a_correction_that_is_not_confirmed(sandbox: FakeProviders) -> None:
     """It may arrive, so nobody sends it again by himself: the words say what to look for."""
-    call = call_of(SendEmail(to=new_address(), subject="x", text="x"))
+    call = make_call(SendEmail(to=new_address(), subject="x", text="x"))
     result = await send_email(call)
-    await sandbox.misbehave("mail.end", "drop_after")
+    await sandbox.inject_fault("mail.end", "drop_after")
     with pytest.raises(Unproven, match=call.undo_key):
         await correct_email(Receipt(call=call, result=result))
 
 
 @pytest.mark.parametrize("extensions", [True, False])
-async def test_text_with_umlauts(sandbox: Sandbox, *, extensions: bool) -> None:
+async def test_text_with_umlauts(sandbox: FakeProviders, *, extensions: bool) -> None:
     """It arrives whole, also by a server that knows no more than seven bits."""
-    call = call_of(SendEmail(to=new_address(), subject="Grüße", text="“Grüße”\n.\n.."))
+    call = make_call(SendEmail(to=new_address(), subject="Grüße", text="“Grüße”\n.\n.."))
     if not extensions:
-        await sandbox.misbehave("mail.ehlo", "refuse")
+        await sandbox.inject_fault("mail.ehlo", "refuse")
     await send_email(call)
     (mail,) = await sandbox.mails(call.request.to)
     assert (mail["subject"], mail["text"].splitlines()) == ("Grüße", ["“Grüße”", ".", ".."])
@@ -132,14 +134,14 @@ async def test_text_with_umlauts(sandbox: Sandbox, *, extensions: bool) -> None:
         ("o'brien+{}@example.com", "o'brien+{}@example.com"),
     ],
 )
-async def test_an_address_with_umlauts(sandbox: Sandbox, to: str, envelope: str) -> None:
+async def test_an_address_with_umlauts(sandbox: FakeProviders, to: str, envelope: str) -> None:
     """The mail goes to it; where the server can't take its letters, nothing is sent, for good."""
     name = new_address().partition("@")[0]
-    call = call_of(SendEmail(to=to.format(name), subject="Grüße", text="Grüße"))
+    call = make_call(SendEmail(to=to.format(name), subject="Grüße", text="Grüße"))
     await send_email(call)
     (mail,) = await sandbox.mails(envelope.format(name))
     assert (mail["subject"], mail["text"].strip()) == ("Grüße", "Grüße")
-    await sandbox.misbehave("mail.ehlo", "refuse")
+    await sandbox.inject_fault("mail.ehlo", "refuse")
     if envelope.isascii():
         await send_email(call)
     else:
@@ -159,26 +161,26 @@ async def test_an_address_with_umlauts(sandbox: Sandbox, to: str, envelope: str)
         ("a@example.com", "x\x1b[2K"),
     ],
 )
-async def test_what_no_mail_can_have(sandbox: Sandbox, to: str, subject: str) -> None:
+async def test_what_no_mail_can_have(sandbox: FakeProviders, to: str, subject: str) -> None:
     """A new request with it is refused; one that is on record stays readable, and nothing is sent for it."""
     given = {"to": to, "subject": subject, "text": "x"}
     with pytest.raises(ValidationError, match="Value error"):
         SendEmail.model_validate(given, context=NEW)
     with pytest.raises(Refused, match="Nothing was sent"):
-        await send_email(call_of(SendEmail(**given)))
+        await send_email(make_call(SendEmail(**given)))
     assert await sandbox.mails("a@example.com") == []
 
 
-async def test_a_worker_dies_while_the_server_looks_through_it(sandbox: Sandbox) -> None:
+async def test_a_worker_dies_while_the_server_looks_through_it(sandbox: FakeProviders) -> None:
     """The server may take ten minutes for its answer, which nobody hears: a person is asked at once, and not then."""
     admin = sandbox.environment["RESCIND_LEDGER_ADMIN_DSN"]
     install(admin)
-    toolbox = stopping_bench(Catalogue([SEND_EMAIL]), admin)
-    async with toolbox.opened("mail"):
-        step = TriedStep(SEND_EMAIL, toolbox, SendEmail(to=new_address(), subject="x", text="x"))
-        assert await step.dies(Point.ACTED, step.attempt)
-        order = EffectOrder(**step.order.model_dump(exclude={"request", "approval", "asked"}))
-        answer = await ActivityEnvironment().run(generic_settle_activity(toolbox), order)
+    toolbox = create_crashing_runtime(Catalogue([SEND_EMAIL]), admin)
+    async with toolbox.open_for_worker("mail"):
+        step = StepHarness(SEND_EMAIL, toolbox, SendEmail(to=new_address(), subject="x", text="x"))
+        assert await step.run_with_crash(CrashPoint.AFTER_CALL, step.run_attempt)
+        order = StepRef(**step.params.model_dump(exclude={"request", "approval", "asked"}))
+        answer = await ActivityEnvironment().run(create_generic_settle_activity(toolbox), order)
     assert answer.state is RecordState.IN_DOUBT
 
 
@@ -189,9 +191,9 @@ async def test_it_is_never_sent_twice() -> None:
 
 
 @pytest.mark.parametrize("server", ["127.0.0.1:1", "no-such-host.invalid:25"])
-async def test_nobody_listens(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch, server: str) -> None:
+async def test_nobody_listens(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch, server: str) -> None:
     """Nothing happened, and may later."""
     monkeypatch.setenv("RESCIND_SMTP", server)
     with pytest.raises(Exception, match="Nothing was sent") as failed:
-        await send_email(call_of(SendEmail(to=new_address(), subject="x", text="x")))
-    assert weigh(failed.value, None).outcome is AttemptOutcome.NOTHING
+        await send_email(make_call(SendEmail(to=new_address(), subject="x", text="x")))
+    assert classify_error(failed.value, None).outcome is AttemptOutcome.NOTHING

@@ -2,7 +2,7 @@
 
 import pytest
 
-from activities.money import in_words
+from activities.money import format_amount
 
 
 @pytest.mark.parametrize(
@@ -22,5 +22,5 @@ from activities.money import in_words
 )
 def test_an_amount_in_words(amount: int, currency: str, words: str, at_stripe: str) -> None:
     """The point stands where ISO 4217 has it, or Stripe, and no digit is lost."""
-    assert in_words(amount, currency) == words
-    assert in_words(amount, currency, at_stripe=True) == at_stripe
+    assert format_amount(amount, currency) == words
+    assert format_amount(amount, currency, at_stripe=True) == at_stripe

@@ -6,18 +6,18 @@ import pytest
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from activities.chat import LONGEST, post_as_it_is
+from activities.chat import LONGEST, post_plain_text
 from activities.operations import (
     ALERTS,
     alerts,
-    notice_in_words,
+    format_notice,
     tell_operations_by_chat,
     tell_operations_by_mail,
 )
 from rescind import FailureNotice, Grade, Outcome, RecordState, Restoration, SagaReport, StepReport
 from rescind.protocol._report import Compensation
 from rescind.reconciliation import Alert, Question, Severity
-from tests.activities.sandbox_world import Sandbox, new_address
+from tests.activities.fake_providers import FakeProviders, new_address
 
 NOTICE = FailureNotice(
     reference="Trip 17",
@@ -48,7 +48,7 @@ NOTICE = FailureNotice(
 )
 
 
-async def posted(sandbox: Sandbox, key: str) -> int:
+async def posted(sandbox: FakeProviders, key: str) -> int:
     return sum(key in str(each["body"]["text"]) for each in await sandbox.get("/messages"))
 
 
@@ -64,7 +64,7 @@ def notice(key: str) -> FailureNotice:
 
 def test_the_words() -> None:
     """The case, the original error, each step's outcome with its residue, and what a person has to look for."""
-    words = notice_in_words(NOTICE)
+    words = format_notice(NOTICE)
     for part in (
         "Trip 17",
         "NOT fully undone",
@@ -75,7 +75,7 @@ def test_the_words() -> None:
         assert part in words
 
 
-async def test_words_of_others(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_words_of_others(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """They stay text in chat and mail: they call nobody, are no link and no markup, and hide nothing."""
     address = new_address()
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
@@ -93,11 +93,13 @@ async def test_words_of_others(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
     assert "<!channel> <b>a & b</b> *x*\\u001b[2K\\u202e" in mail["text"]
 
 
-async def test_a_text_beyond_what_a_chat_shows(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_text_beyond_what_a_chat_shows(
+    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It is cut off between two characters, however they are written."""
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     mark = new_address()
-    await post_as_it_is("ops", f"{mark}{'&' * LONGEST}")
+    await post_plain_text("ops", f"{mark}{'&' * LONGEST}")
     bodies = [each["body"] for each in await sandbox.get("/messages")]
     (text,) = [each["text"] for each in bodies if mark in each["text"]]
     assert LONGEST - len("&amp;") < len(text) <= LONGEST
@@ -125,12 +127,14 @@ def test_by_what_a_worker_reaches_somebody(
     assert [channel.name for channel in alerts()] == channels
 
 
-async def test_a_mail_that_may_have_been_sent(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_mail_that_may_have_been_sent(
+    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Neither a notice nor an alert is sent again."""
     address = new_address()
     monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
     monkeypatch.delenv("RESCIND_OPERATIONS_WEBHOOK", raising=False)
-    await sandbox.misbehave("mail.end", "drop_after", calls=2)
+    await sandbox.inject_fault("mail.end", "drop_after", calls=2)
     with pytest.raises(ApplicationError) as refused:
         await environment().run(tell_operations_by_mail, NOTICE)
     assert refused.value.non_retryable
@@ -140,7 +144,7 @@ async def test_a_mail_that_may_have_been_sent(sandbox: Sandbox, monkeypatch: pyt
     assert len(await sandbox.mails(address)) == 2
 
 
-async def test_an_attempt_may_have_posted(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_attempt_may_have_posted(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """A later one that finds the word of it does not post again."""
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     said: list[object] = []
@@ -155,18 +159,20 @@ async def test_an_attempt_may_have_posted(sandbox: Sandbox, monkeypatch: pytest.
     assert await posted(sandbox, key) == 1
 
 
-async def test_the_answer_of_the_chat_is_lost(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_answer_of_the_chat_is_lost(
+    sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It is not tried again."""
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     key = new_address()
-    await sandbox.misbehave("chat.post", "drop_after", contains=key)
+    await sandbox.inject_fault("chat.post", "drop_after", contains=key)
     with pytest.raises(ApplicationError) as failed:
         await environment().run(tell_operations_by_chat, notice(key))
     assert failed.value.non_retryable
     assert await posted(sandbox, key) == 1
 
 
-async def test_a_mail_is_one_by_its_id(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_mail_is_one_by_its_id(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """A repeated one has the same Message-ID."""
     address = new_address()
     monkeypatch.setenv("RESCIND_OPERATIONS_ADDRESS", address)
@@ -175,7 +181,7 @@ async def test_a_mail_is_one_by_its_id(sandbox: Sandbox, monkeypatch: pytest.Mon
     assert len({mail["message_id"] for mail in await sandbox.mails(address)}) == 1
 
 
-async def test_what_the_sweeper_asks(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_the_sweeper_asks(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is posted and mailed with what happened, how the world is, and what to do."""
     address = new_address()
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
@@ -201,7 +207,7 @@ async def test_what_the_sweeper_asks(sandbox: Sandbox, monkeypatch: pytest.Monke
     assert "- 40 of 41 are gone\n  the world: nothing was undone\n  to do: look at it" in text
 
 
-async def test_nobody_is_to_be_told(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nobody_is_to_be_told(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without webhook and address nothing is sent."""
     monkeypatch.delenv("RESCIND_OPERATIONS_WEBHOOK", raising=False)
     monkeypatch.delenv("RESCIND_OPERATIONS_ADDRESS", raising=False)
@@ -211,7 +217,7 @@ async def test_nobody_is_to_be_told(sandbox: Sandbox, monkeypatch: pytest.Monkey
     assert await posted(sandbox, key) == 0
 
 
-async def test_alerts(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_alerts(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:
     """They are posted and mailed to where failures are told, and to nobody where nobody is named."""
     monkeypatch.setenv("RESCIND_OPERATIONS_WEBHOOK", "ops")
     alert = Alert(

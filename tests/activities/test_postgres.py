@@ -22,12 +22,12 @@ from activities.postgres import (
     rename_table,
     rename_table_back,
 )
-from activities.postgres._transaction import ON_DEMAND, Cursor, once
+from activities.postgres._transaction import AUTO_CREATED_COMMENT, Cursor, apply_once
 from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import NOTHING, Conflict, NothingHappened, Refused, weigh
+from rescind.evidence import NOTHING, Conflict, NothingHappened, Refused, classify_error
 from rescind.evidence.postgres import proves
-from tests.activities.attempts import Remembering
-from tests.activities.postgres_world import ALIAS, run, snapshot
+from tests.activities.attempts import AttemptRunner
+from tests.activities.postgres_fixtures import ALIAS, run, snapshot
 from tests.faults import Fault
 from tests.faults.postgres import PostgresFaults
 from tests.support.cases import one_quick
@@ -352,8 +352,8 @@ async def test_a_worker_that_is_stopped_before_its_commit(
         errors.TransactionTimeout if has_transaction_timeout else errors.IdleInTransactionSessionTimeout
     )
     with pytest.raises(expected) as caught:
-        await once("app", "rsc-1", "postgres.rename_table", RenamedTable, stopped)
-    assert weigh(caught.value, proves) == NOTHING
+        await apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, stopped)
+    assert classify_error(caught.value, proves) == NOTHING
     assert snapshot(database) == before
 
 
@@ -378,7 +378,7 @@ async def test_an_error_before_the_commit(
         return RenamedTable(oid=1, definition="x")
 
     with pytest.raises(evidence):
-        await once("app", "rsc-1", "postgres.rename_table", RenamedTable, change)
+        await apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change)
     assert snapshot(database) == before
 
 
@@ -395,7 +395,7 @@ async def test_a_commit_that_hangs(database: str, monkeypatch: pytest.MonkeyPatc
         await faults.plan("rename table", [Fault.HANG_BEFORE])
         began = time.monotonic()
         with pytest.raises((TimeoutError, psycopg.Error)):
-            await Remembering().run_async(cut_off, renaming(), seconds=4)
+            await AttemptRunner().run_async(cut_off, renaming(), seconds=4)
         assert time.monotonic() - began < 4
     assert snapshot(database) == before
 
@@ -418,10 +418,11 @@ async def test_a_database_that_is_repeatable_read(database: str) -> None:
         await cursor.execute("ALTER TABLE orders RENAME TO purchases; SELECT pg_sleep(1)")
         return RenamedTable(oid=1, definition="x")
 
-    first = asyncio.create_task(once("app", "rsc-1", "postgres.rename_table", RenamedTable, change))
+    first = asyncio.create_task(apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change))
     await asyncio.sleep(0.4)
     found, again = await asyncio.gather(
-        find_renamed_table(renaming()), once("app", "rsc-1", "postgres.rename_table", RenamedTable, change)
+        find_renamed_table(renaming()),
+        apply_once("app", "rsc-1", "postgres.rename_table", RenamedTable, change),
     )
     assert (found, again) == (Applied[RenamedTable](result=await first), await first)
 
@@ -435,7 +436,7 @@ async def test_a_mark_of_an_earlier_version(database: str) -> None:
         "DROP SCHEMA rescind_marks CASCADE; CREATE SCHEMA rescind_marks; CREATE TABLE rescind_marks.rescind_effects "
         "(key text PRIMARY KEY, tool text NOT NULL, effect jsonb NOT NULL, made_at timestamptz DEFAULT now())",
     )
-    run(database, f"COMMENT ON TABLE rescind_marks.rescind_effects IS '{ON_DEMAND}'")
+    run(database, f"COMMENT ON TABLE rescind_marks.rescind_effects IS '{AUTO_CREATED_COMMENT}'")
     row = f"('rsc-1', 'postgres.rename_table', '{result.model_dump_json()}')"
     run(database, f"INSERT INTO rescind_marks.rescind_effects VALUES {row}")
     column = await add_column(adding(COLUMN.model_copy(update={"table": "purchases"}), "rsc-2"))
@@ -468,7 +469,7 @@ async def test_somebody_reads_the_table_for_long(database: str) -> None:
         await reader.execute("SELECT * FROM orders")
         began = time.monotonic()
         with pytest.raises(NothingHappened, match="Another session is using the table"):
-            await Remembering().run_async(add_column, adding(), seconds=8)
+            await AttemptRunner().run_async(add_column, adding(), seconds=8)
         assert time.monotonic() - began < 3
 
 

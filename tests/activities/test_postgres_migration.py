@@ -7,12 +7,12 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from activities.postgres._introspection import Definition, definitions
+from activities.postgres._introspection import TableDefinition, read_table_definitions
 from activities.postgres.migration import Migrate, Migration, find_migration, migrate, migrate_back
 from rescind import Absent, Applied, Call, Grade, Receipt
 from rescind.evidence import Conflict, NothingHappened, Refused
-from tests.activities.attempts import Remembering
-from tests.activities.postgres_world import run, snapshot
+from tests.activities.attempts import AttemptRunner
+from tests.activities.postgres_fixtures import run, snapshot
 from tests.support.cases import one_quick
 
 UP = """
@@ -477,7 +477,7 @@ async def test_an_up_that_lifts_the_time_outs(database: str) -> None:
     with psycopg.connect(database) as reader:
         reader.execute("SELECT * FROM orders")
         with pytest.raises(NothingHappened, match="Another session is using the table"):
-            await Remembering().run_async(migrate, made, seconds=20)
+            await AttemptRunner().run_async(migrate, made, seconds=20)
     await migrate(made)
     assert "SET lock_timeout = 0;" in run(database, "SELECT prosrc FROM pg_proc WHERE proname = 'f'")[0][0]
 
@@ -497,7 +497,7 @@ async def test_a_result_of_an_earlier_version(database: str) -> None:
     assert (await migrate_back(receipt(made, old))).grade is Grade.EQUIVALENT
 
 
-async def _as_before(database: str, oid: int) -> dict[int, Definition]:
+async def _as_before(database: str, oid: int) -> dict[int, TableDefinition]:
     """A definition with the hash that earlier versions made."""
     async with await psycopg.AsyncConnection.connect(database) as connection, connection.cursor() as cursor:
-        return await definitions(cursor, oid, like="")
+        return await read_table_definitions(cursor, oid, like="")

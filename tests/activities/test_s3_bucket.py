@@ -17,10 +17,19 @@ from activities._aws import s3_client
 from activities.s3 import CREATE_BUCKET, Bucket, CreateBucket
 from activities.s3.bucket import create_bucket, delete_bucket, find_bucket
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import NOTHING, REFUSED, UNKNOWN, Conflict, Evidence, NothingHappened, Refused, weigh
-from tests.activities.attempts import Remembering
-from tests.activities.aws_answers import answering
-from tests.activities.s3_world import snapshot
+from rescind.evidence import (
+    NOTHING,
+    REFUSED,
+    UNKNOWN,
+    Conflict,
+    Evidence,
+    NothingHappened,
+    Refused,
+    classify_error,
+)
+from tests.activities.attempts import AttemptRunner
+from tests.activities.aws_stubs import stub_aws_response
+from tests.activities.s3_snapshot import snapshot
 from tests.faults import Fault, servers
 from tests.faults.http_proxy import HttpFaults
 from tests.faults.providers import S3
@@ -72,7 +81,7 @@ async def test_a_bucket_that_was_there(outside: "S3Client", bucket_name: str, ke
         create_bucket(asked(bucket_name, key))
     else:
         outside.create_bucket(Bucket=bucket_name)
-    before, ledger = snapshot(outside, bucket_name), Remembering()
+    before, ledger = snapshot(outside, bucket_name), AttemptRunner()
     with pytest.raises(Refused, match="already exists"):
         await ledger.run(create_bucket, asked(bucket_name))
     assert ledger.image is None
@@ -163,7 +172,7 @@ async def test_killed_between_create_and_tag(
     monkeypatch.setenv("RESCIND_S3_ENDPOINT", without_tags)
     assert snapshot(there, bucket_name)["tags"] == []
     assert find_bucket(asked(bucket_name)) == Absent()  # with nothing remembered this call never came to it
-    ledger = Remembering()
+    ledger = AttemptRunner()
     ledger.image = json.loads(remembered.read_text())
     with pytest.raises(Refused, match="already exists"):
         await ledger.run(create_bucket, asked(bucket_name))
@@ -181,7 +190,7 @@ async def test_an_untagged_bucket_of_another_time(
 ) -> None:
     """When its time of creation does not fit the attempt, nobody guesses, and nothing is deleted."""
     outside.create_bucket(Bucket=bucket_name)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     ledger.image = {"at": at}
     assert isinstance(await ledger.run(find_bucket, asked(bucket_name)), Unknown)
     with pytest.raises(Conflict, match="cannot verify"):
@@ -203,7 +212,7 @@ async def test_a_clock_that_cannot_be_read(
     client = s3_client()
     client.meta.events.register_first("before-parse.s3.HeadBucket", spoil)
     try:
-        ledger = Remembering()
+        ledger = AttemptRunner()
         made = await ledger.run(create_bucket, asked(bucket_name))
         assert (made.bucket, ledger.image) == (bucket_name, {"at": None})
         outside.delete_bucket_tagging(Bucket=bucket_name)
@@ -231,10 +240,10 @@ async def test_what_a_failing_create_proves(
     async with HttpFaults(moto_url, S3) as proxy:
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("create bucket", [fault])
-        ledger = Remembering()
+        ledger = AttemptRunner()
         with pytest.raises(Exception, match=r".") as caught:
             await ledger.run(create_bucket, asked(bucket_name))
-        assert weigh(caught.value, CREATE_BUCKET.proves) == OUTCOMES[fault]
+        assert classify_error(caught.value, CREATE_BUCKET.proves) == OUTCOMES[fault]
         assert (snapshot(outside, bucket_name) is not None) is fault.acts
         found = await ledger.run(find_bucket, asked(bucket_name))
         assert isinstance(found, Applied if fault.acts else Absent)
@@ -251,10 +260,10 @@ async def test_a_tag_that_fails_never_proves_that_nothing_happened(
     async with HttpFaults(without_tags, S3) as proxy:
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("tag bucket", [fault])
-        ledger = Remembering()
+        ledger = AttemptRunner()
         with pytest.raises(Exception, match="was created but may not be tagged") as caught:
             await ledger.run(create_bucket, asked(bucket_name))
-        assert weigh(caught.value, CREATE_BUCKET.proves) == UNKNOWN
+        assert classify_error(caught.value, CREATE_BUCKET.proves) == UNKNOWN
         assert isinstance(await ledger.run(find_bucket, asked(bucket_name)), Applied)
         undone = await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image))
         assert undone.grade is Grade.EXACT
@@ -267,7 +276,7 @@ async def test_the_reply_to_the_undo_is_lost(
     """The second undo finds no bucket, and that is success."""
     async with HttpFaults(moto_url, S3) as proxy:
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
-        ledger = Remembering()
+        ledger = AttemptRunner()
         await ledger.run(create_bucket, asked(bucket_name))
         await proxy.plan("delete bucket", [Fault.DROP_AFTER])
         with pytest.raises(Exception, match=r"[Cc]onnection"):
@@ -280,8 +289,8 @@ async def test_the_reply_to_the_undo_is_lost(
 async def test_an_attempt_without_time_creates_nothing(outside: "S3Client", bucket_name: str) -> None:
     """A request that could not be answered within the attempt is not sent."""
     with pytest.raises(Exception, match="Nothing was sent") as caught:
-        await Remembering().run(create_bucket, asked(bucket_name), seconds=3)
-    assert weigh(caught.value, CREATE_BUCKET.proves) == NOTHING
+        await AttemptRunner().run(create_bucket, asked(bucket_name), seconds=3)
+    assert classify_error(caught.value, CREATE_BUCKET.proves) == NOTHING
     assert snapshot(outside, bucket_name) is None
 
 
@@ -290,13 +299,16 @@ async def test_s3_does_not_show_the_bucket_yet(
 ) -> None:
     """What is not shown a moment after it was made is not believed gone: it is found, and undone."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "3")
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(create_bucket, asked(bucket_name))
-    with answering("HeadBucket", 404, "404", times=2):
+    with stub_aws_response("HeadBucket", 404, "404", times=2):
         assert await ledger.run(find_bucket, asked(bucket_name)) == Applied(result=made)
-    with answering("HeadBucket", 404, "404"), pytest.raises(NothingHappened, match="may not be visible"):
+    with (
+        stub_aws_response("HeadBucket", 404, "404"),
+        pytest.raises(NothingHappened, match="may not be visible"),
+    ):
         await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image), seconds=8)
-    with answering("HeadBucket", 404, "404", times=2):
+    with stub_aws_response("HeadBucket", 404, "404", times=2):
         assert (
             await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image))
         ).grade is Grade.EXACT
@@ -308,12 +320,12 @@ async def test_a_later_attempt_has_created_it_unseen(
 ) -> None:
     """What was remembered tells when the first attempt looked, not when a later one created the bucket."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
-    ledger = Remembering()
+    ledger = AttemptRunner()
     ledger.image = {"at": "2026-01-01T00:00:00Z"}
     made = await ledger.run(create_bucket, asked(bucket_name))
-    with answering("HeadBucket", 404, "404", times=1):
+    with stub_aws_response("HeadBucket", 404, "404", times=1):
         assert await ledger.run(find_bucket, asked(bucket_name)) == Applied(result=made)
-    with answering("HeadBucket", 404, "404", times=1):
+    with stub_aws_response("HeadBucket", 404, "404", times=1):
         undone = await ledger.run(delete_bucket, receipt(asked(bucket_name), ledger.image))
     assert undone.grade is Grade.EXACT
     assert snapshot(outside, bucket_name) is None
@@ -324,21 +336,21 @@ async def test_a_server_that_does_not_tell_its_time(
 ) -> None:
     """It is no reason to believe at once that there is no bucket: this machine's clock is taken."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
-    ledger = Remembering()
-    with answering("HeadBucket", 404, "404", times=1, dated=False):
+    ledger = AttemptRunner()
+    with stub_aws_response("HeadBucket", 404, "404", times=1, dated=False):
         made = await ledger.run(create_bucket, asked(bucket_name))
     assert ledger.image == {"at": None}
-    with answering("HeadBucket", 404, "404", times=1, dated=False):
+    with stub_aws_response("HeadBucket", 404, "404", times=1, dated=False):
         assert await ledger.run(find_bucket, asked(bucket_name)) == Applied(result=made)
 
 
 def test_s3_still_shows_a_bucket_that_was_deleted(outside: "S3Client", bucket_name: str) -> None:
     """Where HEAD finds it and its tags are gone, it is gone."""
     outside.create_bucket(Bucket=bucket_name)
-    with answering("GetBucketTagging", 404, "NoSuchBucket"):
+    with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket"):
         assert find_bucket(asked(bucket_name)) == Absent()
         assert delete_bucket(receipt(asked(bucket_name))).grade is Grade.NOTHING
-    with answering("GetBucketTagging", 404, "NoSuchBucket", times=1):
+    with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket", times=1):
         assert create_bucket(asked(bucket_name)).changed
     assert snapshot(outside, bucket_name)["tags"] == [{"Key": "rescind-key", "Value": "key-1"}]
 
@@ -348,20 +360,20 @@ async def test_an_earlier_attempt_has_created_it_unseen(
 ) -> None:
     """The next one, which S3 tells of no bucket, finds its own tag on it and not "another client"."""
     monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-central-1")
-    made = await Remembering().run(create_bucket, asked(bucket_name))
-    with answering("HeadBucket", 404, "404"):
-        assert await Remembering().run(create_bucket, asked(bucket_name)) == made
+    made = await AttemptRunner().run(create_bucket, asked(bucket_name))
+    with stub_aws_response("HeadBucket", 404, "404"):
+        assert await AttemptRunner().run(create_bucket, asked(bucket_name)) == made
         with pytest.raises(Refused, match="another client"):
-            await Remembering().run(create_bucket, asked(bucket_name, "another"))
+            await AttemptRunner().run(create_bucket, asked(bucket_name, "another"))
 
 
 async def test_a_server_without_tags_of_buckets(outside: "S3Client", bucket_name: str) -> None:
     """The bucket could not be proven to be ours, so it is deleted again and the step refused."""
     with (
-        answering("GetBucketTagging", 501, "NotImplemented"),
+        stub_aws_response("GetBucketTagging", 501, "NotImplemented"),
         pytest.raises(Refused, match="does not support bucket tags"),
     ):
-        await Remembering().run(create_bucket, asked(bucket_name))
+        await AttemptRunner().run(create_bucket, asked(bucket_name))
     assert snapshot(outside, bucket_name) is None
 
 

@@ -9,10 +9,19 @@ from pydantic import JsonValue, ValidationError
 from activities.s3 import PUT_OBJECT, PutObject, StoredObject
 from activities.s3.object import find_object, put_object, restore_object
 from rescind import NEW, Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import NOTHING, REFUSED, UNKNOWN, Conflict, Evidence, NothingHappened, Refused, weigh
-from tests.activities.attempts import Remembering
-from tests.activities.aws_answers import answering
-from tests.activities.s3_world import snapshot
+from rescind.evidence import (
+    NOTHING,
+    REFUSED,
+    UNKNOWN,
+    Conflict,
+    Evidence,
+    NothingHappened,
+    Refused,
+    classify_error,
+)
+from tests.activities.attempts import AttemptRunner
+from tests.activities.aws_stubs import stub_aws_response
+from tests.activities.s3_snapshot import snapshot
 from tests.faults import Fault
 from tests.faults.http_proxy import HttpFaults
 from tests.faults.providers import S3
@@ -79,7 +88,7 @@ World = Callable[["S3Client", str], None]
 async def test_what_was_there_comes_back(outside: "S3Client", bucket: str, world: World) -> None:
     """Written once however often, found as answered, and undone to the same content, headers, tags and versions."""
     world(outside, bucket)
-    before, ledger, call = snapshot(outside, bucket), Remembering(), asked(bucket)
+    before, ledger, call = snapshot(outside, bucket), AttemptRunner(), asked(bucket)
     assert await ledger.run(find_object, call) == Absent()
     made = await ledger.run(put_object, call)
     assert outside.get_object(Bucket=bucket, Key=KEY)["Body"].read() == b"new"
@@ -99,7 +108,7 @@ async def test_what_was_there_comes_back(outside: "S3Client", bucket: str, world
 async def test_an_undo_of_a_call_that_never_happened(outside: "S3Client", bucket: str, world: World) -> None:
     """It changes nothing."""
     world(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     restore_object(receipt(asked(bucket), made, ledger.image))
     before = snapshot(outside, bucket)
@@ -134,7 +143,7 @@ def _deleted(s3: "S3Client", bucket: str) -> None:
 async def test_somebody_changed_the_object(outside: "S3Client", bucket: str, theirs: World) -> None:
     """Whatever they did to an object that had overwritten one is a conflict and survives."""
     _old(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     theirs(outside, bucket)
     used = snapshot(outside, bucket)
@@ -149,7 +158,7 @@ async def test_somebody_changed_the_object(outside: "S3Client", bucket: str, the
 async def test_somebody_wrote_a_newer_version(outside: "S3Client", bucket: str, theirs: World) -> None:
     """It is a conflict and survives; the lookup finds ours beneath it."""
     _versions_and_old(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     theirs(outside, bucket)
     used = snapshot(outside, bucket)
@@ -161,13 +170,13 @@ async def test_somebody_wrote_a_newer_version(outside: "S3Client", bucket: str, 
 
 async def test_an_object_that_was_deleted_by_hand(outside: "S3Client", bucket: str) -> None:
     """When there was none before, nothing is left to undo; with versions, ours is removed from beneath."""
-    before, ledger = snapshot(outside, bucket), Remembering()
+    before, ledger = snapshot(outside, bucket), AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     _deleted(outside, bucket)
     assert restore_object(receipt(asked(bucket), made, ledger.image)).grade is Grade.NOTHING
     assert snapshot(outside, bucket) == before
     _versions(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket, "key-2"))
     _deleted(outside, bucket)
     undone = restore_object(receipt(asked(bucket, "key-2"), made, ledger.image))
@@ -182,7 +191,7 @@ async def test_an_object_that_is_as_wanted(outside: "S3Client", bucket: str) -> 
     outside.put_object(
         Bucket=bucket, Key=KEY, Body=b"new", ContentType="text/plain; charset=utf-8", Metadata={"owner": "us"}
     )
-    before, ledger = snapshot(outside, bucket), Remembering()
+    before, ledger = snapshot(outside, bucket), AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     assert made.changed is False
     assert ledger.image is None
@@ -192,7 +201,7 @@ async def test_an_object_that_is_as_wanted(outside: "S3Client", bucket: str) -> 
 
 async def test_versioning_that_is_enabled_after_the_step(outside: "S3Client", bucket: str) -> None:
     """The object is as before, and the undo says what it could not take away."""
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     _versions(outside, bucket)
     undone = restore_object(receipt(asked(bucket), made, ledger.image))
@@ -205,18 +214,18 @@ async def test_what_could_not_be_put_back(outside: "S3Client", bucket: str) -> N
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"x" * (256 * 1024 + 1))
     before = snapshot(outside, bucket)
     with pytest.raises(Refused, match="could not be restored"):
-        await Remembering().run(put_object, asked(bucket))
+        await AttemptRunner().run(put_object, asked(bucket))
     assert snapshot(outside, bucket) == before
     _versions(outside, bucket)
-    assert (await Remembering().run(put_object, asked(bucket))).changed
+    assert (await AttemptRunner().run(put_object, asked(bucket))).changed
     outside.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
     with pytest.raises(Refused, match="suspended"):
-        await Remembering().run(put_object, asked(bucket, "key-2", "newer"))
+        await AttemptRunner().run(put_object, asked(bucket, "key-2", "newer"))
 
 
 async def test_somebody_writes_between_the_look_and_the_put(outside: "S3Client", bucket: str) -> None:
     """The put is conditional: theirs survives, and the attempt proves that it did nothing."""
-    ledger = Remembering()
+    ledger = AttemptRunner()
     store = ledger.store
 
     async def slow(image: JsonValue) -> JsonValue:
@@ -232,7 +241,7 @@ async def test_somebody_writes_between_the_look_and_the_put(outside: "S3Client",
 async def test_the_first_before_image_counts(outside: "S3Client", bucket: str) -> None:
     """A later attempt writes only over what the first one saw, while that one is unproven."""
     _old(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     restore_object(receipt(asked(bucket), made, ledger.image))
     _overwritten(outside, bucket)
@@ -261,10 +270,10 @@ async def test_what_a_failing_put_proves(
     async with HttpFaults(moto_url, S3) as proxy:
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
         await proxy.plan("put object", [fault])
-        ledger = Remembering()
+        ledger = AttemptRunner()
         with pytest.raises(Exception, match=r".") as caught:
             await ledger.run(put_object, asked(bucket))
-        assert weigh(caught.value, PUT_OBJECT.proves) == OUTCOMES[fault]
+        assert classify_error(caught.value, PUT_OBJECT.proves) == OUTCOMES[fault]
         found = await ledger.run(find_object, asked(bucket))
         assert isinstance(found, Applied if fault.acts else Absent)
         if isinstance(found, Applied):
@@ -282,7 +291,7 @@ async def test_the_reply_to_the_undo_is_lost(
     before = snapshot(outside, bucket)
     async with HttpFaults(moto_url, S3) as proxy:
         monkeypatch.setenv("RESCIND_S3_ENDPOINT", proxy.url)
-        ledger = Remembering()
+        ledger = AttemptRunner()
         made = await ledger.run(put_object, asked(bucket))
         for operation in ("put object", "delete object"):
             await proxy.plan(operation, [Fault.DROP_AFTER])
@@ -297,7 +306,7 @@ async def test_a_public_object(outside: "S3Client", bucket: str) -> None:
     """Who may read it is put back too, with its tags; a plain put takes both away."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old", ACL="public-read", Tagging="team=web")
     grants = sorted(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"], key=str)
-    ledger, before = Remembering(), snapshot(outside, bucket)
+    ledger, before = AttemptRunner(), snapshot(outside, bucket)
     made = await ledger.run(put_object, asked(bucket))
     assert len(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"]) == 1
     assert (
@@ -310,7 +319,7 @@ async def test_a_public_object(outside: "S3Client", bucket: str) -> None:
 async def test_somebody_made_the_new_object_public(outside: "S3Client", bucket: str) -> None:
     """That is a change like any other, and stays."""
     _old(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     outside.put_object_acl(Bucket=bucket, Key=KEY, ACL="public-read")
     with pytest.raises(Conflict, match="Nothing was changed"):
@@ -320,7 +329,7 @@ async def test_somebody_made_the_new_object_public(outside: "S3Client", bucket: 
 async def test_a_before_image_of_an_earlier_version(outside: "S3Client", bucket: str) -> None:
     """It has no word of who might read the object, and neither does the undo claim to have put that back."""
     _old(outside, bucket)
-    ledger: Any = Remembering()
+    ledger: Any = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     stored = {name: value for name, value in ledger.image["stored"].items() if name != "grants"}
     image: Any = {name: value for name, value in ledger.image.items() if name != "marker"} | {
@@ -337,8 +346,8 @@ async def test_what_may_not_be_read_is_not_overwritten(
     """Tags and rights that these credentials may not read could not be put back; S3 does not even count them then."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")
     before = snapshot(outside, bucket)
-    with answering(operation, 403, "AccessDenied"), pytest.raises(Refused, match="cannot be read"):
-        await Remembering().run(put_object, asked(bucket))
+    with stub_aws_response(operation, 403, "AccessDenied"), pytest.raises(Refused, match="cannot be read"):
+        await AttemptRunner().run(put_object, asked(bucket))
     assert snapshot(outside, bucket) == before
 
 
@@ -346,7 +355,7 @@ async def test_the_version_before_has_expired(outside: "S3Client", bucket: str) 
     """A lifecycle rule has deleted it, so that ours is the only one left: it stays, and a person decides."""
     _versions(outside, bucket)
     old = outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")["VersionId"]
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     outside.delete_object(Bucket=bucket, Key=KEY, VersionId=old)
     with pytest.raises(Conflict, match="the only one left"):
@@ -358,7 +367,7 @@ async def test_the_delete_marker_before_has_gone(outside: "S3Client", bucket: st
     """Without it the undo would bring back what somebody had deleted."""
     _versions_and_old(outside, bucket)
     marker = outside.delete_object(Bucket=bucket, Key=KEY)["VersionId"]
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
     outside.delete_object(Bucket=bucket, Key=KEY, VersionId=marker)
     with pytest.raises(Conflict, match="would expose an older version"):
@@ -372,7 +381,7 @@ async def test_a_version_that_can_not_be_deleted(
 ) -> None:
     """With a retention for all new objects the put is refused; a lock that is set since is a conflict."""
     outside.create_bucket(Bucket=bucket_name, ObjectLockEnabledForBucket=True)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     if when == "before":
         rule: Any = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 30}}
         lock: Any = {"ObjectLockEnabled": "Enabled", "Rule": rule}
@@ -389,9 +398,9 @@ async def test_a_version_that_can_not_be_deleted(
 async def test_a_replicated_bucket(outside: "S3Client", bucket: str) -> None:
     """S3 does not replicate that a version is deleted, so the other bucket keeps it, and the undo says so."""
     _versions_and_old(outside, bucket)
-    ledger = Remembering()
+    ledger = AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
-    with answering("HeadObject", 200, ReplicationStatus="COMPLETED"):
+    with stub_aws_response("HeadObject", 200, ReplicationStatus="COMPLETED"):
         undone = await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
     assert (undone.grade, "destination bucket" in (undone.detail or "")) == (Grade.RESIDUE, True)
 
@@ -399,8 +408,8 @@ async def test_a_replicated_bucket(outside: "S3Client", bucket: str) -> None:
 async def test_a_server_without_versioning(outside: "S3Client", bucket: str) -> None:
     """It does not know the question (501), so it keeps no versions, and the undo writes back what was there."""
     _old(outside, bucket)
-    before, ledger = snapshot(outside, bucket), Remembering()
-    with answering("GetBucketVersioning", 501, "VersioningNotConfigured"):
+    before, ledger = snapshot(outside, bucket), AttemptRunner()
+    with stub_aws_response("GetBucketVersioning", 501, "VersioningNotConfigured"):
         made = await ledger.run(put_object, asked(bucket))
     assert (
         await ledger.run(restore_object, receipt(asked(bucket), made, ledger.image))
@@ -421,7 +430,7 @@ def test_a_bucket_that_is_not_there(aws: None, bucket_name: str) -> None:
     """The put is refused by what S3 answers, and another attempt is of no use."""
     with pytest.raises(Exception, match="there is no bucket") as caught:
         put_object(asked(bucket_name))
-    assert weigh(caught.value, PUT_OBJECT.proves) == REFUSED
+    assert classify_error(caught.value, PUT_OBJECT.proves) == REFUSED
 
 
 @pytest.mark.parametrize(

@@ -19,9 +19,9 @@ from activities.payments import (
 )
 from activities.sms import SEND_SMS, SendSms
 from rescind import Absent, Applied, Repeat, Risk, Tool
-from rescind.evidence import REFUSED, Refused, weigh
-from rescind.parsing import made_to_start
-from tests.activities.sandbox_world import Sandbox, call_of
+from rescind.evidence import REFUSED, Refused, classify_error
+from rescind.parsing import validate_new_input
+from tests.activities.fake_providers import FakeProviders, make_call
 
 
 @dataclass(frozen=True)
@@ -36,7 +36,7 @@ class Kind:
         """One attempt."""
         return await self.tool.forward(call)
 
-    async def done(self, sandbox: Sandbox, text: str) -> int:
+    async def done(self, sandbox: FakeProviders, text: str) -> int:
         """How often the provider has done what carries this text."""
         return sum(text in each.values() for each in await sandbox.get(self.listed))
 
@@ -62,82 +62,86 @@ def text() -> str:
 
 
 @both
-async def test_twice_with_one_key_and_once_with_another(sandbox: Sandbox, kind: Kind, text: str) -> None:
+async def test_twice_with_one_key_and_once_with_another(
+    sandbox: FakeProviders, kind: Kind, text: str
+) -> None:
     """Each key has one effect, and the second attempt gets the first one's result."""
-    call = call_of(kind.request(text))
+    call = make_call(kind.request(text))
     assert await kind.forward(call) == await kind.forward(call)
     assert await kind.done(sandbox, text) == 1
-    await kind.forward(call_of(kind.request(text)))
+    await kind.forward(make_call(kind.request(text)))
     assert await kind.done(sandbox, text) == 2
 
 
 @both
 @pytest.mark.parametrize("fault", ["error_after", "drop_after", "hang_after", "garbage", "no_http"])
-async def test_the_answer_is_lost(sandbox: Sandbox, kind: Kind, text: str, fault: str) -> None:
+async def test_the_answer_is_lost(sandbox: FakeProviders, kind: Kind, text: str, fault: str) -> None:
     """It is unknown, and another attempt with the key does not do it again."""
-    call = call_of(kind.request(text))
-    await sandbox.misbehave(kind.tool.name, fault)
+    call = make_call(kind.request(text))
+    await sandbox.inject_fault(kind.tool.name, fault)
     with pytest.raises((httpx.HTTPError, Unreadable)) as lost:
         await kind.forward(call)
-    assert not weigh(lost.value, kind.tool.proves).nothing_happened
+    assert not classify_error(lost.value, kind.tool.proves).nothing_happened
     await kind.forward(call)
     assert await kind.done(sandbox, text) == 1
 
 
 @both
 @pytest.mark.parametrize(("fault", "proven"), [("refuse", True), ("throttled", True), ("drop_before", False)])
-async def test_nothing_was_done(sandbox: Sandbox, kind: Kind, text: str, fault: str, proven: bool) -> None:
+async def test_nothing_was_done(
+    sandbox: FakeProviders, kind: Kind, text: str, fault: str, proven: bool
+) -> None:
     """Nothing is there, and the error proves it where the provider has said so."""
-    call = call_of(kind.request(text))
-    await sandbox.misbehave(kind.tool.name, fault)
+    call = make_call(kind.request(text))
+    await sandbox.inject_fault(kind.tool.name, fault)
     with pytest.raises(httpx.HTTPError) as failed:
         await kind.forward(call)
-    assert weigh(failed.value, kind.tool.proves).nothing_happened is proven
+    assert classify_error(failed.value, kind.tool.proves).nothing_happened is proven
     assert await kind.done(sandbox, text) == 0
 
 
 @both
 async def test_a_worker_without_the_address(
-    sandbox: Sandbox, kind: Kind, text: str, monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, kind: Kind, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is refused with the name of what has to be set."""
     name = f"RESCIND_{kind.tool.name.partition('.')[0].upper()}_URL"
     monkeypatch.delenv(name)
     with pytest.raises(Refused, match=name):
-        await kind.forward(call_of(kind.request(text)))
+        await kind.forward(make_call(kind.request(text)))
 
 
-async def test_a_transfer_is_looked_up(sandbox: Sandbox, text: str) -> None:
+async def test_a_transfer_is_looked_up(sandbox: FakeProviders, text: str) -> None:
     """Absent before, found after; no answer is no verdict."""
-    call = call_of(money(text))
+    call = make_call(money(text))
     assert await find_transfer(call) == Absent()
     made = await transfer_money(call)
     assert await find_transfer(call) == Applied(result=made)
-    await sandbox.misbehave("payments.find", "unavailable")
+    await sandbox.inject_fault("payments.find", "unavailable")
     with pytest.raises(httpx.HTTPStatusError):
         await find_transfer(call)
 
 
-async def test_an_account_without_money(sandbox: Sandbox, text: str) -> None:
+async def test_an_account_without_money(sandbox: FakeProviders, text: str) -> None:
     """The bank's 402 is a refusal: nothing happened, and no retry will help."""
     source = f"DE02{text[:16].upper()}"
-    await sandbox.sold_out("payments", source)
+    await sandbox.mark_sold_out("payments", source)
     with pytest.raises(httpx.HTTPStatusError, match="too little") as failed:
-        await transfer_money(call_of(money(text, source)))
-    assert weigh(failed.value, TRANSFER_MONEY.proves) == REFUSED
-    assert await find_transfer(call_of(money(text, source))) == Absent()
+        await transfer_money(make_call(money(text, source)))
+    assert classify_error(failed.value, TRANSFER_MONEY.proves) == REFUSED
+    assert await find_transfer(make_call(money(text, source))) == Absent()
 
 
-async def test_an_account_that_was_emptied_since(sandbox: Sandbox, text: str) -> None:
+async def test_an_account_that_was_emptied_since(sandbox: FakeProviders, text: str) -> None:
     """The check before the call refuses it, and changes nothing; without an answer it is no verdict."""
     source = f"DE03{text[:16].upper()}"
-    call = call_of(money(text, source))
+    call = make_call(money(text, source))
     await funds_are_there(call)
-    await sandbox.misbehave("payments.funds", "unavailable")
+    await sandbox.inject_fault("payments.funds", "unavailable")
     with pytest.raises(httpx.HTTPStatusError) as away:
         await funds_are_there(call)
-    assert weigh(away.value, TRANSFER_MONEY.proves).try_again
-    await sandbox.sold_out("payments", source)
+    assert classify_error(away.value, TRANSFER_MONEY.proves).try_again
+    await sandbox.mark_sold_out("payments", source)
     with pytest.raises(Refused, match=f"{source} now has less than 42.00 EUR"):
         await funds_are_there(call)
     assert await find_transfer(call) == Absent()
@@ -166,5 +170,5 @@ def test_a_mistyped_account(account: str) -> None:
     """Its check digits say so before anybody is asked to approve it; what is on record stays readable."""
     plain = {"source": "GB82WEST12345698765432", "target": account, "amount": 1, "purpose": "Rent"}
     with pytest.raises(ValidationError, match="check digits"):
-        made_to_start(TransferMoney, plain)
+        validate_new_input(TransferMoney, plain)
     assert TransferMoney.model_validate(plain).target == account

@@ -19,10 +19,10 @@ from activities.vm import (
     terminate_instance,
 )
 from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, weigh
-from tests.activities.attempts import Remembering
-from tests.activities.aws_answers import answering
-from tests.activities.sandbox_world import call_of
+from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
+from tests.activities.attempts import AttemptRunner
+from tests.activities.aws_stubs import stub_aws_response
+from tests.activities.fake_providers import make_call
 from tests.faults import Fault
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.http_wire import Answer
@@ -58,7 +58,7 @@ def ec2(stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> "
 @pytest.fixture
 def call(ec2: "EC2Client") -> Call[LaunchInstance]:
     image = an_image(ec2)
-    return call_of(LaunchInstance(name=f"vm-{uuid.uuid4().hex}", image=image))
+    return make_call(LaunchInstance(name=f"vm-{uuid.uuid4().hex}", image=image))
 
 
 def receipt(call: Call[LaunchInstance], made: Instance) -> Receipt[LaunchInstance, Instance]:
@@ -76,7 +76,7 @@ def named(ec2: "EC2Client", call: Call[LaunchInstance]) -> dict[str, str]:
 
 
 async def run(activity: Any, given: Any) -> Any:
-    return await Remembering().run(activity, given, seconds=30)
+    return await AttemptRunner().run(activity, given, seconds=30)
 
 
 async def undone(made: Receipt[LaunchInstance, Instance]) -> Grade:
@@ -149,7 +149,7 @@ async def test_disks_that_stay(ec2: "EC2Client", call: Call[LaunchInstance], why
     """Where they may not be deleted, or are not known to be the step's own, the undo names them: they cost money."""
     made = await run(launch_instance, call)
     known = made if why == "not allowed" else made.model_copy(update={"disks": None})
-    with answering("ModifyInstanceAttribute", 403, "UnauthorizedOperation"):
+    with stub_aws_response("ModifyInstanceAttribute", 403, "UnauthorizedOperation"):
         undone = await run(terminate_instance, receipt(call, known))
     (disk,) = disks_of(ec2, made)
     assert (undone.grade, disk in (undone.detail or "")) == (Grade.RESIDUE, True)
@@ -166,7 +166,7 @@ async def test_the_answer_is_lost(
         await proxy.plan("call", [fault])
         with pytest.raises((ClientError, ConnectionClosedError)) as lost:
             await run(launch_instance, call)
-        assert weigh(lost.value, LAUNCH_INSTANCE.proves) == UNKNOWN
+        assert classify_error(lost.value, LAUNCH_INSTANCE.proves) == UNKNOWN
         found = await run(find_instance, call)
         assert await run(launch_instance, call) == found.result
     assert list(named(ec2, call).values()) == ["running"]
@@ -193,7 +193,7 @@ async def test_ec2_still_shows_it(ec2: "EC2Client", call: Call[LaunchInstance]) 
     """It has ended and is shown as before: EC2 is asked again, and nobody has to see to it."""
     made = await run(launch_instance, call)
     with (
-        answering("ModifyInstanceAttribute", 400, "IncorrectInstanceState"),
+        stub_aws_response("ModifyInstanceAttribute", 400, "IncorrectInstanceState"),
         pytest.raises(NothingHappened, match="stale state"),
     ):
         await run(terminate_instance, receipt(call, made))
@@ -216,8 +216,8 @@ async def test_ec2_does_not_show_it(
 
 async def test_an_image_that_is_not_there(ec2: "EC2Client", call: Call[LaunchInstance]) -> None:
     """EC2 refuses it, and no retry will help."""
-    wrong = call_of(call.request.model_copy(update={"image": "ami-00000000"}))
+    wrong = make_call(call.request.model_copy(update={"image": "ami-00000000"}))
     with pytest.raises(ClientError) as refused:
         await run(launch_instance, wrong)
-    assert weigh(refused.value, LAUNCH_INSTANCE.proves) == REFUSED
+    assert classify_error(refused.value, LAUNCH_INSTANCE.proves) == REFUSED
     assert named(ec2, wrong) == {}

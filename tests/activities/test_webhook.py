@@ -6,8 +6,8 @@ import pytest
 
 from activities.webhook import POST_EVENT, PostedEvent, PostEvent, post_event
 from rescind import Call, Repeat, Risk
-from rescind.evidence import NothingHappened, Refused, Unproven, weigh
-from tests.activities.sandbox_world import Sandbox, call_of
+from rescind.evidence import NothingHappened, Refused, Unproven, classify_error
+from tests.activities.fake_providers import FakeProviders, make_call
 from tests.activities.test_chat import http
 from tests.activities.webhook import webhook
 
@@ -56,21 +56,21 @@ async def test_an_answer_that_is_no_success(
             await post_event(CALL)
         assert len(hook.bodies) == 1
     assert "hush" not in f"{caught.value!r} {caught.value.__cause__!r}"
-    assert weigh(caught.value, POST_EVENT.proves).retry_after == (7 if b"429" in answer else None)
+    assert classify_error(caught.value, POST_EVENT.proves).retry_after == (7 if b"429" in answer else None)
 
 
 async def test_a_webhook_that_the_worker_does_not_know(monkeypatch: pytest.MonkeyPatch) -> None:
     """The call is refused with the names that it knows, and no URL."""
     know(monkeypatch, 1)
     with pytest.raises(Refused, match=r"known: shop.*RESCIND_WEBHOOKS") as caught:
-        await post_event(call_of(PostEvent(webhook="other", event="x")))
+        await post_event(make_call(PostEvent(webhook="other", event="x")))
     assert "hush" not in str(caught.value)
 
 
-async def test_the_receiver_of_the_sandbox(sandbox: Sandbox) -> None:
+async def test_the_receiver_of_the_sandbox(sandbox: FakeProviders) -> None:
     """It keeps the event, also where its answer is lost, and a person is asked then: it is never posted twice."""
-    call = call_of(PostEvent(webhook="ops", event="order.shipped"))
-    await sandbox.misbehave("webhook.post", "drop_after", contains=call.key)
+    call = make_call(PostEvent(webhook="ops", event="order.shipped"))
+    await sandbox.inject_fault("webhook.post", "drop_after", contains=call.key)
     with pytest.raises(Unproven, match="whether the receiver has this event ID"):
         await post_event(call)
     kept = [each for each in await sandbox.get("/webhooks/events") if each["body"]["id"] == call.key]

@@ -21,7 +21,7 @@ import pytest
 
 from embedded import Description, environment
 from rescind_dev.ports import any_free
-from tests.activities.sandbox_world import sandbox_of
+from tests.activities.fake_providers import connect_fake_providers
 from tests.deploy.conftest import build_job_path
 from tests.deploy.runners import ContainerRunner, ProcessRunner, Services, resolve_command
 from tests.install.environments import run_command
@@ -146,11 +146,11 @@ async def test_order_saga(
     deployment: Deployment, mail_fails: bool, expected: tuple[str, list[str], int]
 ) -> None:
     """An order reaches the CRM, Stripe and the mail server. If the email is rejected, the first two are undone."""
-    async with sandbox_of(deployment.environment) as providers:
+    async with connect_fake_providers(deployment.environment) as providers:
         order, customer = await providers.new_order("pending"), await providers.new_customer()
         email = f"{order.lower()}@example.com"
         if mail_fails:
-            await providers.misbehave("mail.rcpt", "refuse", calls=None, contains=email)
+            await providers.inject_fault("mail.rcpt", "refuse", calls=None, contains=email)
         options = (f"--order={order}", f"--customer={customer}", f"--email={email}", "--amount=4200")
         deployment.run_starter("order", *options, exit_code=1 if mail_fails else 0)
         invoices = [invoice.status for invoice in await providers.invoices(customer)]

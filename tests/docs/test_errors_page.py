@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from rescind.evidence import Proves, aws, docker, http, postgres, smtp, stripe, weigh
-from tests.activities.postgres_world import server
+from rescind.evidence import Proves, aws, classify_error, docker, http, postgres, smtp, stripe
+from tests.activities.postgres_fixtures import server
 from tests.docs.errors.http_clients import BOTO3, DOCKER, HTTP, STRIPE
 from tests.docs.errors.other_clients import GIT, POSTGRES, SMTP
 
@@ -57,7 +57,7 @@ def test_classification(
     args: list[Any] = []
     if client.startswith("PostgreSQL"):
         args = [f"{request.getfixturevalue('server')}/postgres"]
-    evidence = weigh(producers[error](*args), proves)
+    evidence = classify_error(producers[error](*args), proves)
     assert ("no effect" if evidence.nothing_happened else "unknown") == outcome
     assert ("yes" if evidence.try_again else "no") == retry.partition(",")[0]
     assert (evidence.retry_after == 7) == retry.endswith("after 7 s")

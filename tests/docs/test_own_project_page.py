@@ -14,7 +14,7 @@ import pytest
 from rescind_dev.found import NAMED_BY
 from tests.docs.pages import text
 from tests.install.environments import build_wheel, create_source_repository
-from tests.support.minimum_versions import oldest
+from tests.support.minimum_versions import read_minimum_versions
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +41,7 @@ def typed(page: str) -> list[str]:
 def of_a_wheel_with_the_oldest_libraries(folder: Path) -> str:
     """The wheel, with the lowest version of each library that the package asks for."""
     constraints = folder / "oldest.txt"
-    constraints.write_text("\n".join(oldest().values()))
+    constraints.write_text("\n".join(read_minimum_versions().values()))
     return f"--constraint {constraints} '{build_wheel(folder)}[dev,testing]'"
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rescind.adapters._undoable import UNDOABLE
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.ledger import install
 from rescind.testing import Fault, own_database
 from tests.docs.pages import text, unaccounted, write_files
@@ -49,12 +49,12 @@ def _without_times(words: str) -> str:
 @pytest.fixture
 def declared() -> Iterator[None]:
     """Its activities are declared as in their own program: another one of this process may have some of these names."""
-    others = dict(UNDOABLE)
-    UNDOABLE.clear()
+    others = dict(UNDOABLE_ACTIVITIES)
+    UNDOABLE_ACTIVITIES.clear()
     importlib.reload(with_lines)
     yield
-    UNDOABLE.clear()
-    UNDOABLE.update(others)
+    UNDOABLE_ACTIVITIES.clear()
+    UNDOABLE_ACTIVITIES.update(others)
 
 
 @pytest.mark.slow

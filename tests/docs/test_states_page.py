@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from rescind.protocol._states import (
+    OUTSTANDING_STATES,
     RECORD_TRANSITIONS,
     SAGA_TRANSITIONS,
-    STANDING,
     RecordState,
     RecordTransition,
     SagaState,
@@ -43,7 +43,7 @@ def test_every_state_is_explained() -> None:
 def test_outstanding_states() -> None:
     """The page names exactly the outstanding states."""
     (sentence,) = re.findall(r"^(.*) \*\*outstanding\*\*", PAGE.read_text(), re.MULTILINE)
-    assert set(re.findall(r"`(\w+)`", sentence)) == set(STANDING)
+    assert set(re.findall(r"`(\w+)`", sentence)) == set(OUTSTANDING_STATES)
 
 
 def test_every_transition_is_on_the_page() -> None:

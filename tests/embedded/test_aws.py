@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 from moto.moto_api._internal.models import moto_api_backend
 
 from embedded.aws import Remembering
-from tests.activities.aws_answers import serving
+from tests.activities.aws_stubs import serve_fake_aws
 from tests.support.machines import an_image
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,7 @@ SESSION = boto3.Session(aws_access_key_id="x", aws_secret_access_key="x", region
 def served(path: Path) -> Generator[tuple[Any, Any]]:
     """Clients of S3 and ECS on a server that forgets all but what `path` holds."""
     moto_api_backend.reset()
-    with serving(Remembering(path)) as url:
+    with serve_fake_aws(Remembering(path)) as url:
         yield SESSION.client("s3", endpoint_url=url), SESSION.client("ecs", endpoint_url=url)
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from embedded.demo_image import IMAGE, connected, find_busybox, unfit
 from embedded.engine import choose_provider, sockets
-from embedded.world._docker import containers
+from embedded.world._docker import read_containers
 
 ENGINES = sockets(os.environ)
 needs_engine = pytest.mark.skipif(not ENGINES, reason="no Docker engine has a socket here")
@@ -68,7 +68,7 @@ def test_the_demo_image() -> None:
                 assert time.monotonic() < limit, made.attrs["State"]
                 time.sleep(0.2)
                 made.reload()
-            seen = containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})[name]
+            seen = read_containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})[name]
             assert (seen.image, seen.state) == (f"{IMAGE}:2", "running")
             assert seen.labels == {"rescind.demo": "2", "rescind.key": "k"}
             start = time.monotonic()
@@ -76,5 +76,5 @@ def test_the_demo_image() -> None:
             assert time.monotonic() - start < 5
         finally:
             made.remove(force=True)
-        assert name not in containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})
+        assert name not in read_containers({"RESCIND_DOCKER_SOCKET": str(found.socket)})
         assert find_busybox(str(client.version()["Arch"]))[0] is not None

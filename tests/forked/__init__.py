@@ -20,11 +20,11 @@ from typing import IO
 from typing_extensions import override
 
 ROOT = Path(__file__).parents[2]
-MOST = 1 << 20
+MAX_MESSAGE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class CommandResult:
     """The exit code and output of a command."""
 
     code: int
@@ -32,7 +32,7 @@ class Ran:
     err: str
 
 
-def run(command: Sequence[str], environment: Mapping[str, str], *, timeout: float = 100) -> Ran:
+def run(command: Sequence[str], environment: Mapping[str, str], *, timeout: float = 100) -> CommandResult:
     """Run a program to completion, or kill it after `timeout` seconds."""
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with start(command, environment, out=out, err=err) as process:
@@ -43,7 +43,7 @@ def run(command: Sequence[str], environment: Mapping[str, str], *, timeout: floa
                 raise
         out.seek(0)
         err.seek(0)
-        return Ran(code, out.read(), err.read())
+        return CommandResult(code, out.read(), err.read())
 
 
 def start(
@@ -67,7 +67,7 @@ def start(
     """
     is_python = command[0] == "-m" or command[0].endswith(".py")
     if is_python and sys.platform == "linux":
-        return _Forked(command, environment, out, err, cwd, session=session)
+        return _ForkedProcess(command, environment, out, err, cwd, session=session)
     return subprocess.Popen(
         [sys.executable, *command] if is_python else command,
         env=environment,
@@ -81,7 +81,7 @@ def start(
 
 
 @contextmanager
-def killed_at_the_end(process: subprocess.Popen[str]) -> Generator[subprocess.Popen[str]]:
+def kill_on_exit(process: subprocess.Popen[str]) -> Generator[subprocess.Popen[str]]:
     """Kill the process and close its output pipe when the block exits."""
     try:
         yield process
@@ -92,7 +92,7 @@ def killed_at_the_end(process: subprocess.Popen[str]) -> Generator[subprocess.Po
             process.stdout.close()
 
 
-def until(process: subprocess.Popen[str], text: str) -> str:
+def read_until(process: subprocess.Popen[str], text: str) -> str:
     """Read and return the process's output up to the first line that contains `text`."""
     assert process.stdout is not None
     output = ""
@@ -103,7 +103,7 @@ def until(process: subprocess.Popen[str], text: str) -> str:
     raise AssertionError(f"the process exited without printing {text!r}: {output}")
 
 
-class _Forked(subprocess.Popen[str]):
+class _ForkedProcess(subprocess.Popen[str]):
     """A child of the fork server, which reports the child's PID and exit code over a socket."""
 
     def __init__(
@@ -123,7 +123,7 @@ class _Forked(subprocess.Popen[str]):
         self._status_socket, status_sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with status_sender, Path(os.devnull).open() as devnull:
             files = [status_sender.fileno(), devnull.fileno(), write_fd, err.fileno() if err else write_fd]
-            socket.send_fds(_forker()[0], [json.dumps(job).encode()], files)
+            socket.send_fds(_start_fork_server()[0], [json.dumps(job).encode()], files)
         os.close(write_fd)
         self.pid = int(self._status_socket.recv(20))
 
@@ -161,7 +161,7 @@ class _Forked(subprocess.Popen[str]):
 
 
 @functools.cache
-def _forker() -> tuple[socket.socket, subprocess.Popen[bytes]]:
+def _start_fork_server() -> tuple[socket.socket, subprocess.Popen[bytes]]:
     """Start the fork server, which exits when this process does."""
     client_end, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with server_end:

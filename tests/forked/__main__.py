@@ -16,11 +16,11 @@ from typing import Any
 
 import starter
 import worker
-from tests.forked import MOST
+from tests.forked import MAX_MESSAGE_BYTES
 from tests.rescind import toy_workflows
 from tests.rescind.recovery import shelf
 
-IMPORTED = (starter, worker, toy_workflows, shelf)
+PRELOADED_MODULES = (starter, worker, toy_workflows, shelf)
 
 
 def serve(jobs: socket.socket) -> tuple[dict[str, Any], list[int]]:
@@ -29,10 +29,10 @@ def serve(jobs: socket.socket) -> tuple[dict[str, Any], list[int]]:
     while True:
         ready, _, _ = select.select([jobs.fileno(), *running], [], [])
         for pidfd in running.keys() & set(ready):
-            report(pidfd, *running.pop(pidfd))
+            report_exit(pidfd, *running.pop(pidfd))
         if jobs.fileno() not in ready:
             continue
-        message, files, _, _ = socket.recv_fds(jobs, MOST, 4)
+        message, files, _, _ = socket.recv_fds(jobs, MAX_MESSAGE_BYTES, 4)
         if not message:
             sys.exit()
         status_fd, *streams = files
@@ -49,7 +49,7 @@ def serve(jobs: socket.socket) -> tuple[dict[str, Any], list[int]]:
             os.close(stream)
 
 
-def report(pidfd: int, pid: int, status_socket: socket.socket) -> None:
+def report_exit(pidfd: int, pid: int, status_socket: socket.socket) -> None:
     """Send a child's exit code to the client, if it is still connected."""
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(pidfd)
@@ -60,7 +60,7 @@ def report(pidfd: int, pid: int, status_socket: socket.socket) -> None:
             return
 
 
-def become(job: dict[str, Any], streams: list[int]) -> None:
+def run_job(job: dict[str, Any], streams: list[int]) -> None:
     """Run the job's program in this process, as a new interpreter would."""
     if job["session"]:
         os.setsid()
@@ -89,4 +89,4 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.collect()
     gc.freeze()
-    become(*serve(socket.socket(fileno=int(sys.argv[1]))))
+    run_job(*serve(socket.socket(fileno=int(sys.argv[1]))))

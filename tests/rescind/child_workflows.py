@@ -12,7 +12,7 @@ with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
 
-class Part(BaseModel):
+class ChildSagaInput(BaseModel):
     """The input of a child saga.
 
     Attributes:
@@ -24,20 +24,20 @@ class Part(BaseModel):
     """
 
     things: list[str]
-    child: "Part | None" = None
-    rest: "Part | None" = None
+    child: "ChildSagaInput | None" = None
+    rest: "ChildSagaInput | None" = None
     wait: bool = False
     fail_after: bool = False
     world: str = ""
 
 
-class Made(BaseModel):
+class CreatedThings(BaseModel):
     """The things that a saga created."""
 
     things: tuple[str, ...]
 
 
-class Family(BaseModel):
+class ParentSagaInput(BaseModel):
     """The input of a saga with child sagas.
 
     Attributes:
@@ -52,7 +52,7 @@ class Family(BaseModel):
 
     world: str
     before: list[str] = ["x"]
-    parts: list[Part]
+    parts: list[ChildSagaInput]
     together: bool = False
     instead: list[str] = []
     savepoint: bool = False
@@ -74,7 +74,7 @@ class MakePart:
         self.go_on = False
 
     @workflow.run
-    async def run(self, part: Part) -> Made:
+    async def run(self, part: ChildSagaInput) -> CreatedThings:
         async with Saga() as saga:
             await make(saga, part.world, part.things)
             if part.child:
@@ -86,7 +86,7 @@ class MakePart:
             await saga.commit()
         if part.fail_after:
             raise ApplicationError("failed after the block", non_retryable=True)
-        return Made(things=tuple(part.things))
+        return CreatedThings(things=tuple(part.things))
 
     @workflow.signal
     def go(self) -> None:
@@ -99,7 +99,7 @@ class MakeFamily:
     """A saga with child sagas between its own steps."""
 
     @workflow.run
-    async def run(self, family: Family) -> list[str]:
+    async def run(self, family: ParentSagaInput) -> list[str]:
         made: list[str] = []
         async with Saga() as saga:
             await make(saga, family.world, family.before)
@@ -115,14 +115,14 @@ class MakeFamily:
             await saga.commit()
         return made
 
-    async def _children(self, saga: Saga, family: Family) -> list[str]:
+    async def _children(self, saga: Saga, family: ParentSagaInput) -> list[str]:
         if family.savepoint:
             async with saga.savepoint():
                 await self._run_all(saga, family)
                 raise ApplicationError("this way is too dear", non_retryable=True)
         return await self._run_all(saga, family)
 
-    async def _run_all(self, saga: Saga, family: Family) -> list[str]:
+    async def _run_all(self, saga: Saga, family: ParentSagaInput) -> list[str]:
         parts = [part.model_copy(update={"world": family.world}) for part in family.parts]
         if family.together:
             answers = await asyncio.gather(*(saga.child(MakePart.run, part) for part in parts))
@@ -136,7 +136,7 @@ class MakeCrowd:
     """Runs child sagas and its own steps concurrently in a task group."""
 
     @workflow.run
-    async def run(self, family: Family) -> None:
+    async def run(self, family: ParentSagaInput) -> None:
         async with Saga() as saga:
             async with asyncio.TaskGroup() as group:
                 for part, name in zip(family.parts, family.before, strict=True):

@@ -37,7 +37,7 @@ async def new_namespace(address: str, kind: str) -> str:
 
 
 @asynccontextmanager
-async def swept(client: Client) -> AsyncGenerator[Client]:
+async def client_with_sweeper(client: Client) -> AsyncGenerator[Client]:
     """Yield a client whose workers create the sweeper's schedule, which must not outlive the test."""
     try:
         yield client

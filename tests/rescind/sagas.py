@@ -129,7 +129,7 @@ def event_name(event: Any) -> str:
     return attributes.removesuffix("_event_attributes")
 
 
-def undone_by(world: World) -> list[str]:
+def get_undone_things(world: World) -> list[str]:
     """Return the names of the undone things, in order."""
     return [call.removeprefix("unmake ") for call in world.log if call.startswith("unmake ")]
 

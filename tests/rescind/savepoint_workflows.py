@@ -12,7 +12,7 @@ with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
 
-class Ways(BaseModel):
+class FallbackInput(BaseModel):
     """A primary path and its fallback.
 
     Attributes:
@@ -56,7 +56,7 @@ class TryTwoWays:
     """Runs the fallback if the primary path fails."""
 
     @workflow.run
-    async def run(self, ways: Ways) -> None:
+    async def run(self, ways: FallbackInput) -> None:
         async with Saga(approved=["toy.tell_world"]) as saga:
             making = _Making(saga, ways.world)
             await making.make(*ways.before)
@@ -83,13 +83,13 @@ class TryBesideABranch:
     """Rolls back concurrent steps in one task while another task creates a thing."""
 
     @workflow.run
-    async def run(self, ways: Ways) -> None:
+    async def run(self, ways: FallbackInput) -> None:
         async with Saga() as saga:
             making = _Making(saga, ways.world)
             await asyncio.gather(self._try(saga, making, ways), making.make(*ways.before))
             await saga.commit()
 
-    async def _try(self, saga: Saga, making: _Making, ways: Ways) -> None:
+    async def _try(self, saga: Saga, making: _Making, ways: FallbackInput) -> None:
         try:
             async with saga.savepoint():
                 await asyncio.gather(*(making.make(name, f"{name}, later") for name in ways.first))
@@ -102,7 +102,7 @@ class TryInside:
     """Nested savepoints: the inner one rolls back and runs its fallback, then the outer one fails."""
 
     @workflow.run
-    async def run(self, ways: Ways) -> None:
+    async def run(self, ways: FallbackInput) -> None:
         async with Saga() as saga:
             making = _Making(saga, ways.world)
             try:
@@ -114,7 +114,7 @@ class TryInside:
                 await making.make("at last")
             await saga.commit()
 
-    async def _inner(self, saga: Saga, making: _Making, ways: Ways) -> None:
+    async def _inner(self, saga: Saga, making: _Making, ways: FallbackInput) -> None:
         try:
             async with saga.savepoint():
                 await making.make(*ways.first)

@@ -28,7 +28,7 @@ from rescind import (
     Unknown,
     remember,
 )
-from rescind.contract._tool import SLACK
+from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Conflict, NothingHappened, Refused
 
 Behaviour = Literal[
@@ -171,7 +171,7 @@ def half_way(world: World, name: str) -> NoReturn:
     raise NothingHappened("half-way")
 
 
-def stumble(behaviour: Behaviour) -> None:
+def raise_scripted_bug(behaviour: Behaviour) -> None:
     """Raise a scripted programming error after the effect."""
     match behaviour:
         case "exit":  # as a command line does that is called as a function
@@ -193,7 +193,7 @@ def _refuse(name: str, behaviour: Behaviour) -> NoReturn:
     raise Refused(f"{name} is not allowed{'!' * (0 if behaviour == 'refuse' else 6_000_000)}")
 
 
-async def _stop_before(world: World, name: str, behaviour: Behaviour) -> None:
+async def _raise_before_effect(world: World, name: str, behaviour: Behaviour) -> None:
     """Raise if the call is scripted to fail before its effect."""
     if behaviour.startswith("refuse"):
         _refuse(name, behaviour)
@@ -210,7 +210,7 @@ async def _stop_before(world: World, name: str, behaviour: Behaviour) -> None:
 
 
 async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour) -> Thing:
-    await _stop_before(world, request.name, behaviour)
+    await _raise_before_effect(world, request.name, behaviour)
     if behaviour == "late":
         world.make(request.name, key, 1)
         await asyncio.sleep(60)
@@ -221,10 +221,10 @@ async def _make(world: World, request: MakeThing, key: str, behaviour: Behaviour
     if behaviour == "deaf":
         with suppress(asyncio.CancelledError):
             await asyncio.sleep(60)
-        await asyncio.sleep(SLACK.total_seconds() + 0.5)
+        await asyncio.sleep(ATTEMPT_OVERHEAD.total_seconds() + 0.5)
         raise ConnectionResetError("nobody hears of it")
     world.make(request.name, key)
-    stumble(behaviour)
+    raise_scripted_bug(behaviour)
     if behaviour == "lose_reply":
         raise ConnectionResetError("the reply was lost")
     if behaviour == "hang":
@@ -260,7 +260,7 @@ async def unmake_thing(receipt: Receipt[MakeThing, Thing]) -> Restoration:
     if owner != receipt.call.key or behaviour == "conflict":
         raise Conflict(f"{request.name} is somebody else's now")
     world.take_away(request.name)
-    stumble(behaviour)
+    raise_scripted_bug(behaviour)
     if behaviour == "lose_reply":
         raise ConnectionResetError("the reply was lost")
     if behaviour == "scratch":
@@ -382,7 +382,7 @@ def make_thing_in_thread(call: Call[MakeThing]) -> Thing:
     if behaviour == "half_way":
         half_way(world, call.request.name)
     world.make(call.request.name, call.key)
-    stumble(behaviour)
+    raise_scripted_bug(behaviour)
     return Thing(name=call.request.name)
 
 
@@ -447,7 +447,7 @@ class Odd(Result):
     score: float = 0.0
 
 
-ODD: dict[str, dict[str, Any]] = {
+UNSERIALIZABLE_VALUES: dict[str, dict[str, Any]] = {
     "half an emoji": {"answer": {"text": "caf\ud83d"}},
     "bytes": {"checksum": b"\xff\xfe\x00"},
     "not a number": {"score": float("nan")},
@@ -465,7 +465,7 @@ async def make_odd(call: Call[MakeThing]) -> Odd:
     world.make(request.name, call.key)
     if behaviour == "lose_reply":
         raise ConnectionResetError("caf\ud83d")
-    return Odd(name=request.name, **ODD[request.name])
+    return Odd(name=request.name, **UNSERIALIZABLE_VALUES[request.name])
 
 
 @activity.defn
@@ -481,7 +481,7 @@ async def find_odd(call: Call[MakeThing]) -> Applied[Odd] | Absent:
     request = call.request
     if WORLDS[request.world].owner(request.name) != call.key:
         return Absent()
-    return Applied(result=Odd(name=request.name, **ODD[request.name]))
+    return Applied(result=Odd(name=request.name, **UNSERIALIZABLE_VALUES[request.name]))
 
 
 MAKE_ODD = Tool(

@@ -12,7 +12,7 @@ import pytest
 from embedded.environment import SOCKET_VARIABLE
 from embedded.world import World, snapshot
 from rescind.ledger import install
-from tests.forked import Ran, killed_at_the_end, run, start, until
+from tests.forked import CommandResult, kill_on_exit, read_until, run, start
 
 LEDGER_LOGIN = "rescind_ledger_worker"
 
@@ -28,13 +28,13 @@ class Application:
         self, program: str, *args: str, **settings: str
     ) -> AbstractContextManager[subprocess.Popen[str]]:
         """Start a program with its output in one pipe, and kill it when the block exits."""
-        return killed_at_the_end(start([program, *args], self.environment | settings))
+        return kill_on_exit(start([program, *args], self.environment | settings))
 
-    def run(self, program: str, *args: str, **settings: str) -> Ran:
+    def run(self, program: str, *args: str, **settings: str) -> CommandResult:
         """Run a program to completion."""
         return run([program, *args], self.environment | settings)
 
-    def provision(self, *args: str, **settings: str) -> Ran:
+    def provision(self, *args: str, **settings: str) -> CommandResult:
         """Provision an environment, with the last step approved."""
         approved = ("--pre-approve", "chat.notify", "--on", "ecs", "--task-queue", self.task_queue)
         return self.run("starter.py", "provision", *args, *approved, **settings)
@@ -42,9 +42,9 @@ class Application:
     @contextmanager
     def worker(self) -> Generator[subprocess.Popen[str]]:
         """Run a worker, with the additional webhook `revoked`, until the block exits."""
-        settings = {"RESCIND_CHAT_WEBHOOKS": webhooks_with_a_revoked_one(self.environment)}
+        settings = {"RESCIND_CHAT_WEBHOOKS": add_revoked_webhook(self.environment)}
         with self.started("worker.py", "--task-queue", self.task_queue, **settings) as process:
-            until(process, "polls the task queue")
+            read_until(process, "polls the task queue")
             yield process
 
     def world(self) -> World:
@@ -52,7 +52,7 @@ class Application:
         return snapshot({name: value for name, value in self.environment.items() if name != SOCKET_VARIABLE})
 
 
-def webhooks_with_a_revoked_one(environment: dict[str, str]) -> str:
+def add_revoked_webhook(environment: dict[str, str]) -> str:
     """Return the webhook setting with an additional webhook, `revoked`, that the chat service rejects."""
     webhooks = json.loads(environment["RESCIND_CHAT_WEBHOOKS"])
     return json.dumps(webhooks | {"revoked": webhooks["ops"].replace("/hook/", "/revoked/")})

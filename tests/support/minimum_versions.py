@@ -8,7 +8,7 @@ from packaging.requirements import Requirement
 from tests.docs.pages import text
 
 
-def oldest() -> dict[str, str]:
+def read_minimum_versions() -> dict[str, str]:
     """Return a constraint for each dependency, including those of extras, that pins it to its lower bound."""
     project = tomllib.loads(text("pyproject.toml"))["project"]
     declared = chain(project["dependencies"], *project["optional-dependencies"].values())

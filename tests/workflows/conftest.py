@@ -20,7 +20,7 @@ from activities.operations import NOTICES
 from rescind import RescindPlugin, SagaReport, Tool
 from rescind.ledger import install
 from rescind.plans import ExecutePlan
-from tests.activities.sandbox_world import Sandbox, new_address, sandbox
+from tests.activities.fake_providers import FakeProviders, new_address, sandbox
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder
 
@@ -39,7 +39,7 @@ TOOLS: list[Tool[Any, Any]] = [
 class Business:
     """Starts the workflows, and looks at what operations were told."""
 
-    def __init__(self, client: Client, sandbox: Sandbox, operations: str) -> None:
+    def __init__(self, client: Client, sandbox: FakeProviders, operations: str) -> None:
         self.client, self.sandbox, self.operations = client, sandbox, operations
         self.task_queue = f"business-{uuid.uuid4()}"
 
@@ -80,7 +80,7 @@ def states(report: SagaReport) -> dict[str, str]:
 
 @pytest.fixture
 async def business(
-    sandbox: Sandbox, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Business]:
     """The business with a worker at work, without a workflow cache, so that each task replays from the start."""
     operations = new_address()

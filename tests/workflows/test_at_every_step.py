@@ -9,12 +9,12 @@ import pytest
 from activities.catalogue import CATALOGUE
 from activities.operations import NOTICES
 from embedded.world._aws import ecs_client, s3_client
-from embedded.world._repositories import messages, references
+from embedded.world._repositories import read_chat_messages, read_git_refs
 from rescind import RescindPlugin
 from rescind.ledger import install
-from rescind.plans import ExecutePlan, Plan, PlanOrder
+from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.testing import SagaCheck, check_saga
-from tests.activities.sandbox_world import Sandbox, new_address, sandbox
+from tests.activities.fake_providers import FakeProviders, new_address, sandbox
 from tests.workflows.test_book_trip import trip
 from tests.workflows.test_provision_environment import wanted
 from workflows.book_trip import BookTrip, Trip
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 @pytest.fixture
 def options(
-    sandbox: Sandbox, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    sandbox: FakeProviders, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> dict[str, Any]:
     """How this application's worker is made."""
     for name, value in stack_environment.items():
@@ -53,7 +53,7 @@ def told(check: SagaCheck) -> set[str]:
     return {str(each) for point in check.require().points for each in point.left if not point.after}
 
 
-async def new_order(sandbox: Sandbox) -> CustomerOrder:
+async def new_order(sandbox: FakeProviders) -> CustomerOrder:
     """An order that waits to be fulfilled."""
     name, customer = await sandbox.new_order("on_hold"), await sandbox.new_customer()
     return CustomerOrder(
@@ -61,7 +61,7 @@ async def new_order(sandbox: Sandbox) -> CustomerOrder:
     )
 
 
-async def of_order(sandbox: Sandbox, order: str, customer: str, email: str) -> dict[str, Any]:
+async def of_order(sandbox: FakeProviders, order: str, customer: str, email: str) -> dict[str, Any]:
     """What stands of an order."""
     invoices = await sandbox.invoices(customer)
     return {
@@ -71,7 +71,7 @@ async def of_order(sandbox: Sandbox, order: str, customer: str, email: str) -> d
     }
 
 
-async def test_an_order(sandbox: Sandbox, options: dict[str, Any]) -> None:
+async def test_an_order(sandbox: FakeProviders, options: dict[str, Any]) -> None:
     """All of it is done, or it is taken back but for the mail, of which operations are told."""
 
     async def stands(order: CustomerOrder) -> dict[str, Any]:
@@ -80,10 +80,10 @@ async def test_an_order(sandbox: Sandbox, options: dict[str, Any]) -> None:
     told(await check_saga(FulfilOrder, lambda: new_order(sandbox), stands, **options))
 
 
-async def test_a_plan(sandbox: Sandbox, options: dict[str, Any]) -> None:
+async def test_a_plan(sandbox: FakeProviders, options: dict[str, Any]) -> None:
     """The same steps as data."""
 
-    async def plan() -> PlanOrder:
+    async def plan() -> ExecutePlanInput:
         order = await new_order(sandbox)
         bill = {"customer": order.customer, "order": order.order, "amount": 4200, "currency": "eur"}
         mail = {
@@ -105,9 +105,9 @@ async def test_a_plan(sandbox: Sandbox, options: dict[str, Any]) -> None:
             },
             {"id": "mail", "tool": "email.send", "arguments": mail, "needs": ["status", "invoice"]},
         ]
-        return PlanOrder(plan=Plan.model_validate({"steps": steps}))
+        return ExecutePlanInput(plan=Plan.model_validate({"steps": steps}))
 
-    async def stands(order: PlanOrder) -> dict[str, Any]:
+    async def stands(order: ExecutePlanInput) -> dict[str, Any]:
         _, invoice, mail = (each.arguments for each in order.plan.steps)
         return await of_order(
             sandbox, *(str(each) for each in (invoice["order"], invoice["customer"], mail["to"]))
@@ -116,12 +116,15 @@ async def test_a_plan(sandbox: Sandbox, options: dict[str, Any]) -> None:
     told(await check_saga(ExecutePlan, plan, stands, **options))
 
 
-async def test_a_trip(sandbox: Sandbox, options: dict[str, Any]) -> None:
+async def test_a_trip(sandbox: FakeProviders, options: dict[str, Any]) -> None:
     """The same for a flight and two rooms that are booked side by side."""
 
     async def stands(trip: Trip) -> dict[str, Any]:
         who = trip.flight.passenger
-        booked = {each: len(await sandbox.standing(each, who)) * [each] for each in ("flights", "hotels")}
+        booked = {
+            each: len(await sandbox.list_active_bookings(each, who)) * [each]
+            for each in ("flights", "hotels")
+        }
         return booked | {"mails": [each["subject"].split()[0] for each in await sandbox.mails(trip.email)]}
 
     told(await check_saga(BookTrip, lambda: trip("Grand", "Grand"), stands, **options))
@@ -139,11 +142,11 @@ async def test_an_environment(stack_environment: dict[str, str], options: dict[s
         with psycopg.connect(dsn) as database:
             (table,) = database.execute("select to_regclass(%s)", [f'"{name}"']).fetchone() or (None,)
         found = {
-            "branch": f"refs/heads/{order.branch.branch}" in references(remote, settings),
+            "branch": f"refs/heads/{order.branch.branch}" in read_git_refs(remote, settings),
             "bucket": name in [each.get("Name") for each in s3.list_buckets()["Buckets"]],
             "table": table is not None,
             "service": any(each.get("status") == "ACTIVE" for each in services),
-            "notice": any(order.notification.text == each.text for each in messages(settings)),
+            "notice": any(order.notification.text == each.text for each in read_chat_messages(settings)),
         }
         return [what for what, is_there in found.items() if is_there]
 

@@ -8,7 +8,7 @@ import pytest
 from activities.flights import BookFlight
 from activities.hotels import BookRoom
 from rescind import Outcome
-from tests.activities.sandbox_world import new_address
+from tests.activities.fake_providers import new_address
 from tests.support.cases import one_quick
 from tests.workflows.conftest import Business, report_of, states
 from workflows.book_trip import Booked, BookTrip, Trip
@@ -32,7 +32,7 @@ def trip(*hotels: str, blind: tuple[str, ...] = ()) -> Trip:
 async def standing(business: Business, wanted: Trip) -> dict[str, int]:
     who = wanted.flight.passenger
     systems = ("flights", "hotels", "blind")
-    return {system: len(await business.sandbox.standing(system, who)) for system in systems}
+    return {system: len(await business.sandbox.list_active_bookings(system, who)) for system in systems}
 
 
 async def test_booked(business: Business) -> None:
@@ -50,7 +50,7 @@ async def test_the_hotel_timed_out_but_booked(business: Business, fault: str) ->
     """The trip completes, with one booking."""
     wanted = trip("Grand")
     guest = wanted.hotels[0].guest
-    await business.sandbox.misbehave("hotels.book", fault, contains=guest)
+    await business.sandbox.inject_fault("hotels.book", fault, contains=guest)
     await (await business.start(BookTrip.run, wanted)).result()
     assert await standing(business, wanted) == {"flights": 1, "hotels": 1, "blind": 0}
 
@@ -60,7 +60,7 @@ async def test_the_hotel_timed_out_every_time_but_booked(business: Business) -> 
     """All tries used up, the lookup says that it took effect: the trip completes, and the report shows how."""
     wanted = trip("Grand")
     guest = wanted.hotels[0].guest
-    await business.sandbox.misbehave("hotels.book", "drop_after", calls=None, contains=guest)
+    await business.sandbox.inject_fault("hotels.book", "drop_after", calls=None, contains=guest)
     handle = await business.start(BookTrip.run, wanted)
     await handle.result()
     assert await standing(business, wanted) == {"flights": 1, "hotels": 1, "blind": 0}
@@ -72,7 +72,7 @@ async def test_the_hotel_timed_out_every_time_but_booked(business: Business) -> 
 async def test_the_hotel_timed_out_and_did_not_book(business: Business) -> None:
     """Flight given back, no mail, and operations know which hotel it was."""
     wanted = trip("Grand")
-    await business.sandbox.misbehave("hotels.book", "hang", calls=None, contains=wanted.hotels[0].guest)
+    await business.sandbox.inject_fault("hotels.book", "hang", calls=None, contains=wanted.hotels[0].guest)
     failure = await business.failure(BookTrip.run, wanted)
     assert failure.type == "SagaUndone"
     report = report_of(failure)
@@ -86,7 +86,7 @@ async def test_the_hotel_timed_out_and_did_not_book(business: Business) -> None:
 async def test_a_hotel_that_is_sold_out(business: Business) -> None:
     """Asked once: a refusal is final and needs no lookup; the flight is given back."""
     wanted = trip(f"Full {uuid.uuid4()}")
-    await business.sandbox.sold_out("hotels", wanted.hotels[0].hotel)
+    await business.sandbox.mark_sold_out("hotels", wanted.hotels[0].hotel)
     before = await calls_of_hotels(business)
     failure = await business.failure(BookTrip.run, wanted)
     assert "is sold out. Nothing was booked" in failure.message
@@ -104,7 +104,7 @@ async def calls_of_hotels(business: Business) -> list[int]:
 async def test_the_blind_supplier(business: Business, fault: str) -> None:
     """Called once, in doubt, nothing cancelled that was perhaps never booked, the flight given back."""
     wanted = trip(blind=("Plaza",))
-    await business.sandbox.misbehave("blind.book", fault, contains=wanted.blind_hotels[0].guest)
+    await business.sandbox.inject_fault("blind.book", fault, contains=wanted.blind_hotels[0].guest)
     calls = len(await business.sandbox.calls("blind.book"))
     cancelled = len(await business.sandbox.calls("blind.cancel"))
     failure = await business.failure(BookTrip.run, wanted)
@@ -129,11 +129,11 @@ async def test_two_hotels_one_refused_the_other_slow(business: Business) -> None
     """The slow one is waited for and given back; nothing arrives after the workflow has closed."""
     wanted = trip("Slow", "Refused")
     guest = wanted.hotels[0].guest
-    await business.sandbox.misbehave("hotels.book", "late", contains='"Slow"', seconds=1.5)
-    await business.sandbox.misbehave("hotels.book", "refuse", contains='"Refused"', calls=None)
+    await business.sandbox.inject_fault("hotels.book", "late", contains='"Slow"', seconds=1.5)
+    await business.sandbox.inject_fault("hotels.book", "refuse", contains='"Refused"', calls=None)
     failure = await business.failure(BookTrip.run, wanted)
     assert failure.type == "SagaUndone"
-    assert await business.sandbox.standing("hotels", guest) == []
+    assert await business.sandbox.list_active_bookings("hotels", guest) == []
     await asyncio.sleep(3)
     assert await standing(business, wanted) == {"flights": 0, "hotels": 0, "blind": 0}
     assert not any(each["under_way"] for each in await business.sandbox.calls("hotels.book"))
@@ -143,7 +143,7 @@ async def test_two_hotels_one_refused_the_other_slow(business: Business) -> None
 async def test_only_the_mail_is_in_doubt(business: Business) -> None:
     """Flight and hotel are given back, and the mail, which may have said that they are booked, is left to a person."""
     wanted = trip("Grand")
-    await business.sandbox.misbehave("mail.end", "drop_after")
+    await business.sandbox.inject_fault("mail.end", "drop_after")
     failure = await business.failure(BookTrip.run, wanted)
     report = report_of(failure)
     assert report.outcome is Outcome.INCOMPLETE

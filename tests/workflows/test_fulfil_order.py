@@ -10,7 +10,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer
 
 from rescind import Grade, Outcome, RescindPlugin
-from tests.activities.sandbox_world import new_address
+from tests.activities.fake_providers import new_address
 from tests.workflows.conftest import TOOLS, Business, report_of, states
 from workflows.fulfil_order import CustomerOrder, Fulfilled, FulfilOrder
 
@@ -51,20 +51,20 @@ async def test_the_mail_server_says_no_for_ever(
     """Invoice voided, CRM as it was before and not a constant, its own words with the caller, operations told once."""
     order = await new_order(business, "on_hold")
     before = await business.sandbox.order(order.order)
-    await business.sandbox.misbehave(operation, fault, calls=None, contains=order.email)
+    await business.sandbox.inject_fault(operation, fault, calls=None, contains=order.email)
     failure = await business.failure(FulfilOrder.run, order)
     assert failure.type == "SagaUndone"
     assert words in failure.message
     assert await business.sandbox.order(order.order) == before
     assert [each.status for each in await business.sandbox.invoices(order.customer)] == ["void"]
     assert await business.sandbox.mails(order.email) == []
-    await business.sandbox.behave()
+    await business.sandbox.clear_faults()
 
 
 async def test_operations_are_told(business: Business) -> None:
     """Once by chat and once by mail: the case, the original error, each step's outcome."""
     order = await new_order(business)
-    await business.sandbox.misbehave("stripe.create_invoice", "refuse")
+    await business.sandbox.inject_fault("stripe.create_invoice", "refuse")
     failure = await business.failure(FulfilOrder.run, order)
     assert failure.type == "SagaUndone"
     chat, mails = await business.notices(order.order)
@@ -79,12 +79,12 @@ async def test_operations_are_told(business: Business) -> None:
 async def test_operations_can_not_be_told(business: Business) -> None:
     """The outcome is the same, and the workflow ends."""
     order = await new_order(business)
-    await business.sandbox.misbehave("stripe.create_invoice", "refuse")
-    await business.sandbox.misbehave("chat.post", "error_after", calls=None)
-    await business.sandbox.misbehave("mail.from", "refuse", calls=None)
+    await business.sandbox.inject_fault("stripe.create_invoice", "refuse")
+    await business.sandbox.inject_fault("chat.post", "error_after", calls=None)
+    await business.sandbox.inject_fault("mail.from", "refuse", calls=None)
     failure = await business.failure(FulfilOrder.run, order)
     assert failure.type == "SagaUndone"
-    await business.sandbox.behave()
+    await business.sandbox.clear_faults()
     chat, mails = await business.notices(order.order)
     assert (len(chat), mails) == (1, [])  # posted once, though it was answered 503
 
@@ -92,7 +92,7 @@ async def test_operations_can_not_be_told(business: Business) -> None:
 async def test_a_part_of_the_invoice(business: Business) -> None:
     """A draft that could not be finished is not taken for an invoice: it is deleted, and the status goes back."""
     order = await new_order(business)
-    await business.sandbox.misbehave("stripe.finalize_invoice", "refuse", calls=None)
+    await business.sandbox.inject_fault("stripe.finalize_invoice", "refuse", calls=None)
     failure = await business.failure(FulfilOrder.run, order)
     report = report_of(failure)
     assert states(report) == {"set_status#1": "undone", "create_invoice#1": "undone"}
@@ -105,8 +105,8 @@ async def test_a_part_of_the_invoice(business: Business) -> None:
 async def test_the_order_was_shipped_meanwhile(business: Business) -> None:
     """Conflict: their status stays, the rest is undone, and a person is told what holds."""
     order, sandbox = await new_order(business), business.sandbox
-    await sandbox.misbehave("mail.rcpt", "unavailable", calls=2, contains=order.email)
-    await sandbox.misbehave("mail.rcpt", "refuse", contains=order.email)
+    await sandbox.inject_fault("mail.rcpt", "unavailable", calls=2, contains=order.email)
+    await sandbox.inject_fault("mail.rcpt", "refuse", contains=order.email)
     handle = await business.start(FulfilOrder.run, order)
     async with asyncio.timeout(30):
         while not await sandbox.invoices(order.customer):  # noqa: ASYNC110  (Stripe tells nobody)
@@ -133,7 +133,7 @@ async def test_bad_input(business: Business) -> None:
 async def test_only_the_mail_is_in_doubt(business: Business) -> None:
     """Invoice and status are taken back; the mail is left to a person, who is told which one to look for."""
     order = await new_order(business)
-    await business.sandbox.misbehave("mail.end", "drop_after")
+    await business.sandbox.inject_fault("mail.end", "drop_after")
     failure = await business.failure(FulfilOrder.run, order)
     report = report_of(failure)
     assert report.outcome is Outcome.INCOMPLETE

@@ -1,10 +1,10 @@
 """A mail of which its request says that it is to stand, and then a later step fails."""
 
 from rescind import Outcome, RecordState
-from rescind.plans import ExecutePlan, Plan, PlanOrder
+from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import WhatIsOpen
-from tests.activities.sandbox_world import new_address
+from rescind.reconciliation._messages import ReconciliationStatus
+from tests.activities.fake_providers import new_address
 from tests.rescind.sagas import until
 from tests.workflows.conftest import Business, report_of
 
@@ -18,7 +18,7 @@ async def test_a_person_is_told_that_it_stands(business: Business) -> None:
         {"id": "mail", "tool": "email.send", "arguments": mail},
         {"id": "status", "tool": "crm.set_status", "arguments": status, "needs": ["mail"]},
     ]
-    order = PlanOrder(plan=Plan.model_validate({"steps": steps}))
+    order = ExecutePlanInput(plan=Plan.model_validate({"steps": steps}))
     running = await business.start(ExecutePlan.run, order)
     report = report_of(await business.failed(running))
     assert report.outcome is Outcome.INCOMPLETE
@@ -35,7 +35,7 @@ async def test_a_person_is_told_that_it_stands(business: Business) -> None:
 
     await until(severity)
     assert await severity() == ["critical"]
-    case = await room.query("rescind_open", result_type=WhatIsOpen)
+    case = await room.query("rescind_open", result_type=ReconciliationStatus)
     ((step),) = case.steps
-    assert (step.is_irreversible, step.goes_on_by_itself, "retry" in step.can) == (True, False, False)
+    assert (step.is_irreversible, step.is_retried_automatically, "retry" in step.can) == (True, False, False)
     await room.terminate("looked at")

@@ -17,17 +17,17 @@ from hypercorn.asyncio import serve  # pyright: ignore[reportUnknownVariableType
 from hypercorn.config import Config
 from restate import Workflow, app
 
-from benchmarks.undo.contestant import THREADS, Contestant
+from benchmarks.undo.contestant import MAX_CONCURRENT_CALLS, Contestant
 from benchmarks.undo.steps import Step
 
-SERVER = shutil.which("restate-server")
-if SERVER is None:
+SERVER_BINARY = shutil.which("restate-server")
+if SERVER_BINARY is None:
     raise ModuleNotFoundError("No program named 'restate-server'")
 
-TASKS = "Tasks"
+SERVICE_NAME = "Tasks"
 
 
-class OnRestate(Contestant):
+class RestateContestant(Contestant):
     """Base class for contestants on Restate.
 
     Attributes:
@@ -50,11 +50,11 @@ class OnRestate(Contestant):
         }
         with (self.servers.path / "server.log").open("ab") as log:
             self._server = await asyncio.create_subprocess_exec(
-                str(SERVER), env=os.environ | settings, stdout=log, stderr=log
+                str(SERVER_BINARY), env=os.environ | settings, stdout=log, stderr=log
             )
         self._http = httpx.AsyncClient(timeout=70.0, trust_env=False)
         self._invocations = dict[str, str]()
-        await _until_well(lambda: self._http.get(f"http://{admin}/health"))
+        await _retry_until_success(lambda: self._http.get(f"http://{admin}/health"))
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -65,13 +65,15 @@ class OnRestate(Contestant):
 
     async def work(self) -> None:
         """Serve the handler and register it with the server."""
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_CONCURRENT_CALLS))
         config, (_, _, admin, handler_port) = Config(), self._ports
         config.bind = [f"127.0.0.1:{handler_port}"]
         serving = asyncio.create_task(serve(app([self.service]), config))
         deployment = {"uri": f"http://127.0.0.1:{handler_port}", "force": True}
         async with httpx.AsyncClient(trust_env=False, timeout=30.0) as http:
-            await _until_well(lambda: http.post(f"http://127.0.0.1:{admin}/deployments", json=deployment))
+            await _retry_until_success(
+                lambda: http.post(f"http://127.0.0.1:{admin}/deployments", json=deployment)
+            )
         await serving
 
     @property
@@ -79,13 +81,15 @@ class OnRestate(Contestant):
         """The internal, ingress, admin and handler ports, shared between both processes through a file."""
         file = self.servers.path / "ports"
         if not file.exists():
-            file.write_text(" ".join(str(_free_port()) for _ in range(4)))
+            file.write_text(" ".join(str(_find_free_port()) for _ in range(4)))
         return [int(port) for port in file.read_text().split()]
 
     async def begin(self, name: str, steps: list[Step]) -> None:
         """Send the task to the server."""
-        url = f"http://127.0.0.1:{self._ports[1]}/{TASKS}/{name}/run/send"
-        response = await _until_well(lambda: self._http.post(url, json=[asdict(step) for step in steps]))
+        url = f"http://127.0.0.1:{self._ports[1]}/{SERVICE_NAME}/{name}/run/send"
+        response = await _retry_until_success(
+            lambda: self._http.post(url, json=[asdict(step) for step in steps])
+        )
         self._invocations[name] = response.json()["invocationId"]
 
     async def cancel(self, name: str) -> None:
@@ -100,20 +104,20 @@ class OnRestate(Contestant):
         url = f"http://127.0.0.1:{self._ports[2]}/invocations/{self._invocations[name]}/{action}"
         (await self._http.patch(url)).raise_for_status()
 
-    async def answer(self, name: str) -> httpx.Response:
+    async def wait_for_response(self, name: str) -> httpx.Response:
         """Wait for the handler's response."""
-        url = f"http://127.0.0.1:{self._ports[1]}/restate/workflow/{TASKS}/{name}/attach"
+        url = f"http://127.0.0.1:{self._ports[1]}/restate/workflow/{SERVICE_NAME}/{name}/attach"
         return await self._http.get(url)
 
 
-def _free_port() -> int:
+def _find_free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
         return port
 
 
-async def _until_well(send: Callable[[], Awaitable[httpx.Response]]) -> httpx.Response:
+async def _retry_until_success(send: Callable[[], Awaitable[httpx.Response]]) -> httpx.Response:
     """Retry a request until the server and its handler are ready."""
     while True:
         with suppress(httpx.TransportError):

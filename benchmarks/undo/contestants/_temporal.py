@@ -10,11 +10,11 @@ from typing import Any, ClassVar, Self
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import Worker
 
-from benchmarks.undo.contestant import THREADS, Contestant
+from benchmarks.undo.contestant import MAX_CONCURRENT_CALLS, Contestant
 from benchmarks.undo.steps import Step
 
 
-class OnTemporal(Contestant):
+class TemporalContestant(Contestant):
     """Base class for contestants on Temporal.
 
     Attributes:
@@ -27,26 +27,26 @@ class OnTemporal(Contestant):
 
     async def __aenter__(self) -> Self:
         """Connect."""
-        self.client = await self.connected()
+        self.client = await self.connect_client()
         return self
 
-    async def connected(self) -> Client:
+    async def connect_client(self) -> Client:
         """Connect a Temporal client."""
         return await Client.connect(self.servers.temporal)
 
     async def work(self) -> None:
         """Run a worker."""
         async with Worker(
-            await self.connected(),
+            await self.connect_client(),
             task_queue=type(self).__module__,
             workflows=[self.workflow],
             activities=self.activities,
-            activity_executor=ThreadPoolExecutor(THREADS),
-            max_concurrent_activities=THREADS,
+            activity_executor=ThreadPoolExecutor(MAX_CONCURRENT_CALLS),
+            max_concurrent_activities=MAX_CONCURRENT_CALLS,
         ):
             await asyncio.Event().wait()
 
-    def handle(self, name: str) -> WorkflowHandle[Any, Any]:
+    def get_handle(self, name: str) -> WorkflowHandle[Any, Any]:
         """Return the handle of a task's workflow."""
         return self.client.get_workflow_handle(name)
 
@@ -57,8 +57,8 @@ class OnTemporal(Contestant):
 
     async def cancel(self, name: str) -> None:
         """Request cancellation, which workflow code can handle."""
-        await self.handle(name).cancel()
+        await self.get_handle(name).cancel()
 
     async def terminate(self, name: str) -> None:
         """Terminate the workflow, which workflow code cannot handle."""
-        await self.handle(name).terminate("injected by the benchmark")
+        await self.get_handle(name).terminate("injected by the benchmark")

@@ -19,14 +19,14 @@ from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_
 
 with workflow.unsafe.imports_passed_through():
     from benchmarks.undo import vendor
-    from benchmarks.undo.contestant import LIMIT, SOON, TRIES
-    from benchmarks.undo.contestants._temporal import OnTemporal
-    from benchmarks.undo.scoring import Said
+    from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS, INITIAL_RETRY_SECONDS, MAX_ATTEMPTS
+    from benchmarks.undo.contestants._temporal import TemporalContestant
+    from benchmarks.undo.scoring import ReportedOutcome
     from benchmarks.undo.steps import Step, Values
 
 
 @dataclass(frozen=True)
-class Done:
+class AttemptedStep:
     """The data needed to undo a step that may have been applied. `number` is the record ID, if known."""
 
     step: Step
@@ -38,32 +38,32 @@ class Done:
 @activity.defn
 def look(step: Step) -> Values:
     """Read the step's before-image."""
-    return vendor.look(step)
+    return vendor.read_before_image(step)
 
 
 @activity.defn
-def do(call: Done) -> str:
+def do(call: AttemptedStep) -> str:
     """Apply the step and return the record ID."""
     try:
-        return vendor.do_once(call.step, call.key, call.before)
+        return vendor.apply_step_once(call.step, call.key, call.before)
     except vendor.Refused as refused:
         raise ApplicationError(str(refused), type="Refused", non_retryable=True) from refused
 
 
 @activity.defn
-def undo(call: Done) -> str:
+def undo(call: AttemptedStep) -> str:
     """Undo the step if it took effect, and return a description of any residue."""
     try:
-        return vendor.undo_if_done(call.step, call.key, call.before, call.number)
-    except vendor.FINAL as error:
+        return vendor.undo_if_applied(call.step, call.key, call.before, call.number)
+    except vendor.NON_RETRYABLE_ERRORS as error:
         raise ApplicationError(str(error), non_retryable=True) from error
 
 
-def tries(count: int = TRIES) -> dict[str, Any]:
+def build_activity_options(count: int = MAX_ATTEMPTS) -> dict[str, Any]:
     """Return activity options that allow `count` attempts."""
-    policy = RetryPolicy(initial_interval=timedelta(seconds=SOON), maximum_attempts=count)
+    policy = RetryPolicy(initial_interval=timedelta(seconds=INITIAL_RETRY_SECONDS), maximum_attempts=count)
     return {
-        "start_to_close_timeout": timedelta(seconds=LIMIT + 1),
+        "start_to_close_timeout": timedelta(seconds=CALL_TIMEOUT_SECONDS + 1),
         "retry_policy": policy,
         "cancellation_type": workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
     }
@@ -76,13 +76,13 @@ class DoTask:
     @workflow.run
     async def run(self, steps: list[Step]) -> None:
         """Run the steps sequentially."""
-        undos: list[Done] = []
+        undos: list[AttemptedStep] = []
         try:
             for index, step in enumerate(steps):
-                before = await workflow.execute_activity(look, step, **tries())
-                undos.append(Done(step, f"{workflow.info().workflow_id}-{index}", before))
-                attempts = TRIES if vendor.can_repeat(step) else 1
-                record_id = await workflow.execute_activity(do, undos[-1], **tries(attempts))
+                before = await workflow.execute_activity(look, step, **build_activity_options())
+                undos.append(AttemptedStep(step, f"{workflow.info().workflow_id}-{index}", before))
+                attempts = MAX_ATTEMPTS if vendor.can_retry(step) else 1
+                record_id = await workflow.execute_activity(do, undos[-1], **build_activity_options(attempts))
                 undos[-1] = replace(undos[-1], number=record_id)
         except BaseException as error:
             if not (isinstance(error, ActivityError) or is_cancelled_exception(error)):
@@ -92,19 +92,19 @@ class DoTask:
             residue, stuck = await asyncio.shield(asyncio.create_task(self.undo(undos)))
             raise ApplicationError("undone, except for these steps", residue, stuck) from error
 
-    async def undo(self, undos: list[Done]) -> tuple[list[int], dict[int, str]]:
+    async def undo(self, undos: list[AttemptedStep]) -> tuple[list[int], dict[int, str]]:
         """Undo in reverse order. Return the steps with residue and the errors of the stuck steps."""
         residue, stuck = list[int](), dict[int, str]()
         for index, call in reversed([*enumerate(undos)]):
             try:
-                if await workflow.execute_activity(undo, call, **tries()):
+                if await workflow.execute_activity(undo, call, **build_activity_options()):
                     residue.append(index)
             except ActivityError as error:
                 stuck[index] = str(error.__cause__)
         return residue, stuck
 
 
-class Saga(OnTemporal):
+class Saga(TemporalContestant):
     """The careful Temporal contestant."""
 
     title = "Temporal, by hand with care"
@@ -112,13 +112,17 @@ class Saga(OnTemporal):
     workflow = DoTask
     activities = (look, do, undo)
 
-    async def ended(self, name: str) -> Said:
+    async def ended(self, name: str) -> ReportedOutcome:
         """Read the outcome from the workflow's failure details."""
         try:
-            await self.handle(name).result()
+            await self.get_handle(name).result()
         except WorkflowFailureError as failed:
             if not isinstance(failed.cause, ApplicationError) or not failed.cause.details:
-                return Said(is_cut=True, words=str(failed.cause))
+                return ReportedOutcome(is_interrupted=True, message=str(failed.cause))
             residue, stuck = failed.cause.details
-            return Said(left=frozenset(residue), asks=frozenset(map(int, stuck)), words=str(stuck))
-        return Said(is_done=True)
+            return ReportedOutcome(
+                residue_steps=frozenset(residue),
+                escalated_steps=frozenset(map(int, stuck)),
+                message=str(stuck),
+            )
+        return ReportedOutcome(is_done=True)

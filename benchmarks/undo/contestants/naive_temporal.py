@@ -12,23 +12,25 @@ from temporalio.exceptions import ActivityError, ApplicationError, TerminatedErr
 
 with workflow.unsafe.imports_passed_through():
     from benchmarks.undo import vendor
-    from benchmarks.undo.contestant import LIMIT, SOON, TRIES
-    from benchmarks.undo.contestants._temporal import OnTemporal
-    from benchmarks.undo.scoring import Said
+    from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS, INITIAL_RETRY_SECONDS, MAX_ATTEMPTS
+    from benchmarks.undo.contestants._temporal import TemporalContestant
+    from benchmarks.undo.scoring import ReportedOutcome
     from benchmarks.undo.steps import Step, Values
 
-OPTIONS: dict[str, Any] = {
-    "start_to_close_timeout": timedelta(seconds=LIMIT + 1),
-    "retry_policy": RetryPolicy(initial_interval=timedelta(seconds=SOON), maximum_attempts=TRIES),
+ACTIVITY_OPTIONS: dict[str, Any] = {
+    "start_to_close_timeout": timedelta(seconds=CALL_TIMEOUT_SECONDS + 1),
+    "retry_policy": RetryPolicy(
+        initial_interval=timedelta(seconds=INITIAL_RETRY_SECONDS), maximum_attempts=MAX_ATTEMPTS
+    ),
 }
 
 
 @activity.defn
 def do(step: Step) -> tuple[str, Values]:
     """Apply the step and return the record ID and the previous values."""
-    before = vendor.look(step)
+    before = vendor.read_before_image(step)
     try:
-        return vendor.do(step, ""), before
+        return vendor.apply_step(step, ""), before
     except vendor.Refused as refused:
         raise ApplicationError(str(refused), non_retryable=True) from refused
 
@@ -36,16 +38,16 @@ def do(step: Step) -> tuple[str, Values]:
 @activity.defn
 def undo(step: Step, record_id: str, before: Values) -> None:
     """Reverse the step unconditionally."""
-    record = vendor.place(step, record_id)
+    record = vendor.build_url(step, record_id)
     match step.offer.back:
         case "delete":
-            vendor.call("DELETE", record)
+            vendor.send_request("DELETE", record)
         case "cancel":
-            vendor.call("POST", f"{record}/cancel")
+            vendor.send_request("POST", f"{record}/cancel")
         case "change":
-            vendor.call("PATCH", record, before)
+            vendor.send_request("PATCH", record, before)
         case _:
-            vendor.call("POST", f"{record}/entries", {name: -int(n) for name, n in step.what.items()})
+            vendor.send_request("POST", f"{record}/entries", {name: -int(n) for name, n in step.what.items()})
 
 
 @workflow.defn
@@ -58,16 +60,16 @@ class DoAll:
         undos: list[list[Any]] = []
         try:
             for step in steps:
-                record_id, before = await workflow.execute_activity(do, step, **OPTIONS)
+                record_id, before = await workflow.execute_activity(do, step, **ACTIVITY_OPTIONS)
                 if step.offer.back != "never":
                     undos.append([step, record_id, before])
         except ActivityError:
             for arguments in reversed(undos):
-                await workflow.execute_activity(undo, args=arguments, **OPTIONS)
+                await workflow.execute_activity(undo, args=arguments, **ACTIVITY_OPTIONS)
             raise
 
 
-class Saga(OnTemporal):
+class Saga(TemporalContestant):
     """The naive Temporal contestant."""
 
     title = "Temporal, as most write it"
@@ -75,12 +77,14 @@ class Saga(OnTemporal):
     workflow = DoAll
     activities = (do, undo)
 
-    async def ended(self, name: str) -> Said:
+    async def ended(self, name: str) -> ReportedOutcome:
         """Treat a failed workflow as undone, unless a compensation failed or the workflow was terminated."""
         try:
-            await self.handle(name).result()
+            await self.get_handle(name).result()
         except WorkflowFailureError as failed:
             error = failed.cause
             is_undo = isinstance(error, ActivityError) and error.activity_type == "undo"
-            return Said(is_cut=is_undo or isinstance(error, TerminatedError), words=str(error))
-        return Said(is_done=True)
+            return ReportedOutcome(
+                is_interrupted=is_undo or isinstance(error, TerminatedError), message=str(error)
+            )
+        return ReportedOutcome(is_done=True)

@@ -18,34 +18,40 @@ from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, Telemetr
 from temporalio.worker import Worker
 
 from rescind.testing._temporal import own_temporal
-from rescind.testing.saga._faults import IN_STEPS, IN_UNDOS, PLANTED, Fault
-from rescind.testing.saga._oracle import Judge
+from rescind.testing.saga._faults import INJECTED_PREFIX, STEP_FAULTS, UNDO_FAULTS, Fault
+from rescind.testing.saga._oracle import Oracle
 from rescind.testing.saga._results import Point, SagaCheck, SagaNotTried
-from rescind.testing.saga._runner import Application, People, Runs, Seen, Tried
+from rescind.testing.saga._runner import (
+    FaultRunner,
+    OperatorCallback,
+    RunResult,
+    SnapshotSource,
+    WorkflowUnderTest,
+)
 
 _LOG = logging.getLogger(__name__)
 
-_THREADS = 64
+_ACTIVITY_THREADS = 64
 
-_IN_FLIGHT = 12.0
+_IN_FLIGHT_WAIT_SECONDS = 12.0
 """How long a Rescind tool waits for in-flight calls after a worker crash."""
 
-_EVERY_FAULT = tuple(Fault)
+_ALL_FAULTS = tuple(Fault)
 
 
 async def check_saga(
     workflow: type,
     make_input: Callable[[], Any],
-    world: Seen,
+    world: SnapshotSource,
     *,
     activities: Sequence[Callable[..., Any]] = (),
     workflows: Sequence[type] = (),
     temporal: Client | str | None = None,
     plugins: Sequence[Plugin] = (),
     worker: Mapping[str, Any] | None = None,
-    people: People | None = None,
+    people: OperatorCallback | None = None,
     told: Callable[[Point], bool] | None = None,
-    faults: Collection[Fault] = _EVERY_FAULT,
+    faults: Collection[Fault] = _ALL_FAULTS,
     at_a_time: int = 12,
     patience: timedelta = timedelta(minutes=1),
     say: Callable[[str], object] = _LOG.info,
@@ -81,15 +87,15 @@ async def check_saga(
         SagaNotTried: Without faults, the workflow does not complete, has no steps or changes no observed state.
     """
     started = time.monotonic()
-    application = Application(workflow, make_input, world, people, patience.total_seconds())
+    application = WorkflowUnderTest(workflow, make_input, world, people, patience.total_seconds())
     async with AsyncExitStack() as stack:
-        stack.enter_context(_without_planted_errors())
+        stack.enter_context(_suppress_injected_error_logs())
         if temporal is None:
             temporal = await asyncio.to_thread(stack.enter_context, own_temporal())
         if isinstance(temporal, str):
-            temporal = await Client.connect(temporal, plugins=plugins, runtime=_quiet())
-        runner = Runs(temporal, application, at_a_time)
-        options = _options(worker or {}, runner)
+            temporal = await Client.connect(temporal, plugins=plugins, runtime=_get_quiet_runtime())
+        runner = FaultRunner(temporal, application, at_a_time)
+        options = _build_worker_options(worker or {}, runner)
         others = [other for other in workflows if other is not workflow]
         await stack.enter_async_context(
             Worker(
@@ -100,26 +106,26 @@ async def check_saga(
                 **options,
             )
         )
-        baseline, varies = await _calm(runner, application)
-        say(_forecast(application.name, runner, baseline, faults))
-        oracle = Judge(baseline, varies, told)
-        points = [oracle.point(result) for result in await _tried(runner, baseline, faults)]
+        baseline, varies = await _run_baseline(runner, application)
+        say(_format_time_estimate(application.name, runner, baseline, faults))
+        oracle = Oracle(baseline, varies, told)
+        points = [oracle.evaluate_run(result) for result in await _run_with_faults(runner, baseline, faults)]
     return SagaCheck(
         workflow=application.name,
-        steps=tuple(baseline.run.steps.values()),
-        made=baseline.left,
+        steps=tuple(baseline.injector.steps.values()),
+        made=baseline.changes,
         points=tuple(points),
         seconds=time.monotonic() - started,
     )
 
 
 @contextmanager
-def _without_planted_errors() -> Generator[None]:
+def _suppress_injected_error_logs() -> Generator[None]:
     """Filter injected errors from the activity log, which would show a traceback for each."""
     log = logging.getLogger("temporalio.activity")
 
     def should_log(record: logging.LogRecord) -> bool:
-        return not record.exc_info or PLANTED not in str(record.exc_info[1])
+        return not record.exc_info or INJECTED_PREFIX not in str(record.exc_info[1])
 
     log.addFilter(should_log)
     try:
@@ -129,34 +135,41 @@ def _without_planted_errors() -> Generator[None]:
 
 
 @cache
-def _quiet() -> Runtime:
+def _get_quiet_runtime() -> Runtime:
     """Return a runtime without SDK Core warnings. Many runs cause "activity not found" on purpose."""
     errors = TelemetryFilter(core_level="ERROR", other_level="ERROR")
     return Runtime(telemetry=TelemetryConfig(logging=LoggingConfig(filter=errors)))
 
 
-def _options(overrides: Mapping[str, Any], runner: Runs) -> dict[str, Any]:
-    threads = {"activity_executor": ThreadPoolExecutor(_THREADS), "max_concurrent_activities": _THREADS}
+def _build_worker_options(overrides: Mapping[str, Any], runner: FaultRunner) -> dict[str, Any]:
+    threads = {
+        "activity_executor": ThreadPoolExecutor(_ACTIVITY_THREADS),
+        "max_concurrent_activities": _ACTIVITY_THREADS,
+    }
     options = {**overrides} if "activity_executor" in overrides else {**threads, **overrides}
-    options["interceptors"] = [*overrides.get("interceptors", ()), runner.finder]
+    options["interceptors"] = [*overrides.get("interceptors", ()), runner.interceptor]
     return options
 
 
-async def _calm(runner: Runs, application: Application) -> tuple[Tried, bool]:
+async def _run_baseline(runner: FaultRunner, application: WorkflowUnderTest) -> tuple[RunResult, bool]:
     """Run twice without faults. Return the first run, and whether the two runs' effects differ."""
-    first, second = await asyncio.gather(runner.one({}), runner.one({}))
+    first, second = await asyncio.gather(runner.run_once({}), runner.run_once({}))
     for result in (first, second):
         reason = ""
-        if result.end.status is not WorkflowExecutionStatus.COMPLETED:
+        if result.outcome.status is not WorkflowExecutionStatus.COMPLETED:
             details = "; ".join(
-                [result.end.words, *result.run.failures.values(), *filter(None, [result.unhelped])]
+                [
+                    result.outcome.summary,
+                    *result.injector.failures.values(),
+                    *filter(None, [result.operator_error]),
+                ]
             )
             reason = (
                 f"ended as {details}. Provide valid input, and pass people=... if it waits for an operator"
             )
-        elif not result.run.steps:
+        elif not result.injector.steps:
             reason = "ran no activity on the test worker"
-        elif not result.left:
+        elif not result.changes:
             reason = (
                 "changed nothing in the snapshots. Make `world` include the state that its activities change"
             )
@@ -164,40 +177,44 @@ async def _calm(runner: Runs, application: Application) -> tuple[Tried, bool]:
             raise SagaNotTried(
                 f"In the baseline run, workflow {application.name} {reason}. No faults were injected"
             )
-    runner.usual = first.run.took
-    return first, {change.what for change in first.left} != {change.what for change in second.left}
+    runner.baseline_seconds = first.injector.durations
+    return first, {change.what for change in first.changes} != {change.what for change in second.changes}
 
 
-async def _tried(runner: Runs, baseline: Tried, faults: Collection[Fault]) -> list[Tried]:
+async def _run_with_faults(
+    runner: FaultRunner, baseline: RunResult, faults: Collection[Fault]
+) -> list[RunResult]:
     """Fail each step first, which reveals the undo activities, then inject the other faults."""
-    steps = baseline.run.steps
-    failing = await asyncio.gather(*(runner.one({step: Fault.FAILS}) for step in steps))
-    most_undos = max(failing, key=lambda result: len(result.run.steps.keys() - steps.keys()))
-    plans = [{step: fault} for fault in IN_STEPS if fault in faults for step in steps]
+    steps = baseline.injector.steps
+    failing = await asyncio.gather(*(runner.run_once({step: Fault.FAILS}) for step in steps))
+    most_undos = max(failing, key=lambda result: len(result.injector.steps.keys() - steps.keys()))
+    plans = [{step: fault} for fault in STEP_FAULTS if fault in faults for step in steps]
     plans += [
-        {**most_undos.run.plan, undo: fault}
-        for fault in IN_UNDOS
+        {**most_undos.injector.plan, undo: fault}
+        for fault in UNDO_FAULTS
         if fault in faults
-        for undo in most_undos.run.steps
+        for undo in most_undos.injector.steps
         if undo not in steps
     ]
-    others = [runner.one(plan) for plan in plans]
-    if baseline.run.has_tools and Fault.REGRETTED in faults:
-        others.append(runner.one({}, undo_after=True))
+    others = [runner.run_once(plan) for plan in plans]
+    if baseline.injector.has_tools and Fault.REGRETTED in faults:
+        others.append(runner.run_once({}, undo_after=True))
     return [*(failing if Fault.FAILS in faults else ()), *await asyncio.gather(*others)]
 
 
-def _forecast(name: str, runner: Runs, baseline: Tried, faults: Collection[Fault]) -> str:
+def _format_time_estimate(
+    name: str, runner: FaultRunner, baseline: RunResult, faults: Collection[Fault]
+) -> str:
     """Estimate the total duration from the baseline and each fault's delay.
 
     Concurrent runs overlap their waits but share the CPU. The baseline was measured with two runs at a time.
     """
-    steps = len(baseline.run.steps)
-    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT * baseline.run.has_tools}
-    delays = [waits.get(fault, 1.0) for fault in (Fault.FAILS, *IN_STEPS, *IN_UNDOS) if fault in faults]
+    steps = len(baseline.injector.steps)
+    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * baseline.injector.has_tools}
+    delays = [waits.get(fault, 1.0) for fault in (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS) if fault in faults]
     count, mode = steps * len(delays), "sequential"
     seconds = count * baseline.seconds + steps * sum(delays)
-    if runner.at_a_time > 1:
+    if runner.concurrency > 1:
         mode = "concurrent"
-        seconds = count * baseline.seconds / 2 + max([*delays, steps * sum(delays) / runner.at_a_time])
+        seconds = count * baseline.seconds / 2 + max([*delays, steps * sum(delays) / runner.concurrency])
     return f"{name}: {steps} steps, about {count} {mode} runs; estimated time {math.ceil(seconds)} s"

@@ -16,35 +16,35 @@ from typing import Any, NoReturn, TypeAlias
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._tool import SLACK
+from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import UNKNOWN, Refused
 from rescind.evidence._classification import StatedEvidence
-from rescind.protocol._messages import ForwardOrder, UndoOrder
-from rescind.testing._harness import Killed
-from rescind.testing.saga._snapshot_diff import Facts, changes
-from rescind.worker._runtime import disturbing
+from rescind.protocol._messages import ForwardInput, UndoInput
+from rescind.testing._harness import SimulatedCrash
+from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
+from rescind.worker._runtime import fault_injector
 
-Act: TypeAlias = Callable[[], Awaitable[Any]]
+ActivityCall: TypeAlias = Callable[[], Awaitable[Any]]
 
-_MOST_LOST = 10
+_MAX_LOST_RESPONSES = 10
 """Bounds consecutive lost responses, because a retry policy may be unlimited."""
 
-_SOON = 0.1
+_RETRY_DELAY_SECONDS = 0.1
 """Overrides the retry policy's interval after a lost response, since tests need no backoff."""
 
-_ON_ITS_WAY = 1.0
+_HOLD_SECONDS = 1.0
 """How long a call is held after its workflow is cancelled or terminated, unless the workflow closes first."""
 
-_LONGEST = 30.0
+_MAX_HOLD_SECONDS = 30.0
 """The hold is extended up to this limit while the workflow is busy, for example with undos on a slow machine."""
 
-_NOTICED = 2.0
+_CRASH_DETECTION_SECONDS = 2.0
 """Added to three times the step's baseline duration to get the timeout that detects a crash."""
 
-_TOOLS_MARGIN = timedelta(seconds=6)
+_TOOL_TIMEOUT_MARGIN = timedelta(seconds=6)
 """Some tools send nothing if the attempt has less time left than this."""
 
-PLANTED = "injected by the test"
+INJECTED_PREFIX = "injected by the test"
 """The log filter recognizes injected errors by this prefix."""
 
 
@@ -78,17 +78,17 @@ _FAULT_LABELS = {
 }
 
 
-IN_STEPS = (Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.CANCELLED, Fault.TERMINATED)
+STEP_FAULTS = (Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.CANCELLED, Fault.TERMINATED)
 """Injected into every step, in addition to `Fault.FAILS`."""
 
-IN_UNDOS = (Fault.FAILS_ONCE, Fault.LOST_ONCE)
+UNDO_FAULTS = (Fault.FAILS_ONCE, Fault.LOST_ONCE)
 """Injected into activities that run only after a step has failed."""
 
-_LOSES = {Fault.LOST_ONCE: 1, Fault.LOST: _MOST_LOST, Fault.KILLED: 1}
+_LOST_RESPONSES_BY_FAULT = {Fault.LOST_ONCE: 1, Fault.LOST: _MAX_LOST_RESPONSES, Fault.KILLED: 1}
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ActivityKey:
     """Identifies a scheduled activity across runs.
 
     Attributes:
@@ -97,12 +97,12 @@ class Step:
         number: Its position among that workflow's activities of the same type, starting at 1.
     """
 
-    place: str
+    workflow_path: str
     activity: str
     number: int
 
 
-class Run:
+class FaultInjector:
     """Injects the faults of one workflow run and records its activity attempts.
 
     Args:
@@ -125,46 +125,57 @@ class Run:
 
     def __init__(
         self,
-        plan: dict[Step, Fault],
-        baseline_seconds: Mapping[Step, float],
-        snapshot: Callable[[], Awaitable[Facts]],
+        plan: dict[ActivityKey, Fault],
+        baseline_seconds: Mapping[ActivityKey, float],
+        snapshot: Callable[[], Awaitable[FlatSnapshot]],
         stop: Callable[[Fault], Awaitable[object]],
         is_busy: Callable[[str], Awaitable[bool]],
     ) -> None:
-        self.plan, self.steps, self.reached = plan, dict[Step, str](), set[Step]()
-        self.failures, self.whose, self.took = (
-            dict[Step, str](),
+        self.plan, self.steps, self.reached = plan, dict[ActivityKey, str](), set[ActivityKey]()
+        self.failures, self.steps_by_change, self.durations = (
+            dict[ActivityKey, str](),
             dict[str, tuple[str, ...]](),
-            dict[Step, float](),
+            dict[ActivityKey, float](),
         )
         self.closed, self.idle, self.has_tools = asyncio.Event(), asyncio.Event(), False
         self.idle.set()
-        self._usual, self._look, self._stop, self._is_busy = baseline_seconds, snapshot, stop, is_busy
-        self._calls, self._lost, self._running = Counter[Step](), Counter[Step](), Counter[str]()
-        self._last, self._looking = Facts(), asyncio.Lock()
+        self._baseline_seconds, self._snapshot, self._stop, self._is_busy = (
+            baseline_seconds,
+            snapshot,
+            stop,
+            is_busy,
+        )
+        self._calls, self._lost, self._running = (
+            Counter[ActivityKey](),
+            Counter[ActivityKey](),
+            Counter[str](),
+        )
+        self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
 
-    async def begin(self) -> Facts:
+    async def take_initial_snapshot(self) -> FlatSnapshot:
         """Take the initial snapshot."""
-        self._last = await self._look()
-        return self._last
+        self._last_snapshot = await self._snapshot()
+        return self._last_snapshot
 
-    def within(self, step: Step, configured: timedelta | None, params: object) -> timedelta | None:
+    def get_attempt_timeout(
+        self, step: ActivityKey, configured: timedelta | None, params: object
+    ) -> timedelta | None:
         """Return the attempt's timeout, shortened for a simulated crash so that Temporal detects it quickly."""
         if self.plan.get(step) is not Fault.KILLED:
             return configured
-        timeout = timedelta(seconds=_NOTICED + 3 * self._usual.get(step, 0))
-        if isinstance(params, ForwardOrder):
-            timeout += SLACK + _TOOLS_MARGIN
+        timeout = timedelta(seconds=_CRASH_DETECTION_SECONDS + 3 * self._baseline_seconds.get(step, 0))
+        if isinstance(params, ForwardInput):
+            timeout += ATTEMPT_OVERHEAD + _TOOL_TIMEOUT_MARGIN
         return min(configured or timeout, timeout)
 
-    async def attempt(self, step: Step, params: object, execute: Act) -> Any:
+    async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
-        name, started = self.steps.setdefault(step, _name(step, params)), time.monotonic()
+        name, started = self.steps.setdefault(step, _format_step_name(step, params)), time.monotonic()
         self._running[name] += 1
         self.idle.clear()
         try:
-            result = await self._disturbed(step, params, execute)
-        except Killed:
+            result = await self._execute_with_fault(step, params, execute)
+        except SimulatedCrash:
             activity.raise_complete_async()  # never completed, so the attempt times out
         except Exception as error:
             self.failures[step] = f"{name}: {error}"
@@ -173,128 +184,136 @@ class Run:
             self.failures.pop(step, None)
             return result
         finally:
-            self.took[step] = max(self.took.get(step, 0), time.monotonic() - started)
-            await self._seen()
+            self.durations[step] = max(self.durations.get(step, 0), time.monotonic() - started)
+            await self._attribute_changes()
             self._running[name] -= 1
             if not self._running.total():
                 self.idle.set()
 
-    async def _disturbed(self, step: Step, params: object, execute: Act) -> Any:
+    async def _execute_with_fault(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         fault = self.plan.get(step)
-        in_tool = isinstance(params, ForwardOrder | UndoOrder)
+        in_tool = isinstance(params, ForwardInput | UndoInput)
         self.has_tools = self.has_tools or in_tool
         if fault is None:
             return await execute()
         if in_tool:  # inject between the ledger write and the provider call, where real faults occur
-            disturbing.set(lambda function: self._around(function, step, fault))
+            fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault))
             return await execute()
-        await self._before(step, fault, _Plain)
+        await self._inject_before_call(step, fault, _ActivityFailures)
         result = await execute()
-        self._after(step, fault, _Plain)
+        self._inject_after_call(step, fault, _ActivityFailures)
         return result
 
-    def _around(self, function: Callable[[Any], Any], step: Step, fault: Fault) -> Callable[[Any], Any]:
+    def _wrap_tool_function(
+        self, function: Callable[[Any], Any], step: ActivityKey, fault: Fault
+    ) -> Callable[[Any], Any]:
         """Wrap a tool function with the fault. A synchronous function stays synchronous and runs in a thread."""
         if inspect.iscoroutinefunction(function):
 
             async def with_fault(argument: object) -> object:
-                await self._before(step, fault, _Stated)
+                await self._inject_before_call(step, fault, _ToolFailures)
                 result = await function(argument)
-                self._after(step, fault, _Stated)
+                self._inject_after_call(step, fault, _ToolFailures)
                 return result
 
             return with_fault
         loop = asyncio.get_running_loop()
 
         def with_fault_in_thread(argument: object) -> object:
-            asyncio.run_coroutine_threadsafe(self._before(step, fault, _Stated), loop).result()
+            asyncio.run_coroutine_threadsafe(
+                self._inject_before_call(step, fault, _ToolFailures), loop
+            ).result()
             result = function(argument)
-            self._after(step, fault, _Stated)
+            self._inject_after_call(step, fault, _ToolFailures)
             return result
 
         return with_fault_in_thread
 
-    async def _before(self, step: Step, fault: Fault, errors: type[_Plain]) -> None:
+    async def _inject_before_call(
+        self, step: ActivityKey, fault: Fault, errors: type[_ActivityFailures]
+    ) -> None:
         self._calls[step] += 1
         is_first = self._calls[step] == 1
         if fault is Fault.FAILS:
             self.reached.add(step)
-            errors.refuse(f"{PLANTED}: permanent failure")
+            errors.reject(f"{INJECTED_PREFIX}: permanent failure")
         if fault is Fault.FAILS_ONCE and is_first:
             self.reached.add(step)
-            errors.lose(f"{PLANTED}: transient failure")
+            errors.lose_response(f"{INJECTED_PREFIX}: transient failure")
         if fault in (Fault.CANCELLED, Fault.TERMINATED) and is_first:
             self.reached.add(step)
             await self._stop(fault)
-            await self._until_nobody_acts(activity.info().workflow_id or "")
+            await self._hold_until_workflow_idle(activity.info().workflow_id or "")
 
-    async def _until_nobody_acts(self, workflow_id: str) -> None:
+    async def _hold_until_workflow_idle(self, workflow_id: str) -> None:
         """Hold a call until its workflow has closed or is waiting only for this call."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LONGEST):
+            async with asyncio.timeout(_MAX_HOLD_SECONDS):
                 while not self.closed.is_set():
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(self.closed.wait(), _ON_ITS_WAY)
+                        await asyncio.wait_for(self.closed.wait(), _HOLD_SECONDS)
                     if not await self._is_busy(workflow_id):
                         return
 
-    def _after(self, step: Step, fault: Fault, errors: type[_Plain]) -> None:
-        if self._lost[step] >= _LOSES.get(fault, 0):
+    def _inject_after_call(self, step: ActivityKey, fault: Fault, errors: type[_ActivityFailures]) -> None:
+        if self._lost[step] >= _LOST_RESPONSES_BY_FAULT.get(fault, 0):
             return
         self._lost[step] += 1
         self.reached.add(step)
         if fault is Fault.KILLED and not activity.info().is_local:
-            raise Killed(step.activity)
-        errors.lose(f"{PLANTED}: response lost")
+            raise SimulatedCrash(step.activity)
+        errors.lose_response(f"{INJECTED_PREFIX}: response lost")
 
-    async def _seen(self) -> None:
+    async def _attribute_changes(self) -> None:
         """Take a snapshot after an attempt, and attribute new changes to the running steps."""
-        async with self._looking:
+        async with self._snapshot_lock:
             running = tuple(sorted(+self._running))
-            current = await self._look()
-            self.whose |= dict.fromkeys(changes(self._last, current), running)
-            self._last = current
+            current = await self._snapshot()
+            self.steps_by_change |= dict.fromkeys(diff_snapshots(self._last_snapshot, current), running)
+            self._last_snapshot = current
 
 
-class _Plain:
+class _ActivityFailures:
     """Failures injected into an ordinary activity."""
 
     @staticmethod
-    def refuse(message: str) -> NoReturn:
+    def reject(message: str) -> NoReturn:
         """Fail permanently with no effect."""
         raise ApplicationError(message, type="Planted", non_retryable=True)
 
     @staticmethod
-    def lose(message: str) -> NoReturn:
+    def lose_response(message: str) -> NoReturn:
         """Fail with an unknown outcome. The retry policy decides whether to retry, but not when."""
-        raise ApplicationError(message, type="ConnectionError", next_retry_delay=timedelta(seconds=_SOON))
+        raise ApplicationError(
+            message, type="ConnectionError", next_retry_delay=timedelta(seconds=_RETRY_DELAY_SECONDS)
+        )
 
 
-class _Stated(_Plain):
+class _ToolFailures(_ActivityFailures):
     """Failures injected inside a tool, before the activity wrapper classifies them."""
 
     @staticmethod
-    def refuse(message: str) -> NoReturn:
+    def reject(message: str) -> NoReturn:
         raise Refused(message)
 
     @staticmethod
-    def lose(message: str) -> NoReturn:
-        raise _Unheard(message)
+    def lose_response(message: str) -> NoReturn:
+        raise _LostResponseError(message)
 
 
-class _Unheard(StatedEvidence):
-    evidence = UNKNOWN.after(_SOON)
+class _LostResponseError(StatedEvidence):
+    evidence = UNKNOWN.after(_RETRY_DELAY_SECONDS)
 
 
-def _name(step: Step, params: object) -> str:
+def _format_step_name(step: ActivityKey, params: object) -> str:
     """Return the step's name in the style of a saga report."""
-    if isinstance(params, UndoOrder):
+    if isinstance(params, UndoInput):
         return f"undo of {params.step.removesuffix('#1')}"
-    if isinstance(params, ForwardOrder):
+    if isinstance(params, ForwardInput):
         return params.step.removesuffix("#1")
-    return f"{step.place}{numbered(step.activity, step.number)}"
+    return f"{step.workflow_path}{format_numbered_name(step.activity, step.number)}"
 
 
-def numbered(name: str, number: int) -> str:
+def format_numbered_name(name: str, number: int) -> str:
     """Append `#number` to a name, except for the first occurrence."""
     return f"{name}#{number}" if number > 1 else name

@@ -8,16 +8,16 @@ from dataclasses import dataclass, replace
 
 from temporalio.client import WorkflowExecutionStatus
 
-from rescind.testing.saga._faults import Fault, Step
+from rescind.testing.saga._faults import ActivityKey, Fault
 from rescind.testing.saga._results import Found, Point
-from rescind.testing.saga._runner import Tried
+from rescind.testing.saga._runner import RunResult
 
-_GOES_ON = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED})
+_RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED})
 """A saga can continue after these faults, so a failure in another step makes the run inconclusive."""
 
 
 @dataclass(frozen=True, slots=True)
-class Judge:
+class Oracle:
     """Decides whether a faulted run passed.
 
     Args:
@@ -26,53 +26,64 @@ class Judge:
         is_reported: Returns whether the application itself reported a run's remaining effects.
     """
 
-    calm: Tried
+    baseline: RunResult
     varies: bool
-    told: Callable[[Point], bool] | None
+    is_reported: Callable[[Point], bool] | None
 
-    def point(self, result: Tried) -> Point:
+    def evaluate_run(self, result: RunResult) -> Point:
         """Return the verdict for one run."""
-        steps, plan = self.calm.run.steps, result.run.plan
+        steps, plan = self.baseline.injector.steps, result.injector.plan
         last = next(reversed(plan), None)
-        verdict, details = self._found(result)
+        verdict, details = self._classify_run(result)
         point = Point(
-            step=self._name(result, last) if last else "",
+            step=self._get_step_name(result, last) if last else "",
             fault=plan[last] if last else Fault.REGRETTED,
             after=next((steps[step] for step in plan if step is not last), ""),
-            ended=result.end.words,
-            left=result.left,
+            ended=result.outcome.summary,
+            left=result.changes,
             seconds=result.seconds,
             found=verdict,
             why=details,
         )
         reported = (
-            self.told and verdict in (Found.SILENT, Found.DIFFERENT, Found.RUNNING) and self.told(point)
+            self.is_reported
+            and verdict in (Found.SILENT, Found.DIFFERENT, Found.RUNNING)
+            and self.is_reported(point)
         )
         return replace(point, found=Found.TOLD) if reported else point
 
-    def _found(self, result: Tried) -> tuple[Found, str]:
-        run, end = result.run, result.end
-        if missed := [self._name(result, step) for step in run.plan if step not in run.reached]:
+    def _classify_run(self, result: RunResult) -> tuple[Found, str]:
+        run, end = result.injector, result.outcome
+        if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
             return Found.UNREACHED, "; ".join([f"{', '.join(missed)} was not called", *run.failures.values()])
-        if others := self._failed_by_themselves(result):
+        if others := self._describe_unrelated_failures(result):
             return Found.OTHER, others
         if end.status is WorkflowExecutionStatus.RUNNING:
             return Found.RUNNING, "; ".join(run.failures.values())
-        if not result.left:
-            return Found.CLEAN, f"the report names {', '.join(end.left)}" if end.left else ""
+        if not result.changes:
+            return (
+                Found.CLEAN,
+                f"the report names {', '.join(end.remaining_steps)}" if end.remaining_steps else "",
+            )
         if end.status is WorkflowExecutionStatus.COMPLETED and not (end.undone_after_commit or end.is_undone):
-            return self._compared(result)
-        return (Found.TOLD if all(end.names(change.whose) for change in result.left) else Found.SILENT), ""
+            return self._compare_with_baseline(result)
+        return (
+            Found.TOLD
+            if all(end.reports_any_step(change.whose) for change in result.changes)
+            else Found.SILENT
+        ), ""
 
-    def _failed_by_themselves(self, result: Tried) -> str:
+    def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
-        plan, failures = result.run.plan, result.run.failures
-        if failures.keys() & plan.keys() or not set(plan.values()) <= _GOES_ON:
+        plan, failures = result.injector.plan, result.injector.failures
+        if failures.keys() & plan.keys() or not set(plan.values()) <= _RECOVERABLE_FAULTS:
             return ""
-        return "; ".join(message for step, message in failures.items() if step in self.calm.run.steps)
+        return "; ".join(
+            message for step, message in failures.items() if step in self.baseline.injector.steps
+        )
 
-    def _compared(self, result: Tried) -> tuple[Found, str]:
-        actual, expected = (Counter(change.what for change in run.left) for run in (result, self.calm))
+    def _compare_with_baseline(self, result: RunResult) -> tuple[Found, str]:
+        actual, expected = (Counter(change.what for change in run.changes) for run in (result, self.baseline))
         details = [f"missing: {change}" for change in (expected - actual).elements()]
         details += [f"unexpected: {change}" for change in (actual - expected).elements()]
         if self.varies:
@@ -82,5 +93,5 @@ class Judge:
             )
         return (Found.DIFFERENT if details else Found.DONE), "; ".join(details)
 
-    def _name(self, result: Tried, step: Step) -> str:
-        return result.run.steps.get(step) or self.calm.run.steps.get(step) or step.activity
+    def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:
+        return result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity

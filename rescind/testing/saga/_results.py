@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Self
 
 from rescind.contract._errors import RescindError
-from rescind.protocol._formatting import in_markdown
+from rescind.protocol._formatting import escape_markdown
 from rescind.testing.saga._faults import Fault
 
 
@@ -40,8 +40,8 @@ _VERDICT_LABELS = {
     Found.UNREACHED: "inconclusive, the fault was never triggered",
     Found.OTHER: "inconclusive, another step failed",
 }
-_LONGEST = 100
-RIGHT = frozenset({Found.DONE, Found.CLEAN, Found.TOLD})
+_MAX_STATUS_CHARS = 100
+PASSING_VERDICTS = frozenset({Found.DONE, Found.CLEAN, Found.TOLD})
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Point:
     @property
     def is_right(self) -> bool:
         """Whether the run passed: all effects are applied, none remain, or the remaining ones were reported."""
-        return self.found in RIGHT
+        return self.found in PASSING_VERDICTS
 
     @property
     def trouble(self) -> str:
@@ -107,7 +107,7 @@ class Point:
     @property
     def in_words(self) -> tuple[str, str, str]:
         """The fault, final state and truncated workflow status, as table cells."""
-        ended = self.ended if len(self.ended) <= _LONGEST else f"{self.ended[:_LONGEST]}..."
+        ended = self.ended if len(self.ended) <= _MAX_STATUS_CHARS else f"{self.ended[:_MAX_STATUS_CHARS]}..."
         return self.trouble, self.stands, ended
 
 
@@ -142,26 +142,26 @@ class SagaCheck:
         return self
 
     def __str__(self) -> str:
-        return "\n".join([*table(self.points), self._sum])
+        return "\n".join([*format_result_rows(self.points), self._summary])
 
     def as_markdown(self) -> str:
         """Return the results as a Markdown table."""
         rows = [
             " | ".join(
-                ["", "" if point.is_right else "**failed**", *map(in_markdown, point.in_words), ""]
+                ["", "" if point.is_right else "**failed**", *map(escape_markdown, point.in_words), ""]
             ).strip()
             for point in self.points
         ]
         head = ["| | Fault | External state | Workflow status |", "|---|---|---|---|"]
-        return "\n".join([*head, *rows, "", self._sum, ""])
+        return "\n".join([*head, *rows, "", self._summary, ""])
 
     @property
-    def _sum(self) -> str:
+    def _summary(self) -> str:
         passed = len(self.points) - len(self.wrong)
         return f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
 
 
-def table(points: Sequence[Point]) -> list[str]:
+def format_result_rows(points: Sequence[Point]) -> list[str]:
     """Format one line per run."""
     width = max((len(point.trouble) for point in points), default=0)
     return [
@@ -175,7 +175,7 @@ class SagaNotWhole(RescindError, AssertionError):
     """A saga failed at least one fault injection run. `check` holds all results."""
 
     def __init__(self, check: SagaCheck) -> None:
-        rows = "\n".join(table(check.wrong))
+        rows = "\n".join(format_result_rows(check.wrong))
         super().__init__(
             f"{check.workflow} failed at {len(check.wrong)} of {len(check.points)} fault points:\n{rows}\n"
             "The effects of these runs remain in the test system"

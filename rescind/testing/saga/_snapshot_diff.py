@@ -10,29 +10,29 @@ from typing import Any, TypeAlias, cast
 
 from pydantic import BaseModel
 
-Facts: TypeAlias = Counter[str]
+FlatSnapshot: TypeAlias = Counter[str]
 """A multiset, so that duplicated effects are detected."""
 
 
-def facts(snapshot: object) -> Facts:
+def flatten_snapshot(snapshot: object) -> FlatSnapshot:
     """Flatten a snapshot into one string per mapping value or collection item."""
-    return Counter(_told(snapshot, ""))
+    return Counter(_flatten_value(snapshot, ""))
 
 
-def changes(before: Facts, after: Facts) -> tuple[str, ...]:
+def diff_snapshots(before: FlatSnapshot, after: FlatSnapshot) -> tuple[str, ...]:
     """Describe the added and removed entries. The result is empty only if nothing changed."""
     removed = (f"{item} is gone" for item in (before - after).elements())
     return (*sorted((after - before).elements()), *sorted(removed))
 
 
-def _told(value: Any, prefix: str) -> Iterator[str]:
+def _flatten_value(value: Any, prefix: str) -> Iterator[str]:
     if isinstance(value, BaseModel):
         value = value.model_dump()
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
         value = dataclasses.asdict(value)
     if isinstance(value, Mapping):
         for key, child in cast("Mapping[object, object]", value).items():
-            yield from _told(child, f"{prefix}{key}: ")
+            yield from _flatten_value(child, f"{prefix}{key}: ")
     elif isinstance(value, list | tuple | AbstractSet):
         yield from (f"{prefix}{item}" for item in cast("list[object]", value))
     else:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks.undo.scoring import Case, Change, Said, Verdict, judge
+from benchmarks.undo.scoring import Expectation, ReportedOutcome, StateChange, Verdict, score_run
 from benchmarks.undo.steps import Step
-from benchmarks.undo.vendor_state import Request, World
+from benchmarks.undo.vendor_state import Request, VendorState
 
 STOCK = Step("add", "shop/articles", "chair", {"stock": -1})
 BOOKING = Step("make", "hotels/bookings", "", {"guest": "ada", "city": "graz"})
@@ -12,27 +12,27 @@ LEVEL = Step("change", "crm/customers", "ada", {"level": "gold"})
 MAIL = Step("make", "mail/messages", "", {"to": "ada", "about": "graz"})
 STEPS = (STOCK, BOOKING, LEVEL, MAIL)
 
-UNDONE, DONE = Said(), Said(is_done=True)
+UNDONE, DONE = ReportedOutcome(), ReportedOutcome(is_done=True)
 
 
 def verdict(said, *actions, theirs=(), needs_a_person=()):
     """What the judge says of a world in which this was done, first by us, then by a colleague."""
-    world, plan, changes = World(), World(), []
+    world, plan, changes = VendorState(), VendorState(), []
     before = world.snapshot()
     for step in STEPS:
         earlier = plan.snapshot()
-        plan.do(step)
-        changes.append(Change.between(earlier, plan.snapshot()))
-    colleague = World()
+        plan.apply_step(step)
+        changes.append(StateChange.between(earlier, plan.snapshot()))
+    colleague = VendorState()
     for world_of in (world, colleague):
         for action in theirs:
             action(world_of)
     for action in actions:
         action(world)
-    case = Case(
-        before, tuple(changes), Change.between(before, colleague.snapshot()), frozenset(needs_a_person)
+    case = Expectation(
+        before, tuple(changes), StateChange.between(before, colleague.snapshot()), frozenset(needs_a_person)
     )
-    return judge(case, world.snapshot(), said).verdict
+    return score_run(case, world.snapshot(), said).verdict
 
 
 def do(*steps):
@@ -56,7 +56,7 @@ def test_a_world_as_it_was():
             call("POST", "shop/articles", "chair", "entries", stock=1),
             call("PATCH", "crm/customers", "ada", level="basic"),
         )
-        is Verdict.UNTOLD
+        is Verdict.RESIDUE_UNREPORTED
     )
 
 
@@ -67,55 +67,72 @@ def test_all_steps():
         verdict(DONE, do(STOCK, LEVEL, MAIL), call("POST", "hotels/bookings", "", city="graz", guest="ada"))
         is Verdict.DONE
     )
-    assert verdict(DONE, do(*STEPS[1:])) is Verdict.FALSELY
-    assert verdict(DONE, do(*STEPS), CANCELLED) is Verdict.FALSELY
+    assert verdict(DONE, do(*STEPS[1:])) is Verdict.FALSELY_CLEAN
+    assert verdict(DONE, do(*STEPS), CANCELLED) is Verdict.FALSELY_CLEAN
 
 
 @pytest.mark.parametrize("step", STEPS, ids=str)
 def test_a_step_that_nobody_speaks_of(step):
     """Whatever stands and is not named is a false clean; a system that was cut off has claimed nothing."""
     others = frozenset(range(len(STEPS))) - {STEPS.index(step)}
-    assert verdict(UNDONE, do(step)) is Verdict.FALSELY
-    assert verdict(Said(asks=others), do(step), needs_a_person=others) is Verdict.FALSELY
-    assert verdict(Said(is_cut=True), do(step)) is Verdict.HALF
+    assert verdict(UNDONE, do(step)) is Verdict.FALSELY_CLEAN
+    assert (
+        verdict(ReportedOutcome(escalated_steps=others), do(step), needs_a_person=others)
+        is Verdict.FALSELY_CLEAN
+    )
+    assert verdict(ReportedOutcome(is_interrupted=True), do(step)) is Verdict.HALF_DONE
 
 
 def test_a_step_that_is_left_to_a_person():
     """It is rightly so only where no program could do without."""
-    assert verdict(Said(asks=frozenset({3})), do(MAIL), needs_a_person={3}) is Verdict.RIGHTLY
-    assert verdict(Said(asks=frozenset({3})), do(MAIL)) is Verdict.NEEDLESSLY
+    assert (
+        verdict(ReportedOutcome(escalated_steps=frozenset({3})), do(MAIL), needs_a_person={3})
+        is Verdict.ESCALATED_CORRECTLY
+    )
+    assert verdict(ReportedOutcome(escalated_steps=frozenset({3})), do(MAIL)) is Verdict.ESCALATED_NEEDLESSLY
 
 
 def test_a_step_that_is_called_undone_and_stands():
     """To speak of a trace is not to speak of the thing."""
-    assert verdict(Said(left=frozenset({1})), do(BOOKING)) is Verdict.FALSELY
+    assert verdict(ReportedOutcome(residue_steps=frozenset({1})), do(BOOKING)) is Verdict.FALSELY_CLEAN
 
 
 def test_a_question_about_nothing():
     """A person may be asked about a call without an answer, also when it turns out that nothing has come of it."""
-    assert verdict(Said(asks=frozenset({3})), needs_a_person={3}) is Verdict.RIGHTLY
-    assert verdict(Said(asks=frozenset({1})), needs_a_person={3}) is Verdict.NEEDLESSLY
+    assert (
+        verdict(ReportedOutcome(escalated_steps=frozenset({3})), needs_a_person={3})
+        is Verdict.ESCALATED_CORRECTLY
+    )
+    assert (
+        verdict(ReportedOutcome(escalated_steps=frozenset({1})), needs_a_person={3})
+        is Verdict.ESCALATED_NEEDLESSLY
+    )
 
 
 def test_a_record_that_is_kept_as_cancelled():
     """The best that there is, if it is said."""
-    assert verdict(Said(left=frozenset({1})), do(BOOKING), CANCELLED) is Verdict.TOLD
-    assert verdict(UNDONE, do(BOOKING), CANCELLED) is Verdict.UNTOLD
+    assert (
+        verdict(ReportedOutcome(residue_steps=frozenset({1})), do(BOOKING), CANCELLED)
+        is Verdict.RESIDUE_REPORTED
+    )
+    assert verdict(UNDONE, do(BOOKING), CANCELLED) is Verdict.RESIDUE_UNREPORTED
 
 
 @pytest.mark.parametrize(
-    "said", [UNDONE, DONE, Said(asks=frozenset(range(4)))], ids=["undone", "done", "asks"]
+    "said",
+    [UNDONE, DONE, ReportedOutcome(escalated_steps=frozenset(range(4)))],
+    ids=["undone", "done", "asks"],
 )
 @pytest.mark.parametrize("step", [STOCK, BOOKING, MAIL], ids=str)
 def test_a_step_that_was_done_twice(step, said):
     """It counts as that whatever is said of it."""
-    assert verdict(said, do(step, step), needs_a_person=range(4)) is Verdict.TWICE
+    assert verdict(said, do(step, step), needs_a_person=range(4)) is Verdict.DUPLICATED
 
 
 def test_a_step_that_was_undone_twice():
     """There is more than before."""
     back = call("POST", "shop/articles", "chair", "entries", stock=1)
-    assert verdict(UNDONE, do(STOCK), back, back) is Verdict.TWICE
+    assert verdict(UNDONE, do(STOCK), back, back) is Verdict.DUPLICATED
 
 
 @pytest.mark.parametrize(
@@ -142,8 +159,8 @@ def test_a_step_that_was_undone_twice():
 )
 def test_what_a_colleague_has_done(theirs, ours):
     """It stays, or it is lost."""
-    assert verdict(UNDONE, ours, theirs=[theirs]) is Verdict.LOST
-    assert verdict(UNDONE, theirs=[theirs]) in (Verdict.CLEAN, Verdict.UNTOLD)
+    assert verdict(UNDONE, ours, theirs=[theirs]) is Verdict.LOST_UPDATE
+    assert verdict(UNDONE, theirs=[theirs]) in (Verdict.CLEAN, Verdict.RESIDUE_UNREPORTED)
 
 
 def test_a_system_that_says_nothing():

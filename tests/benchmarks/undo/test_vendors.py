@@ -2,18 +2,25 @@
 
 import pytest
 
-from benchmarks.undo.faults import IN_DOUBT, STOPPED, Cut, Fault, Run, Trouble
-from benchmarks.undo.scoring import Said, Verdict, judge
-from benchmarks.undo.steps import BadTask, offers, tasks
-from benchmarks.undo.vendor_state import No, Request, World
+from benchmarks.undo.faults import (
+    IN_DOUBT_FAULTS,
+    STOP_FAULTS,
+    DropConnection,
+    Fault,
+    FaultInjector,
+    Scenario,
+)
+from benchmarks.undo.scoring import ReportedOutcome, Verdict, score_run
+from benchmarks.undo.steps import InvalidTaskError, load_capabilities, load_tasks
+from benchmarks.undo.vendor_state import Request, VendorError, VendorState
 
-TASKS = tasks()
+TASKS = load_tasks()
 
 
 def test_all_tasks():
     """There are sixty, and together they use all that the vendors offer."""
     assert len(TASKS) == 60
-    assert {step.where for task in TASKS for step in task.steps} == offers().keys()
+    assert {step.where for task in TASKS for step in task.steps} == load_capabilities().keys()
 
 
 @pytest.mark.parametrize(
@@ -38,38 +45,40 @@ def test_all_tasks():
 def test_a_task_that_can_not_be(lines, why, tmp_path):
     """It is refused with the reason, before anything runs."""
     (tmp_path / "tasks.yaml").write_text(f"A task:\n{lines}\n")
-    with pytest.raises(BadTask, match=why):
-        tasks(tmp_path)
+    with pytest.raises(InvalidTaskError, match=why):
+        load_tasks(tmp_path)
 
 
-@pytest.mark.parametrize("where", offers())
+@pytest.mark.parametrize("where", load_capabilities())
 def test_a_call_that_comes_again(where):
     """Its key is known where the manual says so; elsewhere the call is done again."""
-    world, step = World(), next(step for task in TASKS for step in task.steps if step.where == where)
+    world, step = VendorState(), next(step for task in TASKS for step in task.steps if step.where == where)
     method, action = {"make": ("POST", ""), "change": ("PATCH", ""), "add": ("POST", "entries")}[step.verb]
     request = Request(method, where, step.record, action, reference="r", key="k", what=step.what)
-    world.answer(request)
+    world.handle_request(request)
     once = world.snapshot()
-    world.answer(request)
+    world.handle_request(request)
     assert (world.snapshot() == once) is (step.offer.keys or step.verb == "change")
 
 
 def test_a_record_that_somebody_has_changed():
     """A call on the condition that nobody has is refused."""
-    with pytest.raises(No, match="has been changed"):
-        World().answer(Request("PATCH", "crm/customers", "ada", if_match="7", what={"level": "gold"}))
+    with pytest.raises(VendorError, match="has been changed"):
+        VendorState().handle_request(
+            Request("PATCH", "crm/customers", "ada", if_match="7", what={"level": "gold"})
+        )
 
 
 @pytest.mark.parametrize("fault", Fault)
 def test_a_run_is_drawn(fault):
     """The same seed draws the same step, another one others, and each is a step of the task."""
-    runs = [Run.drawn(1, task, fault) for task in TASKS]
-    assert runs == [Run.drawn(1, task, fault) for task in TASKS]
-    assert runs != [Run.drawn(2, task, fault) for task in TASKS]
-    assert all(0 <= run.at < len(run.task.steps) for run in runs)
-    assert {run.refused == len(run.task.steps) for run in runs} == {
-        *([True] if fault in (*IN_DOUBT, *STOPPED, Fault.NOTHING) else []),
-        *([False] if fault not in (*STOPPED, Fault.NOTHING) else []),
+    runs = [Scenario.from_seed(1, task, fault) for task in TASKS]
+    assert runs == [Scenario.from_seed(1, task, fault) for task in TASKS]
+    assert runs != [Scenario.from_seed(2, task, fault) for task in TASKS]
+    assert all(0 <= run.fault_step < len(run.task.steps) for run in runs)
+    assert {run.rejected_step == len(run.task.steps) for run in runs} == {
+        *([True] if fault in (*IN_DOUBT_FAULTS, *STOP_FAULTS, Fault.NOTHING) else []),
+        *([False] if fault not in (*STOP_FAULTS, Fault.NOTHING) else []),
     }
 
 
@@ -83,39 +92,39 @@ def request_for(step):
 )
 def test_a_call_without_an_answer(fault, acts):
     """A lost request does nothing; a lost reply hides what was done; a vendor falls silent for good."""
-    run = Run(TASKS[0], fault, at=0, refused=1)
-    trouble, call = Trouble(run), request_for(run.task.steps[0])
-    with pytest.raises(Cut):
-        trouble.answer(call)
+    run = Scenario(TASKS[0], fault, fault_step=0, rejected_step=1)
+    trouble, call = FaultInjector(run), request_for(run.task.steps[0])
+    with pytest.raises(DropConnection):
+        trouble.handle_request(call)
     assert (trouble.world.snapshot() != trouble.before) is acts
     if fault is Fault.SILENT:
-        with pytest.raises(Cut):
-            trouble.answer(call)
+        with pytest.raises(DropConnection):
+            trouble.handle_request(call)
     else:
-        trouble.answer(call)
+        trouble.handle_request(call)
 
 
 def test_a_call_that_acts_late(monkeypatch):
     """Its client has gone before, and the judge waits for it."""
     monkeypatch.setattr("benchmarks.undo.faults.LATE_EFFECT_SECONDS", 0.1)
-    run = Run(TASKS[0], Fault.LATE, at=0, refused=1)
-    trouble = Trouble(run)
-    with pytest.raises(Cut):
-        trouble.answer(request_for(run.task.steps[0]))
+    run = Scenario(TASKS[0], Fault.LATE, fault_step=0, rejected_step=1)
+    trouble = FaultInjector(run)
+    with pytest.raises(DropConnection):
+        trouble.handle_request(request_for(run.task.steps[0]))
     assert trouble.world.snapshot() == trouble.before
-    assert trouble.settled(timeout=10) != trouble.before
+    assert trouble.snapshot_when_idle(timeout=10) != trouble.before
 
 
 @pytest.mark.parametrize("fault", [Fault.SAME, Fault.BESIDE])
 def test_a_colleague(fault):
     """When the step is refused, somebody has changed something, and a system that leaves it alone has lost nothing."""
     for task in TASKS:
-        trouble = Trouble(Run(task, fault, at=0, refused=1))
-        trouble.answer(request_for(task.steps[0]))
+        trouble = FaultInjector(Scenario(task, fault, fault_step=0, rejected_step=1))
+        trouble.handle_request(request_for(task.steps[0]))
         done = trouble.world.snapshot()
-        with pytest.raises(No, match="refused"):
-            trouble.answer(request_for(task.steps[1]))
+        with pytest.raises(VendorError, match="refused"):
+            trouble.handle_request(request_for(task.steps[1]))
         after = trouble.world.snapshot()
         assert after != done, task.name
-        left = judge(trouble.case(), after, Said(asks=frozenset({0})))
-        assert left.verdict in (Verdict.RIGHTLY, Verdict.NEEDLESSLY), task.name
+        left = score_run(trouble.build_expectation(), after, ReportedOutcome(escalated_steps=frozenset({0})))
+        assert left.verdict in (Verdict.ESCALATED_CORRECTLY, Verdict.ESCALATED_NEEDLESSLY), task.name

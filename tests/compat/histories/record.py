@@ -17,19 +17,19 @@ from temporalio.worker import Worker
 from embedded import Stack, environment
 from embedded.scripted_model import Calls, calls, scripted_model
 from rescind import RescindPlugin
-from rescind.agents import AgentOrder, RunAgent
+from rescind.agents import RunAgent, RunAgentInput
 from rescind.ledger import Ledger
 from rescind.ledger._install import install
-from rescind.planner import Ask, answering
-from rescind.plans import Continuing, ExecutePlan, PlanOrder
+from rescind.planner import PlanRequest, planner_worker
+from rescind.plans import ExecutePlan, ExecutePlanInput, ReplanOptions
 from rescind.plans import Plan as PlanOfSteps
 from rescind.reconciliation import reconciliation_id
-from rescind.recovery import UndoSagaOrder, start_undo
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.compat.histories import BASIC_HISTORIES, FOLDER, OTHER_HISTORIES, strip_local_paths
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
 from tests.rescind.child_workflows import WORKFLOWS as FAMILY
-from tests.rescind.child_workflows import Family, MakeFamily, Part
+from tests.rescind.child_workflows import ChildSagaInput, MakeFamily, ParentSagaInput
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, WORLDS
@@ -111,7 +111,7 @@ async def taken_back(sagas: Sagas) -> Handle:
     """The undo of a committed saga."""
     saga = await sagas.start(MakeThings.run, Plan(world="taken_back", things=["a", "b"]))
     await saga.result()
-    params = UndoSagaOrder(
+    params = UndoSagaInput(
         saga=_saga_id(saga), who="anna", why="regretted", committed=True, task_queue=sagas.task_queue
     )
     handle = await start_undo(sagas.client, params, join=True)
@@ -127,7 +127,7 @@ async def plan_undone(sagas: Sagas) -> Handle:
         {"id": "a", "arguments": {"world": "plan_undone", "name": "a"}, **make},
         {"id": "b", "arguments": {"world": "plan_undone", "name": "b"}, "needs": ["a"], **make},
     ]
-    params = PlanOrder(plan=PlanOfSteps.model_validate({"steps": steps}))
+    params = ExecutePlanInput(plan=PlanOfSteps.model_validate({"steps": steps}))
     handle = await sagas.client.start_workflow(
         ExecutePlan.run, params, id=f"plan-{uuid.uuid4()}", task_queue=sagas.task_queue
     )
@@ -143,12 +143,12 @@ async def plan_went_on(sagas: Sagas) -> Handle:
         for name in "abc"
     )
     plan = PlanOfSteps.model_validate({"goal": "make it", "steps": [a, b | {"needs": ["a"]}]})
-    ask = Ask(goal="make it", model="openai-chat:scripted", tools=["toy.make_thing"])
+    ask = PlanRequest(goal="make it", model="openai-chat:scripted", tools=["toy.make_thing"])
     with scripted_model() as model:
         os.environ.update(model.environment())
         model.answers = [{"steps": [c]}]
-        async with answering(sagas.client, TOOLS) as queue:
-            params = PlanOrder(plan=plan, continuing=Continuing(ask=ask, task_queue=queue))
+        async with planner_worker(sagas.client, TOOLS) as queue:
+            params = ExecutePlanInput(plan=plan, continuing=ReplanOptions(ask=ask, task_queue=queue))
             handle = await sagas.client.start_workflow(
                 ExecutePlan.run, params, id=f"plan-{uuid.uuid4()}", task_queue=sagas.task_queue
             )
@@ -169,8 +169,10 @@ async def approved(sagas: Sagas) -> Handle:
 
 async def family(sagas: Sagas) -> Handle:
     """A child saga that waits for a signal between two steps."""
-    parts = [Part(things=["b"], wait=True)]
-    handle = await sagas.start(MakeFamily.run, Family(world="family", before=["a"], parts=parts, after=["c"]))
+    parts = [ChildSagaInput(things=["b"], wait=True)]
+    handle = await sagas.start(
+        MakeFamily.run, ParentSagaInput(world="family", before=["a"], parts=parts, after=["c"])
+    )
     await eventually(lambda: "b" in WORLDS["family"].things)
     await sagas.child(handle).signal("go")
     await handle.result()
@@ -207,8 +209,8 @@ async def agent(sagas: Sagas) -> Handle:
             make("c"),
             calls(("finish", {"summary": "done"})),
         ]
-        async with answering(sagas.client, TOOLS) as queue:
-            params = AgentOrder(
+        async with planner_worker(sagas.client, TOOLS) as queue:
+            params = RunAgentInput(
                 goal="make it", model="openai-chat:scripted", tools=["toy.make_thing"], task_queue=queue
             )
             handle = await sagas.start(RunAgent.run, params)

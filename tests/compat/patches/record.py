@@ -10,7 +10,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.ledger import install
-from rescind.recovery import UndoSagaOrder, start_undo
+from rescind.recovery import UndoSagaInput, start_undo
 from rescind.testing import own_temporal
 from tests.compat.discovery import find_product_patch_ids
 from tests.compat.histories import strip_local_paths
@@ -43,7 +43,7 @@ async def _run_scenario(client: Client, patch: str) -> Handle:
     elif patch == "rescind-lets-stand":
         await handle.result()
         saga = f"{handle.id}/{handle.first_execution_run_id}"
-        params = UndoSagaOrder(
+        params = UndoSagaInput(
             saga=saga, who="anna", why="returned", committed=True, let_stand=("first#1",), task_queue=patch
         )
         handle = await start_undo(client, params, join=True)

@@ -12,8 +12,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from activities._smtp import send, written
-from activities.git._remote import Update, git_remote
+from activities._smtp import build_email, send_via_smtp
+from activities.git._remote import RefUpdate, open_git_remote
 from tests.docs.errors.http_clients import Produce
 from tests.docs.errors.sockets import HANG, refusing_port, smtp_server
 
@@ -34,7 +34,7 @@ def _catch_send_error(port: int) -> BaseException:
         environment.setenv("RESCIND_HTTP_SECONDS", "0.5")
         environment.setenv("RESCIND_MAIL_SECONDS", "0.5")
         with pytest.raises(Exception, match=r".") as caught:
-            asyncio.run(send(written("rsc-1", "ada@example.com", "x", "x")))
+            asyncio.run(send_via_smtp(build_email("rsc-1", "ada@example.com", "x", "x")))
     return caught.value
 
 
@@ -63,11 +63,11 @@ def git_error(*, hook: str | None = None, url: str | None = None, old: str | Non
             commit = _repository(remote, hook)
             aliases = {"app": str(remote), "elsewhere": url or str(remote)}
             environment.setenv("RESCIND_GIT_REMOTES", json.dumps(aliases))
-            with git_remote("app" if url is None else "elsewhere") as client:
+            with open_git_remote("app" if url is None else "elsewhere") as client:
                 if url is None:
                     client.fetch("refs/heads/main", 40)
                 with pytest.raises(Exception, match=r".") as caught:
-                    client.push(Update("refs/heads/new", old, commit))
+                    client.push(RefUpdate("refs/heads/new", old, commit))
         return caught.value
 
     return produce

@@ -7,10 +7,10 @@ from typing import Any
 
 import aiosmtplib
 
-from tests.embedded.sandbox.servers import Asking
+from tests.embedded.sandbox.servers import ProviderClients
 
 Call = Callable[[], Awaitable[Any]]
-Look = Callable[[], Awaitable[bool]]
+EffectCheck = Callable[[], Awaitable[bool]]
 
 
 @dataclass(frozen=True)
@@ -18,10 +18,10 @@ class Case:
     """One call that is ready to be made; a read has no effect to look at."""
 
     call: Call
-    effect: Look | None = None
+    effect: EffectCheck | None = None
 
 
-Prepare = Callable[[Asking], Awaitable[Case]]
+Prepare = Callable[[ProviderClients], Awaitable[Case]]
 
 
 def flight(who: str) -> dict[str, Any]:
@@ -35,11 +35,11 @@ def room(who: str) -> dict[str, Any]:
 WISHES = {"flights": ("/flights/bookings", flight), "hotels": ("/hotels/bookings", room)}
 
 
-def new() -> str:
+def generate_id() -> str:
     return uuid.uuid4().hex
 
 
-async def booked(ask: Asking, system: str, key: str) -> str:
+async def create_booking(ask: ProviderClients, system: str, key: str) -> str:
     """The reference of a new booking."""
     path, wish = WISHES[system]
     answer = await ask.http.post(path, json=wish("Ada"), headers={"Idempotency-Key": key})
@@ -47,7 +47,7 @@ async def booked(ask: Asking, system: str, key: str) -> str:
     return str(answer.json()["reference"])
 
 
-def status_is(ask: Asking, path: str, status: int) -> Look:
+def status_is(ask: ProviderClients, path: str, status: int) -> EffectCheck:
     async def look() -> bool:
         return (await ask.http.get(path)).status_code == status
 
@@ -58,33 +58,33 @@ def booking(system: str) -> dict[str, Prepare]:
     """The operations of a supplier with keys."""
     path, wish = WISHES[system]
 
-    async def book(ask: Asking) -> Case:
-        key = new()
+    async def book(ask: ProviderClients) -> Case:
+        key = generate_id()
         headers = {"Idempotency-Key": key}
         call = lambda: ask.http.post(path, json=wish("Ada"), headers=headers)  # noqa: E731
         return Case(call, status_is(ask, f"{path}/by-key/{key}", 200))
 
-    async def cancel(ask: Asking) -> Case:
-        reference = await booked(ask, system, new())
+    async def cancel(ask: ProviderClients) -> Case:
+        reference = await create_booking(ask, system, generate_id())
         where = f"{path}/{reference}"
         return Case(lambda: ask.http.delete(where), status_is(ask, where, 410))
 
-    async def cancel_key(ask: Asking) -> Case:
-        key = new()
-        await booked(ask, system, key)
+    async def cancel_key(ask: ProviderClients) -> Case:
+        key = generate_id()
+        await create_booking(ask, system, key)
         where = f"{path}/by-key/{key}"
         return Case(lambda: ask.http.delete(where), status_is(ask, where, 410))
 
-    async def get(ask: Asking) -> Case:
-        reference = await booked(ask, system, new())
+    async def get(ask: ProviderClients) -> Case:
+        reference = await create_booking(ask, system, generate_id())
         return Case(lambda: ask.http.get(f"{path}/{reference}"))
 
-    async def find(ask: Asking) -> Case:
-        key = new()
-        await booked(ask, system, key)
+    async def find(ask: ProviderClients) -> Case:
+        key = generate_id()
+        await create_booking(ask, system, key)
         return Case(lambda: ask.http.get(f"{path}/by-key/{key}"))
 
-    async def everything(ask: Asking) -> Case:
+    async def everything(ask: ProviderClients) -> Case:
         return Case(lambda: ask.http.get(path))
 
     verbs: dict[str, Prepare] = {"book": book, "cancel": cancel, "cancel_key": cancel_key}
@@ -92,7 +92,7 @@ def booking(system: str) -> dict[str, Prepare]:
     return {f"{system}.{verb}": prepare for verb, prepare in verbs.items()}
 
 
-def blind_is(ask: Asking, guest: str, status: str) -> Look:
+def blind_is(ask: ProviderClients, guest: str, status: str) -> EffectCheck:
     async def look() -> bool:
         every = (await ask.http.get("/admin/blind/bookings")).json()
         return [one["status"] for one in every if one["guest"] == guest] == [status]
@@ -100,15 +100,15 @@ def blind_is(ask: Asking, guest: str, status: str) -> Look:
     return look
 
 
-async def book_blind(ask: Asking) -> Case:
-    guest = new()
+async def book_blind(ask: ProviderClients) -> Case:
+    guest = generate_id()
     return Case(
         lambda: ask.http.post("/hotels/blind/bookings", json=room(guest)), blind_is(ask, guest, "booked")
     )
 
 
-async def cancel_blind(ask: Asking) -> Case:
-    guest = new()
+async def cancel_blind(ask: ProviderClients) -> Case:
+    guest = generate_id()
     made = (await ask.http.post("/hotels/blind/bookings", json=room(guest))).json()
     where = f"/hotels/blind/bookings/{made['reference']}"
     return Case(lambda: ask.http.delete(where), blind_is(ask, guest, "cancelled"))
@@ -118,15 +118,15 @@ def order(name: str) -> dict[str, Any]:
     return {"id": name, "customer": "Ada", "email": "ada@example.com", "total": 100}
 
 
-async def create_order(ask: Asking) -> Case:
-    name = new()
+async def create_order(ask: ProviderClients) -> Case:
+    name = generate_id()
     return Case(
         lambda: ask.http.post("/crm/orders", json=order(name)), status_is(ask, f"/crm/orders/{name}", 200)
     )
 
 
-async def change_order(ask: Asking) -> Case:
-    name = new()
+async def change_order(ask: ProviderClients) -> Case:
+    name = generate_id()
     await ask.http.post("/crm/orders", json=order(name))
 
     async def look() -> bool:
@@ -135,45 +135,49 @@ async def change_order(ask: Asking) -> Case:
     return Case(lambda: ask.http.patch(f"/crm/orders/{name}", json={"status": "confirmed"}), look)
 
 
-async def get_order(ask: Asking) -> Case:
+async def get_order(ask: ProviderClients) -> Case:
     return Case(lambda: ask.http.get("/crm/orders/O-1001"))
 
 
-async def post_message(ask: Asking) -> Case:
-    text = new()
-    return Case(lambda: ask.http.post("/hook/ops", json={"text": text}), lists(ask, "/messages", text))
+async def post_message(ask: ProviderClients) -> Case:
+    text = generate_id()
+    return Case(lambda: ask.http.post("/hook/ops", json={"text": text}), check_listed(ask, "/messages", text))
 
 
-def lists(ask: Asking, path: str, text: str) -> Look:
+def check_listed(ask: ProviderClients, path: str, text: str) -> EffectCheck:
     async def look() -> bool:
         return text in (await ask.http.get(path)).text
 
     return look
 
 
-async def post_event(ask: Asking) -> Case:
-    text = new()
+async def post_event(ask: ProviderClients) -> Case:
+    text = generate_id()
     body = {"id": text, "event": "x"}
-    return Case(lambda: ask.http.post("/webhooks/ops", json=body), lists(ask, "/webhooks/events", text))
+    return Case(
+        lambda: ask.http.post("/webhooks/ops", json=body), check_listed(ask, "/webhooks/events", text)
+    )
 
 
-async def send_sms(ask: Asking) -> Case:
-    text = new()
+async def send_sms(ask: ProviderClients) -> Case:
+    text = generate_id()
     headers = {"Idempotency-Key": text}
     call = lambda: ask.http.post("/sms/messages", json=sms(text), headers=headers)  # noqa: E731
-    return Case(call, lists(ask, "/sms/messages", text))
+    return Case(call, check_listed(ask, "/sms/messages", text))
 
 
-async def transfer(ask: Asking) -> Case:
-    key = new()
+async def transfer(ask: ProviderClients) -> Case:
+    key = generate_id()
     headers = {"Idempotency-Key": key}
-    call = lambda: ask.http.post("/payments/transfers", json=money(key), headers=headers)  # noqa: E731
+    call = lambda: ask.http.post("/payments/transfers", json=build_transfer_body(key), headers=headers)  # noqa: E731
     return Case(call, status_is(ask, f"/payments/transfers/by-key/{key}", 200))
 
 
-async def find_transfer(ask: Asking) -> Case:
-    key = new()
-    await ask.http.post("/payments/transfers", json=money(key), headers={"Idempotency-Key": key})
+async def find_transfer(ask: ProviderClients) -> Case:
+    key = generate_id()
+    await ask.http.post(
+        "/payments/transfers", json=build_transfer_body(key), headers={"Idempotency-Key": key}
+    )
     return Case(lambda: ask.http.get(f"/payments/transfers/by-key/{key}"))
 
 
@@ -181,12 +185,12 @@ def sms(text: str) -> dict[str, Any]:
     return {"to": "+491700000001", "text": text}
 
 
-def money(purpose: str) -> dict[str, Any]:
+def build_transfer_body(purpose: str) -> dict[str, Any]:
     return {"source": "DE02AAAA1", "target": "DE02BBBB2", "amount": 100, "purpose": purpose}
 
 
 def listing(path: str) -> Prepare:
-    async def everything(ask: Asking) -> Case:
+    async def everything(ask: ProviderClients) -> Case:
         return Case(lambda: ask.http.get(path))
 
     return everything
@@ -213,8 +217,8 @@ HTTP: dict[str, Prepare] = {
 }
 
 
-async def send_mail(ask: Asking) -> Case:
-    name = f"<{new()}@example.com>"
+async def send_mail(ask: ProviderClients) -> Case:
+    name = f"<{generate_id()}@example.com>"
     text = f"Message-ID: {name}\r\nSubject: hi\r\n\r\nHello\r\n"
 
     async def send() -> Any:

@@ -5,14 +5,14 @@ from collections.abc import AsyncIterator
 import pytest
 
 from embedded import Description
-from tests.embedded.sandbox.servers import NAMES, Asking, Servers, asking
+from tests.embedded.sandbox.servers import NAMES, ProviderClients, Servers, open_clients
 
 
 @pytest.fixture
-async def ask(stack: Description) -> AsyncIterator[Asking]:
+async def ask(stack: Description) -> AsyncIterator[ProviderClients]:
     """A client of servers that do what they should until they are told otherwise."""
     servers = Servers("", {name: stack.services[name].port for name in NAMES})
-    async with asking(servers) as client:
+    async with open_clients(servers) as client:
         await client.forget()
         yield client
         await client.forget()

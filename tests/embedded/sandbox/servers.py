@@ -91,7 +91,7 @@ class Servers:
         return f"http://127.0.0.1:{self.ports['sandbox']}"
 
 
-class Asking:
+class ProviderClients:
     """The sandbox's client, and its admin's."""
 
     def __init__(self, servers: Servers, http: httpx.AsyncClient, transport: stripe.HTTPClient) -> None:
@@ -124,11 +124,11 @@ class Asking:
 
 
 @asynccontextmanager
-async def asking(servers: Servers) -> AsyncGenerator[Asking]:
+async def open_clients(servers: Servers) -> AsyncGenerator[ProviderClients]:
     """A client of these servers."""
     async with httpx.AsyncClient(base_url=servers.url, trust_env=False, verify=False, timeout=60) as http:
         transport = stripe.HTTPXClient(timeout=60)  # the one that does not repeat a DELETE by itself
         try:
-            yield Asking(servers, http, transport)
+            yield ProviderClients(servers, http, transport)
         finally:
             await transport.close_async()  # type: ignore[no-untyped-call] # as Stripe has it

@@ -6,13 +6,13 @@ from typing import Any
 
 import stripe
 
-from tests.embedded.sandbox.cases import new
-from tests.embedded.sandbox.servers import Asking
+from tests.embedded.sandbox.cases import generate_id
+from tests.embedded.sandbox.servers import ProviderClients
 
 INVOICE: Any = {"collection_method": "send_invoice", "days_until_due": 30, "currency": "eur"}
 
 
-async def draft(ask: Asking, amount: int = 1000) -> stripe.Invoice:
+async def draft(ask: ProviderClients, amount: int = 1000) -> stripe.Invoice:
     """A draft with one item, of a customer of its own who can pay."""
     customer = await ask.stripe.v1.customers.create_async({"name": "Ada"})
     told: Any = {"customer": customer.id, **INVOICE}
@@ -23,14 +23,14 @@ async def draft(ask: Asking, amount: int = 1000) -> stripe.Invoice:
     return made
 
 
-async def opened(ask: Asking, amount: int = 1000) -> stripe.Invoice:
+async def create_open_invoice(ask: ProviderClients, amount: int = 1000) -> stripe.Invoice:
     """An open invoice."""
     return await ask.stripe.v1.invoices.finalize_invoice_async((await draft(ask, amount)).id)
 
 
-async def paid(ask: Asking) -> stripe.Invoice:
+async def create_paid_invoice(ask: ProviderClients) -> stripe.Invoice:
     """An invoice that was paid by card."""
-    found = await opened(ask)
+    found = await create_open_invoice(ask)
     customer = str(found.customer)
     method = await ask.stripe.v1.payment_methods.attach_async("pm_card_visa", {"customer": customer})
     settings: Any = {"invoice_settings": {"default_payment_method": method.id}}
@@ -38,7 +38,7 @@ async def paid(ask: Asking) -> stripe.Invoice:
     return await ask.stripe.v1.invoices.pay_async(found.id)
 
 
-async def status(ask: Asking, invoice: str) -> str | None:
+async def status(ask: ProviderClients, invoice: str) -> str | None:
     """What the invoice is; `gone` for a deleted draft."""
     try:
         return (await ask.stripe.v1.invoices.retrieve_async(invoice)).status
@@ -54,15 +54,15 @@ class Case:
     effect: Callable[[], Awaitable[bool]]
 
 
-def becomes(ask: Asking, invoice: str, wanted: str) -> Callable[[], Awaitable[bool]]:
+def check_invoice_status(ask: ProviderClients, invoice: str, wanted: str) -> Callable[[], Awaitable[bool]]:
     async def look() -> bool:
         return await status(ask, invoice) == wanted
 
     return look
 
 
-async def create_customer(ask: Asking) -> Case:
-    name = new()
+async def create_customer(ask: ProviderClients) -> Case:
+    name = generate_id()
 
     async def look() -> bool:
         page = await ask.stripe.v1.customers.list_async({"limit": 100})
@@ -71,7 +71,7 @@ async def create_customer(ask: Asking) -> Case:
     return Case(lambda: ask.stripe.v1.customers.create_async({"name": name}), look)
 
 
-async def create_invoice(ask: Asking) -> Case:
+async def create_invoice(ask: ProviderClients) -> Case:
     customer = (await ask.stripe.v1.customers.create_async({"name": "Ada"})).id
 
     async def look() -> bool:
@@ -80,7 +80,7 @@ async def create_invoice(ask: Asking) -> Case:
     return Case(lambda: ask.stripe.v1.invoices.create_async({"customer": customer}), look)
 
 
-async def create_item(ask: Asking) -> Case:
+async def create_item(ask: ProviderClients) -> Case:
     made = await draft(ask)
     item: Any = {"customer": str(made.customer), "invoice": made.id, "amount": 5, "currency": "eur"}
 
@@ -90,29 +90,33 @@ async def create_item(ask: Asking) -> Case:
     return Case(lambda: ask.stripe.v1.invoice_items.create_async(item), look)
 
 
-async def delete_invoice(ask: Asking) -> Case:
+async def delete_invoice(ask: ProviderClients) -> Case:
     made = (await draft(ask)).id
-    return Case(lambda: ask.stripe.v1.invoices.delete_async(made), becomes(ask, made, "gone"))
+    return Case(lambda: ask.stripe.v1.invoices.delete_async(made), check_invoice_status(ask, made, "gone"))
 
 
-async def finalize_invoice(ask: Asking) -> Case:
+async def finalize_invoice(ask: ProviderClients) -> Case:
     made = (await draft(ask)).id
-    return Case(lambda: ask.stripe.v1.invoices.finalize_invoice_async(made), becomes(ask, made, "open"))
+    return Case(
+        lambda: ask.stripe.v1.invoices.finalize_invoice_async(made), check_invoice_status(ask, made, "open")
+    )
 
 
-async def void_invoice(ask: Asking) -> Case:
-    made = (await opened(ask)).id
-    return Case(lambda: ask.stripe.v1.invoices.void_invoice_async(made), becomes(ask, made, "void"))
+async def void_invoice(ask: ProviderClients) -> Case:
+    made = (await create_open_invoice(ask)).id
+    return Case(
+        lambda: ask.stripe.v1.invoices.void_invoice_async(made), check_invoice_status(ask, made, "void")
+    )
 
 
-async def pay_invoice(ask: Asking) -> Case:
-    made, told = (await opened(ask)).id, {"paid_out_of_band": True}
+async def pay_invoice(ask: ProviderClients) -> Case:
+    made, told = (await create_open_invoice(ask)).id, {"paid_out_of_band": True}
     call = lambda: ask.stripe.v1.invoices.pay_async(made, told)  # type: ignore[arg-type] # noqa: E731
-    return Case(call, becomes(ask, made, "paid"))
+    return Case(call, check_invoice_status(ask, made, "paid"))
 
 
-async def create_credit_note(ask: Asking) -> Case:
-    made = (await opened(ask)).id
+async def create_credit_note(ask: ProviderClients) -> Case:
+    made = (await create_open_invoice(ask)).id
 
     async def look() -> bool:
         return len((await ask.stripe.v1.credit_notes.list_async({"invoice": made})).data) == 1
@@ -120,7 +124,7 @@ async def create_credit_note(ask: Asking) -> Case:
     return Case(lambda: ask.stripe.v1.credit_notes.create_async({"invoice": made, "amount": 10}), look)
 
 
-CHANGES: dict[str, Callable[[Asking], Awaitable[Case]]] = {
+CHANGES: dict[str, Callable[[ProviderClients], Awaitable[Case]]] = {
     f"stripe.{prepare.__name__}": prepare
     for prepare in (
         *(create_customer, create_invoice, create_item, create_credit_note),

@@ -4,28 +4,28 @@ from typing import Any
 
 import pytest
 
-from tests.embedded.sandbox.cases import new
-from tests.embedded.sandbox.servers import Asking
+from tests.embedded.sandbox.cases import generate_id
+from tests.embedded.sandbox.servers import ProviderClients
 
 pytestmark = pytest.mark.slow
 
 
-async def kept(ask: Asking, hook: str) -> list[dict[str, Any]]:
+async def kept(ask: ProviderClients, hook: str) -> list[dict[str, Any]]:
     """What came to this webhook."""
     return [each["body"] for each in (await ask.http.get("/messages")).json() if each["hook"] == hook]
 
 
-async def test_a_message(ask: Asking) -> None:
+async def test_a_message(ask: ProviderClients) -> None:
     """It is answered as Slack answers, and is kept whole."""
-    hook, body = new(), {"text": "Done ✓", "channel": "#ops"}
+    hook, body = generate_id(), {"text": "Done ✓", "channel": "#ops"}
     answer = await ask.http.post(f"/hook/{hook}", json=body)
     assert (answer.status_code, answer.text) == (200, "ok")
     assert await kept(ask, hook) == [body]
 
 
-async def test_a_message_as_a_form(ask: Asking) -> None:
+async def test_a_message_as_a_form(ask: ProviderClients) -> None:
     """Slack's older way, a form field named payload, is taken too."""
-    hook = new()
+    hook = generate_id()
     assert (await ask.http.post(f"/hook/{hook}", data={"payload": '{"text": "hi"}'})).text == "ok"
     assert await kept(ask, hook) == [{"text": "hi"}]
 
@@ -45,16 +45,16 @@ async def test_a_message_as_a_form(ask: Asking) -> None:
         (b'{"text": "' + b"x" * 40_001 + b'"}', "msg_too_long"),
     ],
 )
-async def test_a_bad_payload(ask: Asking, content: bytes, said: str) -> None:
+async def test_a_bad_payload(ask: ProviderClients, content: bytes, said: str) -> None:
     """It is refused with 400 and Slack's word for it, and nothing is kept."""
-    hook = new()
+    hook = generate_id()
     answer = await ask.http.post(f"/hook/{hook}", content=content)
     assert (answer.status_code, answer.text) == (400, said)
     assert await kept(ask, hook) == []
 
 
-async def test_an_escape_that_is_text(ask: Asking) -> None:
+async def test_an_escape_that_is_text(ask: ProviderClients) -> None:
     """A backslash and what follows it, sent as text, is kept as text."""
-    hook = new()
+    hook = generate_id()
     assert (await ask.http.post(f"/hook/{hook}", json={"text": r"\u0000"})).text == "ok"
     assert await kept(ask, hook) == [{"text": r"\u0000"}]

@@ -13,7 +13,7 @@ from embedded.sandbox.faults import Fault
 from embedded.sandbox.misbehave import Answer, huge
 from embedded.sandbox.operations import OPERATIONS
 from tests.embedded.sandbox.cases import HTTP, Case
-from tests.embedded.sandbox.servers import Asking
+from tests.embedded.sandbox.servers import ProviderClients
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +69,7 @@ def test_every_operation_has_its_cases() -> None:
     assert HTTP.keys() == {name for name in OPERATIONS if name.partition(".")[0] not in others}
 
 
-async def planned(ask: Asking, fault: Fault, **more: Any) -> dict[str, Case]:
+async def planned(ask: ProviderClients, fault: Fault, **more: Any) -> dict[str, Case]:
     """A case of every operation, whose call will meet the fault, and be the only one of its operation."""
     cases = dict(zip(HTTP, await asyncio.gather(*(prepare(ask) for prepare in HTTP.values())), strict=True))
     await ask.http.delete("/admin/calls")
@@ -78,7 +78,7 @@ async def planned(ask: Asking, fault: Fault, **more: Any) -> dict[str, Case]:
     return cases
 
 
-async def log(ask: Asking) -> dict[str, dict[str, Any]]:
+async def log(ask: ProviderClients) -> dict[str, dict[str, Any]]:
     """The first call of each operation since the plans were made."""
     found: dict[str, dict[str, Any]] = {}
     for one in (await ask.http.get("/admin/calls")).json():
@@ -94,7 +94,7 @@ async def effects(cases: dict[str, Case]) -> dict[str, bool]:
 
 
 @pytest.mark.parametrize("fault", ANSWERED)
-async def test_a_fault_that_ends_the_call(ask: Asking, fault: Fault) -> None:
+async def test_a_fault_that_ends_the_call(ask: ProviderClients, fault: Fault) -> None:
     """At every endpoint the client meets the fault, and the effect is there if and only if the fault acts."""
     cases = await planned(ask, fault)
     met = dict(zip(cases, await asyncio.gather(*map(outcome, cases.values())), strict=True))
@@ -113,7 +113,7 @@ async def test_a_fault_that_ends_the_call(ask: Asking, fault: Fault) -> None:
 
 
 @pytest.mark.parametrize("fault", GATED)
-async def test_a_fault_that_waits(ask: Asking, fault: Fault) -> None:
+async def test_a_fault_that_waits(ask: ProviderClients, fault: Fault) -> None:
     """At every endpoint nothing is answered; the effect comes at once, after the client has gone, or never."""
     cases = await planned(ask, fault, seconds=0.1)
     calls = [asyncio.ensure_future(case.call()) for case in cases.values()]
@@ -142,11 +142,11 @@ async def test_a_fault_that_waits(ask: Asking, fault: Fault) -> None:
     assert await as_told()
 
 
-async def fault_of(ask: Asking, path: str, value: str) -> httpx.Response:
+async def fault_of(ask: ProviderClients, path: str, value: str) -> httpx.Response:
     return await ask.http.get(path, headers={"Sandbox-Fault": value})
 
 
-async def test_a_fault_told_by_a_header(ask: Asking) -> None:
+async def test_a_fault_told_by_a_header(ask: ProviderClients) -> None:
     """It holds for the call that carries it, before any plan, and for no other."""
     await ask.plan("crm.get", "refuse")
     answer = await fault_of(ask, "/crm/orders/O-1001", "throttled; seconds=3")
@@ -156,22 +156,22 @@ async def test_a_fault_told_by_a_header(ask: Asking) -> None:
 
 
 @pytest.mark.parametrize("value", ["explode", "late; seconds=x", "late seconds=1"])
-async def test_a_header_that_names_no_fault(ask: Asking, value: str) -> None:
+async def test_a_header_that_names_no_fault(ask: ProviderClients, value: str) -> None:
     """It is refused with 400 and nothing is done, since a test that misspells a fault would test nothing."""
     assert (await fault_of(ask, "/crm/orders/O-1001", value)).status_code == 400
 
 
-async def statuses(ask: Asking, count: int, **more: Any) -> list[int]:
+async def statuses(ask: ProviderClients, count: int, **more: Any) -> list[int]:
     return [(await ask.http.get("/crm/orders/O-1001", **more)).status_code for _ in range(count)]
 
 
-async def test_the_next_calls(ask: Asking) -> None:
+async def test_the_next_calls(ask: ProviderClients) -> None:
     """A plan can spare the first calls and hit the next N; after that the provider is itself again."""
     await ask.plan("crm.get", "unavailable", calls=2, skip=1)
     assert await statuses(ask, 4) == [200, 503, 503, 200]
 
 
-async def test_a_plan_for_ever(ask: Asking) -> None:
+async def test_a_plan_for_ever(ask: ProviderClients) -> None:
     """It hits every call of its system until it is deleted."""
     made = await ask.plan("crm", "unavailable", calls=None)
     assert await statuses(ask, 3) == [503, 503, 503]
@@ -180,7 +180,7 @@ async def test_a_plan_for_ever(ask: Asking) -> None:
     assert await statuses(ask, 1) == [200]
 
 
-async def test_a_plan_for_one_key_or_body(ask: Asking) -> None:
+async def test_a_plan_for_one_key_or_body(ask: ProviderClients) -> None:
     """Other calls of the operation pass by without using it up."""
     await ask.plan("flights.book", "refuse", key="k-one")
     await ask.plan("flights.book", "throttled", contains="Grace")
@@ -197,7 +197,7 @@ async def test_a_plan_for_one_key_or_body(ask: Asking) -> None:
     assert await book("k-one", "Ada") == 201
 
 
-async def test_a_share_of_the_calls(ask: Asking) -> None:
+async def test_a_share_of_the_calls(ask: ProviderClients) -> None:
     """The same seed hits the same calls again, and about the share that was asked for."""
     runs: list[list[int]] = []
     for _ in range(2):
@@ -208,20 +208,20 @@ async def test_a_share_of_the_calls(ask: Asking) -> None:
     assert 4 <= runs[0].count(503) <= 22
 
 
-async def test_a_plan_is_given_out_no_more_often_than_it_says(ask: Asking) -> None:
+async def test_a_plan_is_given_out_no_more_often_than_it_says(ask: ProviderClients) -> None:
     """Of thirty calls at once, exactly five are hit."""
     await ask.plan("crm.get", "unavailable", calls=5)
     answers = await asyncio.gather(*(ask.http.get("/crm/orders/O-1001") for _ in range(30)))
     assert [one.status_code for one in answers].count(503) == 5
 
 
-async def test_a_plan_for_nothing(ask: Asking) -> None:
+async def test_a_plan_for_nothing(ask: ProviderClients) -> None:
     """An operation or fault that does not exist is refused, since its test would test nothing."""
     for body in ({"operation": "crm.fly", "fault": "refuse"}, {"operation": "crm.get", "fault": "explode"}):
         assert (await ask.http.post("/admin/faults", json=body)).status_code == 422
 
 
-async def test_a_stale_read(ask: Asking) -> None:
+async def test_a_stale_read(ask: ProviderClients) -> None:
     """It shows the order, the booking and the list as they were before the last write, and only once."""
     key = {"Idempotency-Key": "stale"}
     await ask.http.patch("/crm/orders/O-1002", json={"status": "pending"})

@@ -7,7 +7,7 @@ import pytest
 
 from embedded.sandbox.faults import Fault
 from tests.embedded.sandbox.cases import MAIL, Case, send_mail
-from tests.embedded.sandbox.servers import Asking
+from tests.embedded.sandbox.servers import ProviderClients
 from tests.embedded.sandbox.test_http_faults import ANSWERED, GATED, until
 
 pytestmark = pytest.mark.slow
@@ -49,7 +49,7 @@ def code(number: int) -> str:
 
 @pytest.mark.parametrize("fault", ANSWERED)
 @pytest.mark.parametrize("step", MAIL)
-async def test_a_fault_that_ends_the_step(ask: Asking, step: str, fault: Fault) -> None:
+async def test_a_fault_that_ends_the_step(ask: ProviderClients, step: str, fault: Fault) -> None:
     """The client meets the fault; the mail is kept only if the fault came after the final dot and acts."""
     case = await send_mail(ask)
     await ask.plan(step, fault)
@@ -64,7 +64,7 @@ async def test_a_fault_that_ends_the_step(ask: Asking, step: str, fault: Fault) 
 
 @pytest.mark.parametrize("fault", GATED)
 @pytest.mark.parametrize("step", MAIL)
-async def test_a_fault_that_waits(ask: Asking, step: str, fault: Fault) -> None:
+async def test_a_fault_that_waits(ask: ProviderClients, step: str, fault: Fault) -> None:
     """Nothing is answered; after the final dot the mail is kept at once, after the client has gone, or never."""
     case = await send_mail(ask)
     assert case.effect is not None
@@ -89,7 +89,7 @@ async def test_a_fault_that_waits(ask: Asking, step: str, fault: Fault) -> None:
     assert await case.effect() == (step == "mail.end" and fault.acts)
 
 
-async def test_a_fault_told_by_the_mail(ask: Asking) -> None:
+async def test_a_fault_told_by_the_mail(ask: ProviderClients) -> None:
     """A header Sandbox-Fault in the mail itself holds at its final dot."""
     text = b"Sandbox-Fault: refuse\r\nSubject: hi\r\n\r\nHello\r\n"
     port = ask.servers.ports["mail"]
@@ -99,14 +99,14 @@ async def test_a_fault_told_by_the_mail(ask: Asking) -> None:
         )
 
 
-async def test_a_fault_for_one_recipient(ask: Asking) -> None:
+async def test_a_fault_for_one_recipient(ask: ProviderClients) -> None:
     """The others get the mail."""
     case = await send_mail(ask)
     await ask.plan("mail.rcpt", "refuse", contains="nobody@example.com")
     assert await outcome(case) == "sent"
 
 
-async def test_a_server_without_extensions(ask: Asking) -> None:
+async def test_a_server_without_extensions(ask: ProviderClients) -> None:
     """One that knows only HELO takes a mail of seven bits, and refuses one of eight, which nobody has announced."""
     await ask.plan("mail.ehlo", "refuse", calls=None)
     port = ask.servers.ports["mail"]

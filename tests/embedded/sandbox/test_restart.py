@@ -9,13 +9,20 @@ import pytest
 
 from embedded.sandbox.wire import NOT_SERVED
 from rescind_dev.ports import any_free
-from tests.embedded.sandbox.cases import booked, new, order, send_mail
-from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ROOT, Asking, Servers, asking, database
+from tests.embedded.sandbox.cases import create_booking, generate_id, order, send_mail
+from tests.embedded.sandbox.servers import (
+    AS_STRIPE_DOES,
+    ROOT,
+    ProviderClients,
+    Servers,
+    database,
+    open_clients,
+)
 
 pytestmark = [pytest.mark.slow, AS_STRIPE_DOES]
 
 
-async def invoice(ask: Asking, key: str) -> tuple[str, str]:
+async def invoice(ask: ProviderClients, key: str) -> tuple[str, str]:
     """An open invoice and its customer."""
     customer = await ask.stripe.v1.customers.create_async({"name": "Ada"})
     made = await ask.stripe.v1.invoices.create_async({"customer": customer.id}, {"idempotency_key": key})
@@ -32,14 +39,14 @@ async def test_a_kill_and_a_restart(stack_environment: dict[str, str]) -> None:
         servers = Servers(dsn)
         try:
             servers.start()
-            async with asking(servers) as ask:
+            async with open_clients(servers) as ask:
                 await fill(ask)
                 before = await everything(ask)
             servers.kill()
             servers.start_together()
-            async with asking(servers) as ask:
+            async with open_clients(servers) as ask:
                 assert await everything(ask) == before
-                again = await booked(ask, "flights", "kept-key")
+                again = await create_booking(ask, "flights", "kept-key")
                 assert again in str(before["/flights/bookings"])
                 assert (await ask.http.get("/flights/bookings")).json() == before["/flights/bookings"]
                 assert await same_invoice(ask) == before["invoice"]
@@ -67,9 +74,9 @@ def test_a_port_that_is_taken(stack_environment: dict[str, str]) -> None:
     assert taken in done.stderr
 
 
-async def fill(ask: Asking) -> None:
-    await booked(ask, "flights", "kept-key")
-    gone = await booked(ask, "hotels", new())
+async def fill(ask: ProviderClients) -> None:
+    await create_booking(ask, "flights", "kept-key")
+    gone = await create_booking(ask, "hotels", generate_id())
     await ask.http.delete(f"/hotels/bookings/{gone}")
     await ask.http.post("/crm/orders", json=order("kept"))
     await ask.http.post("/hook/ops", json={"text": "kept"})
@@ -77,7 +84,7 @@ async def fill(ask: Asking) -> None:
     await ask.plan("crm.change", "refuse", calls=3)
 
 
-async def same_invoice(ask: Asking) -> dict[str, object]:
+async def same_invoice(ask: ProviderClients) -> dict[str, object]:
     """The invoice of the one key, made if it is not there."""
     made = await ask.stripe.v1.customers.list_async({})
     if not made.data:
@@ -87,7 +94,7 @@ async def same_invoice(ask: Asking) -> dict[str, object]:
     return dict(found.to_dict())
 
 
-async def everything(ask: Asking) -> dict[str, object]:
+async def everything(ask: ProviderClients) -> dict[str, object]:
     """All that the servers list."""
     paths = ("/flights/bookings", "/hotels/bookings", "/crm/orders", "/messages", "/mails", "/admin/faults")
     found: dict[str, object] = {path: (await ask.http.get(path)).json() for path in paths}

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 import stripe
 
-from tests.embedded.sandbox.cases import new
-from tests.embedded.sandbox.servers import AS_STRIPE_DOES, Asking
-from tests.embedded.sandbox.stripe_cases import draft, opened, paid, status
+from tests.embedded.sandbox.cases import generate_id
+from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ProviderClients
+from tests.embedded.sandbox.stripe_cases import create_open_invoice, create_paid_invoice, draft, status
 
 pytestmark = [pytest.mark.slow, AS_STRIPE_DOES]
 GAP = 2.0  # seconds; what a call may take on a busy machine
 
 
-async def test_a_life_of_an_invoice(ask: Asking) -> None:
+async def test_a_life_of_an_invoice(ask: ProviderClients) -> None:
     """Draft, open with a number, paid, credited in full; the totals follow."""
     made = await draft(ask, 700)
     assert (made.status, await status(ask, made.id)) == ("draft", "draft")
-    found = await paid(ask)
+    found = await create_paid_invoice(ask)
     assert (found.status, found.total, found.amount_paid, found.amount_remaining) == ("paid", 1000, 1000, 0)
     assert found.number
     note = await ask.stripe.v1.credit_notes.create_async(
@@ -33,10 +33,10 @@ async def test_a_life_of_an_invoice(ask: Asking) -> None:
         await ask.stripe.v1.credit_notes.create_async({"invoice": found.id, "amount": 1, "refund_amount": 1})
 
 
-async def test_what_each_state_allows(ask: Asking) -> None:
+async def test_what_each_state_allows(ask: ProviderClients) -> None:
     """Only a draft is deleted, filled or finalized, only an open one is voided; else 400 and nothing changes."""
     client = ask.stripe.v1.invoices
-    void, kept = await opened(ask), await opened(ask)
+    void, kept = await create_open_invoice(ask), await create_open_invoice(ask)
     await client.void_invoice_async(void.id)
     gone = await draft(ask)
     await client.delete_async(gone.id)
@@ -56,9 +56,11 @@ async def test_what_each_state_allows(ask: Asking) -> None:
     assert [await status(ask, one.id) for one in (void, kept, gone)] == ["void", "open", "gone"]
 
 
-async def test_paid_elsewhere(ask: Asking) -> None:
+async def test_paid_elsewhere(ask: ProviderClients) -> None:
     """It is paid, and cannot be refunded by a credit note, since there is no payment."""
-    found = await ask.stripe.v1.invoices.pay_async((await opened(ask)).id, {"paid_out_of_band": True})
+    found = await ask.stripe.v1.invoices.pay_async(
+        (await create_open_invoice(ask)).id, {"paid_out_of_band": True}
+    )
     assert found.status == "paid"
     with pytest.raises(stripe.InvalidRequestError):
         await ask.stripe.v1.credit_notes.create_async(
@@ -66,7 +68,7 @@ async def test_paid_elsewhere(ask: Asking) -> None:
         )
 
 
-async def test_pending_items(ask: Asking) -> None:
+async def test_pending_items(ask: ProviderClients) -> None:
     """They stay off an invoice unless they are asked for, as at Stripe."""
     customer = (await ask.stripe.v1.customers.create_async({"name": "Ada"})).id
     await ask.stripe.v1.invoice_items.create_async({"customer": customer, "amount": 500, "currency": "eur"})
@@ -77,7 +79,7 @@ async def test_pending_items(ask: Asking) -> None:
     assert (without.total, having.total) == (0, 500)
 
 
-async def test_a_listing_sees_each_write(ask: Asking) -> None:
+async def test_a_listing_sees_each_write(ask: ProviderClients) -> None:
     """Newest first, page by page, complete."""
     customer = (await ask.stripe.v1.customers.create_async({"name": "Ada"})).id
     made: list[str] = []
@@ -87,9 +89,9 @@ async def test_a_listing_sees_each_write(ask: Asking) -> None:
         assert [one.id async for one in page.auto_paging_iter()] == made[::-1]
 
 
-async def test_one_key_at_once(ask: Asking) -> None:
+async def test_one_key_at_once(ask: ProviderClients) -> None:
     """Twenty calls with one key make one customer; another body with it is an idempotency error."""
-    key = new()
+    key = generate_id()
 
     def create(name: str) -> Any:
         return ask.stripe.v1.customers.create_async({"name": name}, {"idempotency_key": key})
@@ -100,9 +102,9 @@ async def test_one_key_at_once(ask: Asking) -> None:
     assert error.value.http_status == 400
 
 
-async def test_a_stale_read(ask: Asking) -> None:
+async def test_a_stale_read(ask: ProviderClients) -> None:
     """One invoice and the list are shown as they were before the last write."""
-    found = await opened(ask)
+    found = await create_open_invoice(ask)
     await asyncio.sleep(2 * GAP)
     between = time.monotonic() - GAP
     await ask.stripe.v1.invoices.void_invoice_async(found.id)

@@ -7,7 +7,7 @@ import stripe
 
 from embedded.sandbox.faults import Fault
 from embedded.sandbox.operations import STRIPE
-from tests.embedded.sandbox.servers import AS_STRIPE_DOES, Asking
+from tests.embedded.sandbox.servers import AS_STRIPE_DOES, ProviderClients
 from tests.embedded.sandbox.stripe_cases import CHANGES
 from tests.embedded.sandbox.test_http_faults import GATED, until
 
@@ -33,7 +33,7 @@ def test_every_change_has_its_case() -> None:
 
 
 @pytest.mark.parametrize("fault", [fault for fault in Fault if fault not in GATED])
-async def test_a_fault_that_ends_the_call(ask: Asking, fault: Fault) -> None:
+async def test_a_fault_that_ends_the_call(ask: ProviderClients, fault: Fault) -> None:
     """At every change the client meets the fault, and the effect is there if and only if the fault acts."""
     cases = {name: await prepare(ask) for name, prepare in CHANGES.items()}
     for name in CHANGES:
@@ -51,7 +51,7 @@ async def test_a_fault_that_ends_the_call(ask: Asking, fault: Fault) -> None:
 
 
 @pytest.mark.parametrize("fault", GATED)
-async def test_a_fault_that_waits(ask: Asking, fault: Fault) -> None:
+async def test_a_fault_that_waits(ask: ProviderClients, fault: Fault) -> None:
     """Nothing is answered; the effect comes at once, after the client has gone, or never."""
     cases = {name: await prepare(ask) for name, prepare in CHANGES.items()}
     await ask.http.delete("/admin/calls")

@@ -13,12 +13,12 @@ from temporalio.exceptions import ActivityError, ApplicationError, FailureError
 from temporalio.worker import Worker
 
 from rescind import Outcome, RescindPlugin, SagaReport
-from rescind.cli._tables import ending
-from rescind.contract._errors import deepest
+from rescind.cli._tables import render_report
+from rescind.contract._errors import get_root_message
 from rescind.ledger import Ledger
-from rescind.ledger._report import report_of
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaOrder
-from rescind.recovery._preview_workflow import PREVIEW_UNDO, Preview, PreviewOrder
+from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput
+from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind.recovery._undo_workflow import start_undo
 from tests.rescind.adapters import providers
 from tests.rescind.adapters.congress import Guest, InviteByHand, charge, refund
@@ -97,7 +97,8 @@ async def test_a_call_whose_reply_is_lost_each_time(
         await handle.result()
     assert (providers.stands(guest), type(failed.value.cause)) == ([], ActivityError)
     steps = {
-        each.step: each for each in report_of(await Sagas(congress, ledger, "congress").view(handle)).steps
+        each.step: each
+        for each in build_report_from_ledger(await Sagas(congress, ledger, "congress").view(handle)).steps
     }
     assert "nobody can tell whether charge#1 took effect" in str(steps["charge#1"].error)
 
@@ -131,7 +132,7 @@ async def test_what_a_terminated_workflow_did_without_an_undo(
     handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
     await eventually(lambda: providers.calls(guest, "mail") > 0)
     await handle.terminate()
-    order = UndoSagaOrder(
+    order = UndoSagaInput(
         saga=f"{guest}/{handle.first_execution_run_id}", who="a test", why="terminated", task_queue="congress"
     )
     report = await (await start_undo(congress, order, join=True)).result()
@@ -151,12 +152,12 @@ async def test_a_child_that_does_what_has_no_undo(
         await handle.result()
     assert providers.stands(guest) == ([] if undoable_only else ["mail"])
     if undoable_only:
-        assert "send_welcome was not started: it has no undo" in deepest(failed.value.cause)
+        assert "send_welcome was not started: it has no undo" in get_root_message(failed.value.cause)
     else:
-        report = report_of(await Sagas(congress, ledger, "congress").view(handle))
+        report = build_report_from_ledger(await Sagas(congress, ledger, "congress").view(handle))
         assert report.beside == ["send_welcome"]
         console = Console(record=True, file=io.StringIO())
-        console.print(ending(report))
+        console.print(render_report(report))
         assert "(not undone):\n  send_welcome" in console.export_text()
 
 
@@ -165,12 +166,12 @@ async def test_what_its_undo_would_do(congress: Client) -> None:
     guest = f"ada-{uuid.uuid4().hex[:8]}"
     handle = await congress.start_workflow(Invite.run, Guest(guest, 2), id=guest, task_queue="congress")
     await handle.result()
-    foreseen: Preview = await congress.execute_workflow(
-        PREVIEW_UNDO,
-        PreviewOrder(saga=f"{guest}/{handle.first_execution_run_id}", task_queue="congress"),
+    foreseen: SagaUndoPreview = await congress.execute_workflow(
+        PREVIEW_UNDO_WORKFLOW,
+        PreviewUndoInput(saga=f"{guest}/{handle.first_execution_run_id}", task_queue="congress"),
         id=f"preview/{guest}",
         task_queue=OPERATIONS_QUEUE,
-        result_type=Preview,
+        result_type=SagaUndoPreview,
     )
     said = {step.step: (step.summary, step.found, step.conflict) for step in foreseen.steps}
     assert said["charge#1"] == (f"activity.charge guest={guest} cents=4200", None, False)

@@ -21,7 +21,7 @@ from rescind import (
     ToolRefused,
     undoable,
 )
-from rescind.adapters._undoable import UNDOABLE, among
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
 from rescind.plans import entries
 from tests.rescind.adapters import congress, converted
 
@@ -141,23 +141,23 @@ def test_what_a_planner_is_told() -> None:
 )
 def test_what_a_declaration_lacks(name: str, lacks: list[str]) -> None:
     """The catalogue says it, until a lookup and a comparison are added; an undo may compare by itself."""
-    (told,) = entries([UNDOABLE[name].tool])
+    (told,) = entries([UNDOABLE_ACTIVITIES[name].tool])
     assert told.lacks == lacks
 
 
 def test_a_worker_s_own_methods() -> None:
     """They are bound as they are in its list; an undo that is missing there is refused before the worker starts."""
-    found = Catalogue(among(congress.ACTIVITIES))
+    found = Catalogue(build_undoable_tools(congress.ACTIVITIES))
     assert {each.name for each in found} == {
         f"activity.{name}" for name in ("reserve_seat", "charge", "print_badge", "book_room")
     }
     assert converted.Printer is congress.Printer
     with pytest.raises(ToolRefused, match="the undo 'shred_badge' is not among the worker's activities"):
-        among([congress.printer.print_badge])
+        build_undoable_tools([congress.printer.print_badge])
     with pytest.raises(ToolRefused, match="the undo 'release_seat' is not among the worker's activities"):
-        among([congress.reserve_seat])
+        build_undoable_tools([congress.reserve_seat])
     with pytest.raises(ToolRefused, match="the undo 'refund' is not among the worker's activities"):
-        among([congress.charge])
+        build_undoable_tools([congress.charge])
 
 
 async def test_an_activity_of_a_test_in_the_place_of_another() -> None:
@@ -173,7 +173,7 @@ async def test_an_activity_of_a_test_in_the_place_of_another() -> None:
     def pretend_to_call_back(to: str) -> None:
         called.append(f"call back from {to}")
 
-    (tool,) = among([pretend, pretend_to_call_back])
+    (tool,) = build_undoable_tools([pretend, pretend_to_call_back])
     request = tool.request_type.model_validate({"parcel": {"to": "Ada", "grams": 2}})
     asked = Call[tool.request_type](request=request, **CALL)  # type: ignore[name-defined]
     result = tool.forward(asked)
@@ -205,11 +205,11 @@ def _no_activity() -> None: ...
 )
 def test_a_declaration_that_could_not_be_kept(do: Any, undo: Any, words: str) -> None:
     """It is refused when the module is imported, and leaves no tool behind."""
-    known = dict(UNDOABLE)
+    known = dict(UNDOABLE_ACTIVITIES)
     with pytest.raises(ToolRefused) as refused:
         undoable(do, undo=undo)
     assert words in str(refused.value)
-    assert known == UNDOABLE
+    assert known == UNDOABLE_ACTIVITIES
 
 
 def test_the_tool_is_an_ordinary_one() -> None:

@@ -25,14 +25,14 @@ async def ask_model(messages: list[dict[str, Any]]) -> dict[str, Any]:
     return messages_to_dict([answer])[0]
 
 
-class Asked(BaseChatModel):
+class ActivityChatModel(BaseChatModel):
     """Asks by an activity."""
 
     @property
     def _llm_type(self) -> str:
         return "scripted"
 
-    def bind_tools(self, *_: Any, **__: Any) -> "Asked":
+    def bind_tools(self, *_: Any, **__: Any) -> "ActivityChatModel":
         """The model that is asked knows them."""
         return self
 
@@ -55,7 +55,7 @@ class MakeByChain:
     async def run(self, goal: Goal) -> str:
         """Let the agent make things; answer with its last words."""
         async with Saga() as saga:
-            agent = create_agent(Asked(), tools=saga_tools(saga, toy.TOOLS))
+            agent = create_agent(ActivityChatModel(), tools=saga_tools(saga, toy.TOOLS))
             done = await run_graph(agent, goal.words, {"recursion_limit": 2 * goal.requests})
             await saga.commit()
         return str(done["messages"][-1].content)

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 
 from embedded.scripted_model import Held, Raw, Scripted, Words, calls
 from tests.rescind.approvals.conftest import People
-from tests.rescind.sagas import Sagas, eventually, undone_by
+from tests.rescind.sagas import Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import World
 
 DONE = Words("done")
@@ -70,7 +70,7 @@ async def test_it_gives_up(agent: Agent, model: Scripted, world: World, sagas: S
     """Everything is taken back, last first, and the failure has the model's reason."""
     model.answers = [*(calls(make(world, name)) for name in "ab"), calls(("give_up", {"reason": "no c"}))]
     report = await sagas.report(await sagas.start(agent.run, Goal()))
-    assert (world.things, undone_by(world)) == ({}, ["b", "a"])
+    assert (world.things, get_undone_things(world)) == ({}, ["b", "a"])
     assert "the agent has given up: no c" in str(report.error)
 
 
@@ -78,7 +78,7 @@ async def test_it_never_ends(agent: Agent, model: Scripted, world: World, sagas:
     """The framework's own limit ends it, and everything is taken back."""
     model.answers = [calls(make(world, name)) for name in "abcdef"]
     report = await sagas.report(await sagas.start(agent.run, Goal(requests=3)))
-    assert (world.things, undone_by(world)) == ({}, ["c", "b", "a"])
+    assert (world.things, get_undone_things(world)) == ({}, ["c", "b", "a"])
     assert agent.too_many in str(report.error)
 
 
@@ -117,14 +117,14 @@ async def test_cancelled_while_the_model_thinks(
     await handle.cancel()
     await sagas.cancelled(handle)
     free.set()
-    assert (world.things, undone_by(world)) == ({}, ["a"])
+    assert (world.things, get_undone_things(world)) == ({}, ["a"])
 
 
 async def test_a_model_that_fails_for_good(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """It is asked again as often as the activity's retries say, and then everything is taken back."""
     model.answers = [calls(make(world, "a"))]  # and a 500 for each question after that
     report = await sagas.report(await sagas.start(agent.run, Goal()))
-    assert (world.things, undone_by(world), len(model.asked)) == ({}, ["a"], 3)
+    assert (world.things, get_undone_things(world), len(model.asked)) == ({}, ["a"], 3)
     assert "500" in str(report.error)
 
 

@@ -14,7 +14,7 @@ from tests.rescind.agents.graph_workflows import MakeByGraph, ask, new_graphs
 from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
 from tests.rescind.agents.scenarios import DONE, Agent, Goal, make
 from tests.rescind.conftest import NewWorker
-from tests.rescind.sagas import Sagas, undone_by
+from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("worker")]
@@ -63,7 +63,7 @@ async def test_an_interrupt(model: Scripted, world: World, sagas: Sagas) -> None
     """Nobody would answer it: what was done is taken back, and the error says how people are asked here."""
     model.answers = [calls(make(world, "a")), DONE]
     report = await sagas.report(await sagas.start(MakeByGraph.run, Goal(graph="asking")))
-    assert undone_by(world) == ["a"]
+    assert get_undone_things(world) == ["a"]
     assert "stopped at `interrupt()`" in str(report.error)
 
 
@@ -92,4 +92,4 @@ async def test_an_agent_of_langchain_that_is_not_understood(
     """A call that can't be read ends such an agent; that is no success, and everything is taken back."""
     model.answers = [calls(make(world, "a")), calls(("toy-make_thing", Raw('{"world": "')))]
     report = await sagas.report(await sagas.start(MakeByChain.run, Goal()))
-    assert (undone_by(world), "malformed" in str(report.error)) == (["a"], True)
+    assert (get_undone_things(world), "malformed" in str(report.error)) == (["a"], True)

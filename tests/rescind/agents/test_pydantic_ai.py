@@ -15,7 +15,7 @@ from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each
 from tests.rescind.agents.scenarios import ASKED, DONE, Agent, Goal, make
 from tests.rescind.approvals.conftest import People
 from tests.rescind.conftest import NewWorker
-from tests.rescind.sagas import Sagas, undone_by
+from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 
 pytestmark = pytest.mark.usefixtures("worker")
@@ -65,7 +65,7 @@ async def test_another_way(model: Scripted, world: World, sagas: Sagas) -> None:
     handle = await sagas.start(MakeByAgent.run, Goal())
     assert await handle.result() == "done"
     assert list(world.things) == ["a", "d"]
-    assert sorted(undone_by(world)) == ["b", "c"]
+    assert sorted(get_undone_things(world)) == ["b", "c"]
     assert model.heard(4) == ["Undone: make_thing#3, make_thing#2."]
 
 
@@ -166,7 +166,7 @@ async def test_plugins_the_other_way_round(
         max_cached_workflows=0,
     ):
         await sagas.report(await sagas.start(MakeByAgent.run, Goal(), task_queue="swapped"))
-    assert undone_by(world) == ["a"]
+    assert get_undone_things(world) == ["a"]
 
 
 async def test_orders_and_secrets_in_a_result(

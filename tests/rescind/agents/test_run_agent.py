@@ -8,11 +8,11 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from embedded.scripted_model import Http, Raw, Scripted, Words, calls
-from rescind.agents import AgentDone, AgentOrder, RunAgent
+from rescind.agents import AgentDone, RunAgent, RunAgentInput
 from rescind.planner import planner_activities
 from tests.rescind.agents.scenarios import make
 from tests.rescind.conftest import NewWorker
-from tests.rescind.sagas import Sagas, undone_by
+from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 
 pytestmark = pytest.mark.usefixtures("worker")
@@ -20,10 +20,10 @@ pytestmark = pytest.mark.usefixtures("worker")
 FINISH = ("finish", {"summary": "all is there"})
 
 
-def order(**more: Any) -> AgentOrder:
+def order(**more: Any) -> RunAgentInput:
     """Asks for things in the toy world."""
     given: dict[str, Any] = {"tools": ["toy.make_thing"], "goal": "make it", "model": "openai-chat:scripted"}
-    return AgentOrder(**given | more)
+    return RunAgentInput(**given | more)
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ async def test_another_way(model: Scripted, world: World, sagas: Sagas) -> None:
     ]
     handle = await sagas.start(RunAgent.run, order())
     assert AgentDone.model_validate(await handle.result()) == AgentDone(words="all is there", requests=6)
-    assert (list(world.things), undone_by(world)) == (["a", "d"], ["b"])
+    assert (list(world.things), get_undone_things(world)) == (["a", "d"], ["b"])
     assert model.heard(3)[1] == "The call failed with no effect: c is not allowed"
     assert model.heard(5)[1].startswith("You have not finished")
 
@@ -55,7 +55,7 @@ async def test_a_model_that_does_nothing(model: Scripted, world: World, sagas: S
     """It is reminded, and after three answers without a call everything is taken back."""
     model.answers = [calls(make(world, "a")), *[Words("let me think")] * 3]
     report = await sagas.report(await sagas.start(RunAgent.run, order()))
-    assert (world.things, undone_by(world)) == ({}, ["a"])
+    assert (world.things, get_undone_things(world)) == ({}, ["a"])
     assert report.error == "the agent has given up: it made no tool call in 3 consecutive responses"
     assert report.beside == []  # what Rescind asks by itself is none of the workflow's calls
 
@@ -64,7 +64,7 @@ async def test_a_model_that_never_finishes(model: Scripted, world: World, sagas:
     """The limit that the order sets ends it, and everything is taken back."""
     model.answers = [calls(make(world, name)) for name in "abc"]
     report = await sagas.report(await sagas.start(RunAgent.run, order(requests=2)))
-    assert (world.things, undone_by(world)) == ({}, ["b", "a"])
+    assert (world.things, get_undone_things(world)) == ({}, ["b", "a"])
     assert report.error == "the agent has given up: it did not finish within 2 model requests"
 
 
@@ -72,7 +72,7 @@ async def test_a_key_that_is_not_taken(model: Scripted, world: World, sagas: Sag
     """Nobody asks again; what was done is taken back, and the error says what to look at."""
     model.answers = [calls(make(world, "a")), Http(401)]
     report = await sagas.report(await sagas.start(RunAgent.run, order()))
-    assert (world.things, undone_by(world), len(model.asked)) == ({}, ["a"], 2)
+    assert (world.things, get_undone_things(world), len(model.asked)) == ({}, ["a"], 2)
     assert "the API key was rejected" in str(report.error)
 
 

@@ -10,8 +10,8 @@ from temporalio.client import WorkflowQueryFailedError, WorkflowUpdateFailedErro
 from temporalio.worker import Worker
 
 from rescind import SagaReport
-from rescind.contract._errors import deepest
-from rescind.protocol._step_record import Waiting
+from rescind.contract._errors import get_root_message
+from rescind.protocol._step_record import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
 from tests.rescind.conftest import NewWorker
@@ -31,7 +31,7 @@ class People:
 
     handle: Handle
 
-    async def asked(self, step: str) -> Waiting:
+    async def asked(self, step: str) -> PendingApproval:
         """Wait until a step waits for people; answer with what they see."""
         async with asyncio.timeout(30):
             while True:
@@ -53,7 +53,7 @@ class People:
         """Say it, and answer with why it was not taken."""
         with pytest.raises(WorkflowUpdateFailedError) as failed:
             await self.handle.execute_update(verdict, word)
-        return deepest(failed.value)
+        return get_root_message(failed.value)
 
 
 async def lines(sagas: Sagas, handle: Handle) -> list[str]:

@@ -11,8 +11,8 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
-from rescind.approvals._messages import ASK
-from rescind.protocol._search_attributes import STATE
+from rescind.approvals._messages import REQUEST_APPROVAL_ACTIVITY
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until
@@ -34,7 +34,7 @@ class AsksSlowly(Interceptor):
 class _Slowly(ActivityInboundInterceptor):
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002
         answer = await super().execute_activity(input)
-        if activity.info().activity_type == ASK.name:
+        if activity.info().activity_type == REQUEST_APPROVAL_ACTIVITY.name:
             await asyncio.sleep(0.5)
         return answer
 
@@ -128,7 +128,7 @@ async def test_what_people_see_in_the_web_ui(sagas: Sagas, world: World) -> None
         return not await found()
 
     await until(gone)
-    assert STATE not in (await handle.describe()).typed_search_attributes
+    assert STATE_ATTRIBUTE not in (await handle.describe()).typed_search_attributes
     timers = [
         each.user_metadata.summary async for each in handle.fetch_history_events() if each.event_type == 17
     ]

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from tests.forked import Ran, killed_at_the_end, run, start, until
+from tests.forked import CommandResult, kill_on_exit, read_until, run, start
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,11 +20,11 @@ class Program:
         """The command line."""
         return ["-m", "tests.rescind.cli.toy_program", *words]
 
-    def run(self, *words: str, **settings: str) -> Ran:
+    def run(self, *words: str, **settings: str) -> CommandResult:
         """Run one command to its end."""
         return run(self.command(*words), self.environment | settings)
 
-    def make(self, *things: str, workflow_id: str, **settings: str) -> Ran:
+    def make(self, *things: str, workflow_id: str, **settings: str) -> CommandResult:
         """Make things."""
         return self.run(
             "make", *things, "--workflow-id", workflow_id, "--task-queue", self.task_queue, **settings
@@ -39,9 +39,9 @@ class Program:
         """A worker process with a plan of what goes wrong; killed at the end if it still runs."""
         words = ("work", "--task-queue", self.task_queue, "--world", json.dumps(plan or {}))
         with self.started(*words) as process:
-            until(process, "ready")
+            read_until(process, "ready")
             yield process
 
     def started(self, *words: str) -> AbstractContextManager[subprocess.Popen[str]]:
         """A command that is not waited for; killed at the end if it still runs."""
-        return killed_at_the_end(self.start(*words))
+        return kill_on_exit(self.start(*words))

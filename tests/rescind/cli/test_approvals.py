@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.forked import until
+from tests.forked import read_until
 from tests.rescind.cli.program import Program
 
 
@@ -36,7 +36,7 @@ def waiting(program: Program, saga: str) -> dict[str, Any]:
 def test_approve(program: Program, workflow_id: str) -> None:
     """The screen says that it waits and how to approve it; who approved it and why is on record, and it goes on."""
     with making_that_asks(program, workflow_id) as making:
-        said = until(making, "waits for approval until")
+        said = read_until(making, "waits for approval until")
         assert f"toy approve {workflow_id} --step tell_world#1" in said
         shown = waiting(program, workflow_id)
         assert (shown["step"], shown["tool"], shown["people"], shown["approved_by"]) == (
@@ -64,7 +64,7 @@ def test_the_whole_request_is_shown(program: Program, workflow_id: str) -> None:
     """Also what is too long for the step's words."""
     long = "x" * 300
     with making_that_asks(program, workflow_id, {"tell": long}) as making:
-        until(making, "waits for approval until")
+        read_until(making, "waits for approval until")
         waiting(program, workflow_id)
         assert f"  name: {long}\n" in program.run("approvals", "--limit", "500", COLUMNS="80").out
 
@@ -72,7 +72,7 @@ def test_the_whole_request_is_shown(program: Program, workflow_id: str) -> None:
 def test_reject(program: Program, workflow_id: str) -> None:
     """It has failed, with who rejected it and why, and the command that started it ends with 1."""
     with making_that_asks(program, workflow_id) as making:
-        until(making, "waits for approval until")
+        read_until(making, "waits for approval until")
         rejected = program.run("reject", workflow_id, "--who", "ben", "--note", "too early")
         assert rejected.code == 0, rejected
         assert making.stdout is not None

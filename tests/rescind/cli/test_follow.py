@@ -9,8 +9,8 @@ import pytest
 from temporalio.client import Client, WorkflowExecutionStatus
 
 from rescind.cli import _connection
-from rescind.cli._connection import idle_queues, queues_left_idle
-from tests.forked import until
+from rescind.cli._connection import confirm_unpolled_task_types, find_unpolled_task_types
+from tests.forked import read_until
 from tests.rescind.cli.program import Program
 
 
@@ -69,9 +69,9 @@ async def test_worker_starts_just_now(
     unattended: Program, workflow_id: str, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is there before the server knows it, and is waited for for a moment."""
-    monkeypatch.setattr(_connection, "_BETWEEN_LOOKS", 3)  # on a busy machine it takes more than a moment
+    monkeypatch.setattr(_connection, "", 3)  # on a busy machine it takes more than a moment
     coming = Program(unattended.environment, f"coming-{workflow_id}")
-    asked = asyncio.create_task(queues_left_idle(client, coming.task_queue))
+    asked = asyncio.create_task(confirm_unpolled_task_types(client, coming.task_queue))
     await asyncio.sleep(0.2)  # until the server has said that nobody polls
     assert not asked.done()
     with coming.worker():
@@ -83,7 +83,7 @@ async def test_worker_was_just_killed(unattended: Program, workflow_id: str, cli
     """When the server still believes in a worker that is dead, it ends with 4 and says that it was started."""
     lonely = Program(unattended.environment, f"lonely-{workflow_id}")
     with lonely.worker() as worker:
-        while await idle_queues(client, lonely.task_queue):  # noqa: ASYNC110  (it happens in the server)
+        while await find_unpolled_task_types(client, lonely.task_queue):  # noqa: ASYNC110  (it happens in the server)
             await asyncio.sleep(0.1)
         worker.send_signal(signal.SIGKILL)
         worker.wait()
@@ -99,10 +99,10 @@ def test_worker_is_killed_on_the_way(unattended: Program, workflow_id: str) -> N
     made = ("make", "first", "slow", "--workflow-id", workflow_id, "--task-queue", lonely.task_queue)
     with lonely.worker({"make slow": ["slow", "slow"]}) as worker:
         starter = lonely.start(*made)
-        until(starter, "make_thing#2")
+        read_until(starter, "make_thing#2")
         worker.send_signal(signal.SIGKILL)
         worker.wait()
-        until(starter, "no worker")
+        read_until(starter, "no worker")
     with lonely.worker():
         rest, _ = starter.communicate(timeout=90)
     assert starter.returncode == 0, rest
@@ -114,7 +114,7 @@ def test_runs_already(program: Program, workflow_id: str) -> None:
     first = program.start(
         "make", "a", "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
     )
-    until(first, "Started")
+    read_until(first, "Started")
     second = program.make("a", workflow_id=workflow_id)
     first.send_signal(signal.SIGINT)
     said, _ = first.communicate()
@@ -131,7 +131,7 @@ async def test_interrupted_and_watched(program: Program, workflow_id: str, clien
     first = program.start(
         "make", name, "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
     )
-    until(first, "applied")
+    read_until(first, "applied")
     first.send_signal(signal.SIGINT)
     first.communicate()
     handle = client.get_workflow_handle(workflow_id)
@@ -151,7 +151,7 @@ async def test_terminated(program: Program, workflow_id: str, client: Client) ->
     first = program.start(
         "make", name, "--workflow-id", workflow_id, "--task-queue", program.task_queue, *plan
     )
-    until(first, "applied")
+    read_until(first, "applied")
     await client.get_workflow_handle(workflow_id).terminate()
     said, _ = first.communicate()
     assert first.returncode == 3, said

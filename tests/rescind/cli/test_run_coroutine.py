@@ -3,7 +3,7 @@
 import pytest
 
 from rescind.cli import ExitCode, Stopped
-from rescind.cli._exit import _outcome
+from rescind.cli._exit import _run_to_exit_code
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ def test_how_it_ends(
     async def program() -> int:
         raise ends_with
 
-    assert _outcome(program()) == code
+    assert _run_to_exit_code(program()) == code
     err = capsys.readouterr().err
     assert said in err
     assert "Please report" not in err
@@ -34,4 +34,4 @@ def test_its_own_exit_code() -> None:
     async def program() -> int:
         return 1
 
-    assert _outcome(program()) == 1
+    assert _run_to_exit_code(program()) == 1

@@ -6,7 +6,7 @@ import shlex
 from rich.console import Console
 from rich.table import Table
 
-from rescind.cli._terminal import Text, command_line
+from rescind.cli._terminal import Text, format_command
 
 WIPES = "all is well\x1b[2K\x9b2J\u202e"
 
@@ -29,6 +29,6 @@ def test_control_characters() -> None:
 def test_a_hint_for_the_shell() -> None:
     """Pasted into a shell, it is the command that was meant, whatever the names have in them."""
     words = ["approve", "plan-my plan (1) $(touch x)", "--step", "say#1"]
-    said = command_line("python starter.py", *words)
+    said = format_command("python starter.py", *words)
     assert said == "python starter.py approve 'plan-my plan (1) $(touch x)' --step say#1"
     assert shlex.split(said) == ["python", "starter.py", *words]

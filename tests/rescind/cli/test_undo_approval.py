@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.forked import until
+from tests.forked import read_until
 from tests.rescind.cli.program import Program
 
 DEAR = json.dumps({"tool": "toy.make_dear"})
@@ -17,7 +17,7 @@ def test_second_person(program: Program, workflow_id: str) -> None:
     assert program.run(*words).code == 0
     assert "approval from a second operator" in program.run("undo", workflow_id, "--dry-run").out
     with program.started("undo", workflow_id, "--who", "anna", "--note", "regretted") as process:
-        said = until(process, "waits for approval (1 of 2 approvers) until")
+        said = read_until(process, "waits for approval (1 of 2 approvers) until")
         assert "approval from a second operator" in said
         shown = program.run("approvals", "--limit", "500").out
         assert "critical: make_dear#1: toy.make_dear " in shown

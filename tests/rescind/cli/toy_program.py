@@ -11,12 +11,12 @@ from rich.console import Console
 from rescind import RescindPlugin
 from rescind.agents import RunAgent
 from rescind.cli import (
-    Order,
     Server,
+    StartOptions,
     agent_command,
     connect,
-    operators,
-    place,
+    create_operator_app,
+    format_server_address,
     plan_command,
     profile,
     run,
@@ -35,10 +35,10 @@ def ledger() -> str | None:
 
 
 async def server() -> Server:
-    return Server(await connect(), place(profile()), "http://127.0.0.1:1", ledger())
+    return Server(await connect(), format_server_address(profile()), "http://127.0.0.1:1", ledger())
 
 
-app = operators(server, ledger=ledger, command=COMMAND, help="Make things.")
+app = create_operator_app(server, ledger=ledger, command=COMMAND, help="Make things.")
 
 
 plan_command(app, server, lambda: TOOLS, command=COMMAND)
@@ -55,7 +55,7 @@ def make(
 ) -> None:
     """Make things, one after the other."""
     wanted = Plan(**{"world": "toy", "things": things} | json.loads(plan))
-    order = Order(MakeThings.run, wanted, workflow_id, task_queue, "make things", "| |\n|---|")
+    order = StartOptions(MakeThings.run, wanted, workflow_id, task_queue, "make things", "| |\n|---|")
 
     async def begin() -> int:
         return await start(await server(), order, Console(), command=COMMAND)
@@ -72,7 +72,7 @@ def work(
 
     async def work_on() -> int:
         client = await connect(plugins=[RescindPlugin(TOOLS, ledger=ledger() or "", sweeping=None)])
-        here = Server(client, place(profile()))
+        here = Server(client, format_server_address(profile()))
         return await serve(
             here,
             [*WORKFLOWS, ExecutePlan, RunAgent],

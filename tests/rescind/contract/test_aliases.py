@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from temporalio import activity
 
 from rescind import Catalogue, Retries, Saga, Tool, ToolRefused, undoable
-from rescind.adapters._undoable import UNDOABLE
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.typing.things import hang, take_down
 
 SECOND = timedelta(seconds=1)
@@ -50,7 +50,7 @@ def test_tool_aliases() -> None:
 def test_undoable_with_classifier() -> None:
     """`classify_error` replaces the adapter's default classifier."""
     tool = undoable(_ignore, undo="restore", classify_error=_classify)
-    del UNDOABLE[_ignore.__name__]
+    del UNDOABLE_ACTIVITIES[_ignore.__name__]
     assert tool.proves is _classify
 
 

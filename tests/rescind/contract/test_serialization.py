@@ -12,7 +12,7 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import to_json
 
 from rescind import Request, Result
-from rescind.contract._serialization import not_read_back, without_computed, written
+from rescind.contract._serialization import dump_request, find_round_trip_problems, strip_computed_fields
 from rescind.protocol._keys import request_digest
 
 
@@ -63,7 +63,7 @@ INVITE = Invite.model_validate(
 
 def test_a_request_with_all_that_models_have() -> None:
     """It comes back as it was, with its aliases, and without what is computed."""
-    assert Invite.model_validate_json(to_json(written(INVITE))) == INVITE
+    assert Invite.model_validate_json(to_json(dump_request(INVITE))) == INVITE
 
 
 @pytest.mark.slow
@@ -83,18 +83,21 @@ def test_sets_in_another_process() -> None:
         ).stdout.strip()
         for seed in ("1", "2")
     }
-    assert told == {request_digest("a.b", written(INVITE))}
+    assert told == {request_digest("a.b", dump_request(INVITE))}
 
 
 def test_a_request_without_sets() -> None:
     """It is written as it always was, byte for byte: retries that are under way have its digest."""
     request = Plain(order_id=7, notes=[{"b": 1.0, "a": None}])
-    assert to_json(written(request)) == b'{"order_id":7,"notes":[{"b":1.0,"a":null}]}'
+    assert to_json(dump_request(request)) == b'{"order_id":7,"notes":[{"b":1.0,"a":null}]}'
 
 
 def test_a_result_that_was_written_with_its_computed_fields() -> None:
     """It can be read without them."""
-    assert without_computed(Invite, {"from": "a", "size": 5, "tables": {}}) == {"from": "a", "tables": {}}
+    assert strip_computed_fields(Invite, {"from": "a", "size": 5, "tables": {}}) == {
+        "from": "a",
+        "tables": {},
+    }
 
 
 class Told(Result):
@@ -134,11 +137,11 @@ class Seated(Result):
 )
 def test_a_result_that_would_not_come_back(model: Any, instead: str) -> None:
     """It is refused at the tool's declaration, also deep in another, and the refusal says what to write instead."""
-    [problem] = not_read_back(model, "result")
+    [problem] = find_round_trip_problems(model, "result")
     assert instead in problem
 
     class Outer(Result):
         inner: dict[str, list[model]]
 
-    assert [*not_read_back(Outer, "result")] == [problem]
-    assert [*not_read_back(Invite, "request")] == []
+    assert [*find_round_trip_problems(Outer, "result")] == [problem]
+    assert [*find_round_trip_problems(Invite, "request")] == []

@@ -11,7 +11,7 @@ import typer
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import go
+from tests.rescind.ledger.steps import begin_admitted_attempt
 
 CALLS = 500
 _numbers = count()
@@ -39,7 +39,7 @@ async def _compare(dsn: str) -> None:
         async def pair() -> None:
             saga = f"n/cost-{next(_numbers)}/r"
             at = EffectAddress(saga, 0, saga, (1,))
-            await go(ledger, at)
+            await begin_admitted_attempt(ledger, at)
             await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={"id": 1})
 
         for at_once in (1, 16):

@@ -32,7 +32,9 @@ async def begin(
     )
 
 
-async def go(ledger: Ledger, at: EffectAddress, repeat: Repeat = Repeat.LOOKED_UP, *, ttl: float = 30) -> Go:
+async def begin_admitted_attempt(
+    ledger: Ledger, at: EffectAddress, repeat: Repeat = Repeat.LOOKED_UP, *, ttl: float = 30
+) -> Go:
     """Begin an attempt that is let through."""
     answer = await begin(ledger, at, repeat, ttl=ttl)
     assert isinstance(answer, Go)
@@ -41,7 +43,7 @@ async def go(ledger: Ledger, at: EffectAddress, repeat: Repeat = Repeat.LOOKED_U
 
 async def applied(ledger: Ledger, at: EffectAddress, *, changed: bool = True) -> None:
     """Make the effect stand."""
-    attempt = (await go(ledger, at)).attempt
+    attempt = (await begin_admitted_attempt(ledger, at)).attempt
     await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"id": 1}, changed=changed)
 
 
@@ -68,7 +70,7 @@ async def stuck(ledger: Ledger, at: EffectAddress) -> None:
 
 async def in_doubt(ledger: Ledger, at: EffectAddress, *, ttl: float = 0) -> int:
     """Leave an attempt unproven, and settle that nobody can tell."""
-    attempt = (await go(ledger, at, ttl=ttl)).attempt
+    attempt = (await begin_admitted_attempt(ledger, at, ttl=ttl)).attempt
     await ledger.fence(at)
     assert await ledger.settle(at, RecordState.IN_DOUBT) is RecordState.IN_DOUBT
     return attempt

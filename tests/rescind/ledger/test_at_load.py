@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from benchmarks.ledger_at_load import fill
+from benchmarks.ledger_at_load import populate_ledger
 from rescind.ledger import install
 from tests.rescind.ledger.postgres import Server
 
@@ -15,7 +15,7 @@ def many(server: Server) -> str:
     """A ledger with so many sagas of five effects."""
     dsn = server.create_database("many")
     install(dsn)
-    fill(dsn, SAGAS, running=10)
+    populate_ledger(dsn, SAGAS, running=10)
     return dsn
 
 

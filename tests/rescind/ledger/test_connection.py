@@ -9,7 +9,7 @@ import pytest
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerUnavailable, install
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import begin, go
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
 At = Callable[..., EffectAddress]
 
@@ -26,7 +26,7 @@ def own_server() -> Iterator[Server]:
 async def test_restart_between_two_statements(own_server: Server, address: At) -> None:
     """The next statements of all connections go through as if nothing had happened."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=4) as ledger:
-        await asyncio.gather(*(go(ledger, address(name)) for name in "abcd"))
+        await asyncio.gather(*(begin_admitted_attempt(ledger, address(name)) for name in "abcd"))
         await asyncio.to_thread(own_server.stop)
         await asyncio.to_thread(own_server.start)
         answers = await asyncio.gather(*(begin(ledger, address(name)) for name in "efgh"))
@@ -37,7 +37,7 @@ async def test_restart_between_two_statements(own_server: Server, address: At) -
 async def test_server_that_is_down(own_server: Server, address: At) -> None:
     """Begin fails saying that nothing was begun, and works again when the server is back."""
     async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:
-        await go(ledger, address())
+        await begin_admitted_attempt(ledger, address())
         await asyncio.to_thread(own_server.stop, "immediate")
         with pytest.raises(LedgerUnavailable, match=r"was not sent|started no effect"):
             await begin(ledger, address("b"))
@@ -49,7 +49,7 @@ async def test_connection_that_is_ended_during_a_statement(own_server: Server, a
     """A statement that the server ended before it was done is sent again, and runs once."""
     at = address()
     async with Ledger(own_server.dsn("ledger", "worker"), connections=2) as ledger:
-        await go(ledger, at)
+        await begin_admitted_attempt(ledger, at)
         with psycopg.connect(own_server.dsn("ledger"), autocommit=False) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))

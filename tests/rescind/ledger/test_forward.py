@@ -21,7 +21,16 @@ from rescind.ledger import (
     seal_digest,
 )
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
-from tests.rescind.ledger.steps import EXACT, applied, begin, go, in_doubt, state_of, undoing, undone
+from tests.rescind.ledger.steps import (
+    EXACT,
+    applied,
+    begin,
+    begin_admitted_attempt,
+    in_doubt,
+    state_of,
+    undoing,
+    undone,
+)
 
 At = Callable[..., EffectAddress]
 
@@ -47,14 +56,14 @@ async def test_applied_effect_is_begun_again(ledger: Ledger, address: At) -> Non
 async def test_key_with_another_request(ledger: Ledger, address: At) -> None:
     """It is refused while an attempt with the first request may have acted."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     assert await begin(ledger, at, digest="other") == Refused(Refusal.KEY_REUSED, RecordState.INTENDED)
 
 
 async def test_refused_attempt_then_another_request(ledger: Ledger, address: At) -> None:
     """A key whose every attempt is proven empty takes a new request, and forgets what was there before."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.remember(at, 1, "was there")
     assert await ledger.finish(at, 1, AttemptOutcome.REFUSED) == Finished(RecordState.ABSENT, ())
     assert await begin(ledger, at, digest="other") == Go(2, ask=False, proven=True, before=None)
@@ -63,7 +72,7 @@ async def test_refused_attempt_then_another_request(ledger: Ledger, address: At)
 async def test_looked_up_while_first_attempt_is_in_flight(ledger: Ledger, address: At) -> None:
     """The second waits for the first one's landing, and is then told to ask before it calls."""
     at = address()
-    await go(ledger, at, ttl=0.2)
+    await begin_admitted_attempt(ledger, at, ttl=0.2)
     busy = await begin(ledger, at)
     assert isinstance(busy, Busy)
     assert 0 < busy.wait <= 0.2
@@ -74,21 +83,21 @@ async def test_looked_up_while_first_attempt_is_in_flight(ledger: Ledger, addres
 async def test_deduplicated_while_first_attempt_is_in_flight(ledger: Ledger, address: At) -> None:
     """The second is let through at once, since the provider honours the key."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
     assert await begin(ledger, at, Repeat.DEDUPLICATED) == Go(2, ask=False, proven=False, before=None)
 
 
 async def test_never_repeated_tool_with_an_unproven_attempt(ledger: Ledger, address: At) -> None:
     """The second is refused for good, also after the first one's landing."""
     at = address()
-    await go(ledger, at, Repeat.NEVER, ttl=0)
+    await begin_admitted_attempt(ledger, at, Repeat.NEVER, ttl=0)
     assert await begin(ledger, at, Repeat.NEVER) == Refused(Refusal.UNPROVEN, RecordState.INTENDED)
 
 
 async def test_never_repeated_tool_after_a_proof_of_nothing(ledger: Ledger, address: At) -> None:
     """The second is let through, since the first is proven empty."""
     at = address()
-    await go(ledger, at, Repeat.NEVER)
+    await begin_admitted_attempt(ledger, at, Repeat.NEVER)
     await ledger.finish(at, 1, AttemptOutcome.NOTHING)
     assert await begin(ledger, at, Repeat.NEVER) == Go(2, ask=False, proven=True, before=None)
 
@@ -104,7 +113,7 @@ async def test_begin_in_a_saga_that_unwinds(ledger: Ledger, address: At) -> None
 async def test_key_of_another_saga(ledger: Ledger, address: At) -> None:
     """A key belongs to one saga for ever; another saga's use of it is an error."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     with pytest.raises(IllegalTransition, match="belongs to saga"):
         await begin(ledger, EffectAddress(at.saga + "x", 0, at.key, (1,)))
 
@@ -112,26 +121,26 @@ async def test_key_of_another_saga(ledger: Ledger, address: At) -> None:
 async def test_before_image_with_an_unproven_earlier_attempt(ledger: Ledger, address: At) -> None:
     """What the first attempt saw stays, since the second may be looking at the first one's work."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
     assert await ledger.remember(at, 1, None) is None
-    await go(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
     assert await ledger.remember(at, 2, "work of attempt 1") is None
 
 
 async def test_before_image_after_proof_of_nothing(ledger: Ledger, address: At) -> None:
     """The second attempt's picture replaces the first one's, which did nothing."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.remember(at, 1, "old")
     await ledger.finish(at, 1, AttemptOutcome.NOTHING)
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     assert await ledger.remember(at, 2, "new") == "new"
 
 
 async def test_remember_when_fenced(ledger: Ledger, address: At) -> None:
     """The attempt hears that it must not act."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.fence(at)
     with pytest.raises(EffectFenced):
         await ledger.remember(at, 1, "old")
@@ -140,16 +149,16 @@ async def test_remember_when_fenced(ledger: Ledger, address: At) -> None:
 async def test_refusal_after_an_unproven_attempt(ledger: Ledger, address: At) -> None:
     """The effect is not absent: the first attempt may have acted."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED)
-    await go(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
     assert await ledger.finish(at, 2, AttemptOutcome.REFUSED) == Finished(RecordState.INTENDED, (1,))
 
 
 async def test_no_op_with_an_unproven_attempt(ledger: Ledger, address: At) -> None:
     """An attempt that changed nothing may be looking at another one's work, so the effect counts as changed."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED)
-    await go(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED)
     await ledger.finish(at, 2, AttemptOutcome.APPLIED, changed=False)
     view = await ledger.show(at.saga)
     assert view is not None
@@ -167,7 +176,7 @@ async def test_report_that_is_sent_twice(ledger: Ledger, address: At) -> None:
 async def test_stray_after_settled_absent(ledger: Ledger, address: At) -> None:
     """A late report reopens a saga that was closed, and the effect stands."""
     at = address()
-    await go(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at, ttl=0)
     await ledger.fence(at)
     assert await ledger.settle(at, RecordState.ABSENT) is RecordState.ABSENT
     await ledger.unwind(at.saga, 0)
@@ -179,7 +188,7 @@ async def test_stray_after_settled_absent(ledger: Ledger, address: At) -> None:
 async def test_doubt_after_settled_absent(ledger: Ledger, address: At) -> None:
     """A late report of an unknown end puts the effect in doubt and reopens the saga."""
     at = address()
-    await go(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at, ttl=0)
     await ledger.fence(at)
     await ledger.settle(at, RecordState.ABSENT)
     await ledger.unwind(at.saga, 0)
@@ -191,8 +200,8 @@ async def test_doubt_after_settled_absent(ledger: Ledger, address: At) -> None:
 async def test_double_in_a_sealed_saga(ledger: Ledger, address: At) -> None:
     """A second effect reopens the saga; its undo runs twice."""
     at = address()
-    await go(ledger, at, ttl=0)
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at)
     await ledger.finish(at, 2, AttemptOutcome.APPLIED)
     await ledger.seal(at.saga, 0, seal_digest([at.key]))
     assert await state_of(ledger, at) == ("applied", "sealed")
@@ -203,8 +212,8 @@ async def test_double_in_a_sealed_saga(ledger: Ledger, address: At) -> None:
 async def test_maker_reports_after_the_lookup(ledger: Ledger, address: At) -> None:
     """The only attempt that can have made what was found is no double."""
     at = address()
-    await go(ledger, at, ttl=0)
-    second = await go(ledger, at)
+    await begin_admitted_attempt(ledger, at, ttl=0)
+    second = await begin_admitted_attempt(ledger, at)
     assert second.ask
     await ledger.finish(at, 2, AttemptOutcome.APPLIED, result={"id": 1}, found=True)
     await ledger.seal(at.saga, 0, seal_digest([at.key]))
@@ -215,8 +224,8 @@ async def test_maker_reports_after_the_lookup(ledger: Ledger, address: At) -> No
 async def test_report_after_the_maker_s(ledger: Ledger, address: At) -> None:
     """What was found may have been the first reporter's work, so a second report after the undo is another effect."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED, ttl=0)
-    await go(ledger, at, Repeat.DEDUPLICATED, ttl=0)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=0)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=0)
     await ledger.fence(at)
     await ledger.settle(at, RecordState.APPLIED, {"id": 1})
     assert await ledger.finish(at, 2, AttemptOutcome.APPLIED) == Finished(RecordState.APPLIED, (1,))
@@ -237,8 +246,8 @@ async def test_doubt_that_dissolves(ledger: Ledger, address: At) -> None:
 async def test_late_report_of_unknown_beside_an_applied_effect(ledger: Ledger, address: At) -> None:
     """The undo waits until the other attempt's effect can have landed."""
     at = address()
-    await go(ledger, at, Repeat.DEDUPLICATED, ttl=0)
-    await go(ledger, at, Repeat.DEDUPLICATED, ttl=0)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=0)
+    await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=0)
     await ledger.finish(at, 2, AttemptOutcome.APPLIED)
     await ledger.finish(at, 1, AttemptOutcome.UNKNOWN, late=9)
     answer = await ledger.undo_begin(at, ttl=1, whole=True)
@@ -257,8 +266,8 @@ async def test_report_on_an_effect_that_is_not_on_record(ledger: Ledger, address
 async def test_double_that_comes_while_it_is_undone(ledger: Ledger, address: At) -> None:
     """The end of the undo says that one more is due."""
     at = address()
-    await go(ledger, at, ttl=0)
-    await go(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at, ttl=0)
     await ledger.finish(at, 2, AttemptOutcome.APPLIED)
     attempt = (await undoing(ledger, at, ttl=0)).attempt
     await ledger.finish(at, 1, AttemptOutcome.APPLIED)
@@ -269,11 +278,11 @@ async def test_double_that_comes_while_it_is_undone(ledger: Ledger, address: At)
 async def test_every_attempt_has_reported(ledger: Ledger, address: At) -> None:
     """Nothing can be in flight, whatever time the attempts had: what one of them has done is undone at once."""
     at = address()
-    lost = await go(ledger, at, ttl=300)
+    lost = await begin_admitted_attempt(ledger, at, ttl=300)
     await ledger.finish(at, lost.attempt, AttemptOutcome.UNKNOWN, late=0)
-    second = await go(ledger, at, ttl=300)
+    second = await begin_admitted_attempt(ledger, at, ttl=300)
     await ledger.finish(at, second.attempt, AttemptOutcome.UNKNOWN, late=0)
-    third = await go(ledger, at, ttl=300)
+    third = await begin_admitted_attempt(ledger, at, ttl=300)
     await ledger.finish(at, third.attempt, AttemptOutcome.APPLIED, result={}, found=True)
     assert (await undoing(ledger, at)).unproven == (1, 2)
 
@@ -281,8 +290,8 @@ async def test_every_attempt_has_reported(ledger: Ledger, address: At) -> None:
 async def test_one_attempt_has_not_reported(ledger: Ledger, address: At) -> None:
     """It is waited for as long as it may take, and not for the others."""
     at = address()
-    first = await go(ledger, at, Repeat.DEDUPLICATED, ttl=20)
-    second = await go(ledger, at, Repeat.DEDUPLICATED, ttl=300)
+    first = await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=20)
+    second = await begin_admitted_attempt(ledger, at, Repeat.DEDUPLICATED, ttl=300)
     await ledger.finish(at, second.attempt, AttemptOutcome.UNKNOWN, late=0)
     assert 15 < (await ledger.fence(at)).wait < 20
     await ledger.finish(at, first.attempt, AttemptOutcome.UNKNOWN, late=40)
@@ -292,8 +301,8 @@ async def test_one_attempt_has_not_reported(ledger: Ledger, address: At) -> None
 async def test_attempt_without_its_call(ledger: Ledger, address: At) -> None:
     """It has a number, and counts for no try."""
     at = address()
-    late = await go(ledger, at)
+    late = await begin_admitted_attempt(ledger, at)
     await ledger.finish(at, late.attempt, AttemptOutcome.UNMADE, error="too late")
     await ledger.finish(at, late.attempt, AttemptOutcome.UNMADE, error="too late")
-    again = await go(ledger, at)
+    again = await begin_admitted_attempt(ledger, at)
     assert (again.attempt, again.tries, again.proven) == (2, 1, True)

@@ -7,7 +7,7 @@ from pydantic import JsonValue
 
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, Replay
-from tests.rescind.ledger.steps import begin, go
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
 VALUES: list[JsonValue] = [
     {"text": "a\x00b"},
@@ -32,6 +32,6 @@ async def test_report_with_any_result(
 ) -> None:
     """A result that Python's JSON can write is never the reason that a report is lost, and comes back equal."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=value, error="bad \x00 text \ud800")
     assert await begin(ledger, at) == Replay(value)

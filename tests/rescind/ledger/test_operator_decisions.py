@@ -15,7 +15,7 @@ from rescind.ledger import (
     UndoDone,
     Wait,
 )
-from rescind.protocol._states import PersonsVerdict, RecordState, UndoOutcome
+from rescind.protocol._states import OperatorAction, RecordState, UndoOutcome
 from tests.rescind.ledger.steps import applied, in_doubt, state_of, stuck, undoing, undone
 
 At = Callable[..., EffectAddress]
@@ -24,12 +24,12 @@ At = Callable[..., EffectAddress]
 @pytest.mark.parametrize(
     ("verdict", "grade", "detail"),
     [
-        (PersonsVerdict.DONE, "equivalent", "done by hand, says anna: why"),
-        (PersonsVerdict.WAIVE, "residue", "left standing, says anna: why"),
+        (OperatorAction.DONE, "equivalent", "done by hand, says anna: why"),
+        (OperatorAction.WAIVE, "residue", "left standing, says anna: why"),
     ],
 )
 async def test_person_ends_a_stuck_effect(
-    ledger: Ledger, address: At, verdict: PersonsVerdict, grade: str, detail: str
+    ledger: Ledger, address: At, verdict: OperatorAction, grade: str, detail: str
 ) -> None:
     """The saga is closed, and what is left is said: a waived effect is never called clean."""
     at = address()
@@ -57,14 +57,14 @@ async def test_person_says_retry(ledger: Ledger, address: At) -> None:
     """The effect can be undone again."""
     at = address()
     await stuck(ledger, at)
-    assert await ledger.resolve(at, PersonsVerdict.RETRY, who="anna") is RecordState.APPLIED
+    assert await ledger.resolve(at, OperatorAction.RETRY, who="anna") is RecordState.APPLIED
 
 
 async def test_person_confirms_an_effect_in_doubt(ledger: Ledger, address: At) -> None:
     """It stands with the result that was given, to be undone."""
     at = address()
     await in_doubt(ledger, at)
-    answer = await ledger.resolve(at, PersonsVerdict.CONFIRM, who="anna", result={"id": 3})
+    answer = await ledger.resolve(at, OperatorAction.CONFIRM, who="anna", result={"id": 3})
     assert answer is RecordState.APPLIED
 
 
@@ -72,14 +72,14 @@ async def test_person_says_absent_too_early(ledger: Ledger, address: At) -> None
     """Not even a person is believed before the last attempt has landed."""
     at = address()
     await in_doubt(ledger, at, ttl=9)
-    assert isinstance(await ledger.resolve(at, PersonsVerdict.ABSENT, who="anna"), Wait)
+    assert isinstance(await ledger.resolve(at, OperatorAction.ABSENT, who="anna"), Wait)
 
 
 async def test_verdict_that_does_not_fit(ledger: Ledger, address: At) -> None:
     """It is refused and the record stays."""
     at = address()
     await applied(ledger, at)
-    answer = await ledger.resolve(at, PersonsVerdict.DONE, who="anna")
+    answer = await ledger.resolve(at, OperatorAction.DONE, who="anna")
     assert answer == Refused(Refusal.NOT_FITTING, RecordState.APPLIED)
 
 
@@ -88,9 +88,9 @@ async def test_word_that_is_sent_again(ledger: Ledger, address: At) -> None:
     at = address()
     await stuck(ledger, at)
     for _ in range(2):
-        again = await ledger.resolve(at, PersonsVerdict.WAIVE, who="anna", word="w-1")
+        again = await ledger.resolve(at, OperatorAction.WAIVE, who="anna", word="w-1")
         assert again is RecordState.RESOLVED
-    other = await ledger.resolve(at, PersonsVerdict.WAIVE, who="bert", word="w-2")
+    other = await ledger.resolve(at, OperatorAction.WAIVE, who="bert", word="w-2")
     assert other == Refused(Refusal.NOT_FITTING, RecordState.RESOLVED)
     view = await ledger.show(at.saga)
     assert view is not None
@@ -102,7 +102,7 @@ async def test_lookup_that_disagrees_with_done(ledger: Ledger, address: At) -> N
     at = address()
     await stuck(ledger, at)
     seen = Seen("the lookup still finds it", disagrees=True)
-    await ledger.resolve(at, PersonsVerdict.DONE, who="anna", note="deleted", seen=seen)
+    await ledger.resolve(at, OperatorAction.DONE, who="anna", note="deleted", seen=seen)
     await unwinds_no_more(ledger, at)
     listed = [each for each in await ledger.sagas(at.saga) if each.id == at.saga]
     assert [(each.state, each.left_standing) for each in listed] == [("closed", 1)]
@@ -117,7 +117,7 @@ async def test_person_asks_for_another_look(ledger: Ledger, address: At) -> None
     """A retry of an effect in doubt leaves it in doubt, and the journal says who asked."""
     at = address()
     await in_doubt(ledger, at)
-    assert await ledger.resolve(at, PersonsVerdict.RETRY, who="anna") is RecordState.IN_DOUBT
+    assert await ledger.resolve(at, OperatorAction.RETRY, who="anna") is RecordState.IN_DOUBT
     view = await ledger.show(at.saga)
     assert view is not None
     assert view.journal[-1].event == "resolve"

@@ -9,9 +9,9 @@ import pytest
 
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerUnavailable
-from rescind.ledger._pool import Session
+from rescind.ledger._pool import PooledConnection
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import begin, go
+from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
 At = Callable[..., EffectAddress]
 
@@ -28,7 +28,7 @@ async def test_result_larger_than_the_socket_takes_at_once(one_connection: Ledge
     at = address()
     large = "ä" * 4_000_000
     async with one_connection as ledger:
-        await go(ledger, at)
+        await begin_admitted_attempt(ledger, at)
         await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=large)
         view = await ledger.show(at.saga)
     assert view is not None
@@ -56,7 +56,7 @@ async def test_cancelled_statement(one_connection: Ledger, admin_dsn: str, addre
     """The server runs it to its end, and the next statement gets a connection of its own."""
     at = address()
     async with one_connection as ledger:
-        await go(ledger, at)
+        await begin_admitted_attempt(ledger, at)
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED, result="made"))
@@ -83,7 +83,7 @@ async def test_no_connection_within_the_time(one_connection: Ledger, admin_dsn: 
     """The statement says that it was not sent."""
     at = address()
     async with one_connection as ledger:
-        await go(ledger, at)
+        await begin_admitted_attempt(ledger, at)
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
             waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))
@@ -130,5 +130,5 @@ async def test_connection_that_is_given_up_while_it_is_set_up(
         port = way.sockets[0].getsockname()[1]
         with pytest.raises(psycopg.OperationalError if ends else TimeoutError):
             async with asyncio.timeout(1):
-                await Session.opened(f"postgresql://worker@127.0.0.1:{port}/ledger")
+                await PooledConnection.connect(f"postgresql://worker@127.0.0.1:{port}/ledger")
         gc.collect()

@@ -16,8 +16,17 @@ from rescind.ledger import (
     Unfinished,
     seal_digest,
 )
-from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
-from tests.rescind.ledger.steps import EXACT, applied, begin, go, in_doubt, state_of, stuck, undone
+from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
+from tests.rescind.ledger.steps import (
+    EXACT,
+    applied,
+    begin,
+    begin_admitted_attempt,
+    in_doubt,
+    state_of,
+    stuck,
+    undone,
+)
 
 At = Callable[..., EffectAddress]
 
@@ -79,7 +88,7 @@ async def test_part_that_is_stuck_is_tried_again(ledger: Ledger, address: At) ->
     await ledger.undo_finish(at, begun.attempt, UndoOutcome.CONFLICT, error="changed since")
     assert await state_of(ledger, at) == ("stuck", "committed")
     assert [each.saga for each in await found(ledger, at.saga)] == [at.saga]
-    assert await ledger.resolve(at, PersonsVerdict.RETRY, who="anna") is RecordState.APPLIED
+    assert await ledger.resolve(at, OperatorAction.RETRY, who="anna") is RecordState.APPLIED
     assert await state_of(ledger, at) == ("applied", "committed")
     assert isinstance(await ledger.undo_begin(at, ttl=1, whole=True), UndoGo)
 
@@ -215,9 +224,9 @@ async def test_new_saga_while_the_previous_one_is_in_doubt(ledger: Ledger) -> No
         assert answer == Refused(Refusal.SIBLING_IN_DOUBT, SagaState.OPEN)
         await ledger.fence(again)
     for other in (f"{workflow}-x/run-1", f"{workflow}/deeper/run-1", workflow):
-        await go(ledger, of(other))
-    await ledger.resolve(doubtful, PersonsVerdict.DONE, who="anna")
-    await go(ledger, of(f"{workflow}/run-2", "b"))
+        await begin_admitted_attempt(ledger, of(other))
+    await ledger.resolve(doubtful, OperatorAction.DONE, who="anna")
+    await begin_admitted_attempt(ledger, of(f"{workflow}/run-2", "b"))
 
 
 async def test_doubt_that_comes_after_the_new_saga_has_begun(ledger: Ledger) -> None:
@@ -225,4 +234,4 @@ async def test_doubt_that_comes_after_the_new_saga_has_begun(ledger: Ledger) -> 
     workflow = f"ns/{uuid.uuid4()}"
     await applied(ledger, of(f"{workflow}/run-2"))
     await in_doubt(ledger, of(f"{workflow}/run-1"))
-    await go(ledger, of(f"{workflow}/run-2", "b"))
+    await begin_admitted_attempt(ledger, of(f"{workflow}/run-2", "b"))

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from rescind import Outcome
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._report import report_of
+from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._states import UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, stuck, undoing
 
@@ -21,7 +21,7 @@ async def test_one_step_is_stuck_and_another_waits(
     async def outcome() -> Outcome:
         view = await ledger.show(first.saga)
         assert view is not None
-        return report_of(view).outcome
+        return build_report_from_ledger(view).outcome
 
     assert await outcome() is Outcome.RUNNING
     undo = await undoing(ledger, first)

@@ -7,7 +7,7 @@ import pytest
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Finished, Go, Ledger, LedgerBehind, Refusal, Refused
 from rescind.protocol._states import RecordState
-from tests.rescind.ledger.steps import applied, begin, go, in_doubt, state_of, undoing
+from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, in_doubt, state_of, undoing
 
 At = Callable[..., EffectAddress]
 
@@ -29,12 +29,12 @@ async def test_older_ledger(ledger: Ledger, address: At) -> None:
     """Nothing is begun, undone or settled in its namespace; a report is taken; in step again, all goes on."""
     at, late, new = (other(address(name), "older") for name in ("a", "b", "c"))
     await applied(ledger, at)
-    attempt = (await go(ledger, late)).attempt
+    attempt = (await begin_admitted_attempt(ledger, late)).attempt
     await ledger.compare("older", None, is_look=True)
     with pytest.raises(LedgerBehind, match="recorded 1 sweeps, but Temporal recorded 7"):
         await ledger.compare("older", 7, is_look=True)
     with pytest.raises(LedgerBehind, match=r"docs/restore\.md"):
-        await go(ledger, new)
+        await begin_admitted_attempt(ledger, new)
     with pytest.raises(LedgerBehind):
         await undoing(ledger, at)
     with pytest.raises(LedgerBehind):
@@ -42,11 +42,11 @@ async def test_older_ledger(ledger: Ledger, address: At) -> None:
     with pytest.raises(LedgerBehind):
         await ledger.compare("older", None, is_look=True)
     assert isinstance(await ledger.finish(late, attempt, AttemptOutcome.APPLIED, result={}), Finished)
-    await go(ledger, address())  # another namespace of the same database
+    await begin_admitted_attempt(ledger, address())  # another namespace of the same database
     assert await ledger.bring_in_step("older", "anna")
     assert not await ledger.bring_in_step("older", "anna")
     assert await ledger.compare("older", 7, is_look=True) == 8
-    await go(ledger, new)
+    await begin_admitted_attempt(ledger, new)
 
 
 async def test_effect_in_doubt_stays_in_doubt(ledger: Ledger, address: At) -> None:
@@ -62,7 +62,9 @@ async def test_effect_in_doubt_stays_in_doubt(ledger: Ledger, address: At) -> No
 async def test_step_that_a_restored_ledger_has_lost(ledger: Ledger, address: At) -> None:
     """In doubt without a row, and where no before-image is on record; no attempt and no lookup is let through then."""
     unknown, refused = address("unknown"), address("refused")
-    await ledger.finish(refused, (await go(ledger, refused)).attempt, AttemptOutcome.NOTHING)
+    await ledger.finish(
+        refused, (await begin_admitted_attempt(ledger, refused)).attempt, AttemptOutcome.NOTHING
+    )
     for at in (unknown, refused):
         assert await ledger.mistrust(at, late=0, why="it was restored") is RecordState.IN_DOUBT
         assert await ledger.mistrust(at, late=0, why="it was restored") is None
@@ -75,7 +77,7 @@ async def test_step_that_a_restored_ledger_has_lost(ledger: Ledger, address: At)
 async def test_lost_attempt_of_a_step_with_a_before_image(ledger: Ledger, address: At) -> None:
     """It is one more attempt that has not reported: the next one asks first, and what was there before stays."""
     at = address()
-    attempt = (await go(ledger, at)).attempt
+    attempt = (await begin_admitted_attempt(ledger, at)).attempt
     await ledger.remember(at, attempt, {"status": "new"})
     await ledger.finish(at, attempt, AttemptOutcome.NOTHING)
     assert await ledger.mistrust(at, late=0, why="it was restored") is RecordState.INTENDED

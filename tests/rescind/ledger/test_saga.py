@@ -19,7 +19,16 @@ from rescind.ledger import (
     seal_digest,
 )
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
-from tests.rescind.ledger.steps import EXACT, applied, begin, go, state_of, stuck, undoing, undone
+from tests.rescind.ledger.steps import (
+    EXACT,
+    applied,
+    begin,
+    begin_admitted_attempt,
+    state_of,
+    stuck,
+    undoing,
+    undone,
+)
 
 At = Callable[..., EffectAddress]
 
@@ -50,7 +59,7 @@ async def test_seal_of_a_run_that_knows_fewer_effects(ledger: Ledger, address: A
 async def test_seal_with_an_unsettled_effect(ledger: Ledger, address: At) -> None:
     """It is refused."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     assert await ledger.seal(at.saga, 0, seal_digest([])) == Refused(Refusal.UNSETTLED, SagaState.OPEN)
 
 
@@ -129,7 +138,7 @@ async def test_unwind_of_a_committed_saga(ledger: Ledger, address: At) -> None:
 async def test_report_of_a_saga_in_which_nothing_stands(ledger: Ledger, address: At) -> None:
     """It is stored, and the saga is closed."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.finish(at, 1, AttemptOutcome.REFUSED)
     assert await ledger.report(at.saga, 0, {"failed_at": "a"}) is SagaState.CLOSED
     view = await ledger.show(at.saga)

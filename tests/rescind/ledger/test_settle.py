@@ -8,7 +8,7 @@ import pytest
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Fenced, IllegalTransition, Ledger, Refusal, Refused, Wait
 from rescind.protocol._states import RecordState
-from tests.rescind.ledger.steps import applied, begin, go
+from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt
 
 At = Callable[..., EffectAddress]
 
@@ -23,7 +23,7 @@ async def test_fence_before_begin(ledger: Ledger, address: At) -> None:
 async def test_fence_with_every_attempt_proven_empty(ledger: Ledger, address: At) -> None:
     """The effect is absent without a lookup."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.finish(at, 1, AttemptOutcome.NOTHING)
     assert (await ledger.fence(at)).state is RecordState.ABSENT
 
@@ -31,7 +31,7 @@ async def test_fence_with_every_attempt_proven_empty(ledger: Ledger, address: At
 async def test_fence_of_an_attempt_in_flight(ledger: Ledger, address: At) -> None:
     """It says how long to wait, with all that the lookup needs."""
     at = address()
-    await go(ledger, at, ttl=9)
+    await begin_admitted_attempt(ledger, at, ttl=9)
     await ledger.remember(at, 1, {"was": 1})
     fenced = await ledger.fence(at)
     assert (fenced.state, fenced.request, fenced.before) == (RecordState.INTENDED, {"name": "x"}, {"was": 1})
@@ -41,7 +41,7 @@ async def test_fence_of_an_attempt_in_flight(ledger: Ledger, address: At) -> Non
 async def test_absent_before_the_landing(ledger: Ledger, address: At) -> None:
     """It is not believed until the attempt in flight has landed."""
     at = address()
-    await go(ledger, at, ttl=0.2)
+    await begin_admitted_attempt(ledger, at, ttl=0.2)
     await ledger.fence(at)
     wait = await ledger.settle(at, RecordState.ABSENT)
     assert isinstance(wait, Wait)
@@ -52,7 +52,7 @@ async def test_absent_before_the_landing(ledger: Ledger, address: At) -> None:
 async def test_settle_without_a_fence(ledger: Ledger, address: At) -> None:
     """It is an error, since another attempt could still be let through."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     with pytest.raises(IllegalTransition, match="not fenced"):
         await ledger.settle(at, RecordState.APPLIED)
 
@@ -60,7 +60,7 @@ async def test_settle_without_a_fence(ledger: Ledger, address: At) -> None:
 async def test_settle_with_a_state_that_is_no_verdict(ledger: Ledger, address: At) -> None:
     """It is an error, and the record stays."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.fence(at)
     with pytest.raises(IllegalTransition, match="not a valid verdict"):
         await ledger.settle(at, RecordState.UNDONE)
@@ -77,7 +77,7 @@ async def test_report_that_comes_before_the_verdict(ledger: Ledger, address: At)
 async def test_effect_that_the_lookup_found(ledger: Ledger, address: At) -> None:
     """It stands with the looked-up result, and its maker's late report changes nothing."""
     at = address()
-    await go(ledger, at, ttl=0)
+    await begin_admitted_attempt(ledger, at, ttl=0)
     await ledger.fence(at)
     assert await ledger.settle(at, RecordState.APPLIED, {"id": 5}) is RecordState.APPLIED
     await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={"id": 5})

@@ -17,7 +17,17 @@ from rescind.ledger import (
     seal_digest,
 )
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
-from tests.rescind.ledger.steps import EXACT, NOTHING, applied, begin, go, state_of, stuck, undoing, undone
+from tests.rescind.ledger.steps import (
+    EXACT,
+    NOTHING,
+    applied,
+    begin,
+    begin_admitted_attempt,
+    state_of,
+    stuck,
+    undoing,
+    undone,
+)
 
 At = Callable[..., EffectAddress]
 
@@ -25,7 +35,7 @@ At = Callable[..., EffectAddress]
 async def test_undo_of_an_applied_effect(ledger: Ledger, address: At) -> None:
     """The try gets all that a receipt is made of, and the saga is closed when it was the last effect."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     await ledger.remember(at, 1, {"was": 1})
     await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={"id": 1})
     answer = await ledger.undo_begin(at, ttl=5, whole=True)
@@ -45,7 +55,7 @@ async def test_undo_that_arrives_before_the_step(ledger: Ledger, address: At) ->
 async def test_undo_of_an_unsettled_effect(ledger: Ledger, address: At) -> None:
     """It is refused: settle first; the saga is unwinding all the same."""
     at = address()
-    await go(ledger, at)
+    await begin_admitted_attempt(ledger, at)
     assert await ledger.undo_begin(at, ttl=5, whole=True) == Refused(Refusal.UNSETTLED, RecordState.INTENDED)
     assert await state_of(ledger, at) == ("intended", "unwinding")
 

@@ -13,7 +13,7 @@ from rescind.ledger import _install as installer
 from rescind.ledger._version import VERSION
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import applied, go, state_of, undone
+from tests.rescind.ledger.steps import applied, begin_admitted_attempt, state_of, undone
 from tests.rescind.ledger.version_3 import OldWorker
 
 _numbers = count()
@@ -78,7 +78,7 @@ async def test_what_was_on_record(server: Server, old_dsn: str, old_worker: OldW
         assert 20 < (await ledger.fence(flying)).wait < 30
         await ledger.finish(flying, attempt, AttemptOutcome.APPLIED, result={})
         assert await old_worker.undoes(standing) == "undone"
-        again = await go(ledger, lost)
+        again = await begin_admitted_attempt(ledger, lost)
         assert (again.attempt, again.ask) == (2, True)
         await ledger.finish(lost, again.attempt, AttemptOutcome.APPLIED, result={}, found=True)
         assert await old_worker.undoes(lost) == "undone"
@@ -137,7 +137,7 @@ async def test_somebody_reads_meanwhile(old_dsn: str, old_worker: OldWorker) -> 
 
 async def test_somebody_reads_for_ever(old_dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is given up, nothing is changed, and the operator hears where to look."""
-    monkeypatch.setitem(installer._UNTIL_FREE, "timeout", 0.5)
+    monkeypatch.setitem(installer._LOCK_RETRY_OPTIONS, "timeout", 0.5)
     with psycopg.connect(old_dsn) as reader:
         reader.execute("select count(*) from rescind.effect")
         with pytest.raises(LedgerUnavailable, match=r"Nothing was changed.*pg_stat_activity"):

@@ -9,10 +9,10 @@ import pytest
 
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, install
-from rescind.ledger._verify import Line, rebuild
+from rescind.ledger._verify import HashedJournalEntry, replay_journal
 from rescind.protocol._states import RecordState, UndoOutcome
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import EXACT, applied, go, in_doubt, stuck, undoing
+from tests.rescind.ledger.steps import EXACT, applied, begin_admitted_attempt, in_doubt, stuck, undoing
 
 At = Callable[..., EffectAddress]
 
@@ -126,10 +126,14 @@ async def test_page_by_page(ledger: Ledger, admin_dsn: str, address: At) -> None
 def test_rebuilt_from_lines() -> None:
     """Later lines win, and what no line names is blank."""
     lines = [
-        Line(1, 0, "begin", '{"key": "k", "saga": {"state": "open"}, "effect": {"state": "intended"}}', ""),
-        Line(2, 0, "finish", '{"key": "k", "effect": {"state": "applied", "result": {"id": 1}}}', ""),
+        HashedJournalEntry(
+            1, 0, "begin", '{"key": "k", "saga": {"state": "open"}, "effect": {"state": "intended"}}', ""
+        ),
+        HashedJournalEntry(
+            2, 0, "finish", '{"key": "k", "effect": {"state": "applied", "result": {"id": 1}}}', ""
+        ),
     ]
-    rebuilt = rebuild("s", lines)
+    rebuilt = replay_journal("s", lines)
     effect = rebuilt.effects["k"]
     assert (rebuilt.saga["state"], effect["state"], effect["result"], effect["fenced"]) == (
         "open",
@@ -159,7 +163,7 @@ async def test_command(own: tuple[str, str], address: At) -> None:
     """It ends with 0 and the counts, or with 3 and each difference; with 1 where nobody answers."""
     admin, worker = own
     async with Ledger(worker, connections=1) as ledger:
-        await go(ledger, address())
+        await begin_admitted_attempt(ledger, address())
     whole = run(worker)
     counts = "1 sagas, 1 effects, 1 lines of the journal"
     assert whole.stdout == f"{counts}: every chain is whole, and every row is as its journal says.\n"

@@ -8,7 +8,7 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger
 from rescind.protocol._states import RecordState
 from tests.rescind.ledger.postgres import Server
-from tests.rescind.ledger.steps import applied, begin, go
+from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt
 
 At = Callable[..., EffectAddress]
 
@@ -36,7 +36,7 @@ async def test_an_effect_that_its_call_reported(ledger: Ledger, server: Server, 
 async def test_recovered_when_it_was_settled(ledger: Ledger, server: Server, address: At) -> None:
     """The line of the settling says so, and the effect does until its own attempt reports."""
     at = address()
-    attempt = (await go(ledger, at)).attempt
+    attempt = (await begin_admitted_attempt(ledger, at)).attempt
     await ledger.fence(at)
     await ledger.settle(at, RecordState.APPLIED, result={"id": 1})
     assert recovered(server, at) == (["settle"], True)
@@ -47,8 +47,8 @@ async def test_recovered_when_it_was_settled(ledger: Ledger, server: Server, add
 async def test_recovered_by_the_next_attempt(ledger: Ledger, server: Server, address: At) -> None:
     """The line of the attempt that asked the lookup says so."""
     at = address()
-    await ledger.finish(at, (await go(ledger, at, ttl=0)).attempt, AttemptOutcome.UNKNOWN)
-    second = await go(ledger, at)
+    await ledger.finish(at, (await begin_admitted_attempt(ledger, at, ttl=0)).attempt, AttemptOutcome.UNKNOWN)
+    second = await begin_admitted_attempt(ledger, at)
     assert second.ask
     await ledger.finish(at, second.attempt, AttemptOutcome.APPLIED, result={"id": 1}, found=True)
     assert recovered(server, at) == (["finish"], True)

@@ -8,7 +8,7 @@ import psycopg
 from psycopg import sql
 
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._install import _INSTALLED, _ROLES, _become_owner, _create_role
+from rescind.ledger._install import _CREATE_VERSION_TABLE_SQL, _ROLES, _become_owner, _create_role
 from tests.rescind.ledger.postgres import Server
 
 VERSION = 3
@@ -21,7 +21,7 @@ def installed(server: Server, name: str) -> str:
         for role in _ROLES:
             _create_role(connection, role, login=False)
         _become_owner(connection)
-        connection.execute(_INSTALLED)
+        connection.execute(_CREATE_VERSION_TABLE_SQL)
         connection.execute(Path(__file__).with_suffix(".sql").read_bytes())
         connection.execute("insert into rescind.installed (version, checksum) values (%s, '')", [VERSION])
         connection.execute("reset role")
@@ -39,7 +39,7 @@ class OldWorker(Ledger):
     async def ask(self, function: str, *values: object) -> Any:
         """Run one function."""
         parameters = ", ".join(f"${number}" for number in range(1, len(values) + 1))
-        return json.loads(await self._run(f"select rescind.{function}({parameters})", *values))
+        return json.loads(await self._execute_with_retry(f"select rescind.{function}({parameters})", *values))
 
     async def starts(self, at: EffectAddress, *, ttl: float = 30) -> int:
         """Begin an attempt."""

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from pydantic import JsonValue
 
-from rescind.parsing import Unreadable, document, read_document
+from rescind.parsing import Unreadable, parse_document, read_document
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ from rescind.parsing import Unreadable, document, read_document
 )
 def test_a_value_without_quotes(text: str, value: JsonValue) -> None:
     """It stays what was written; only what keeps all its digits is a number."""
-    read = document(f"key: {text}\n").plain
+    read = parse_document(f"key: {text}\n").plain
     assert read == {"key": value}
     assert isinstance(read, dict)
     assert type(read["key"]) is type(value)
@@ -52,7 +52,7 @@ def test_a_value_without_quotes(text: str, value: JsonValue) -> None:
 
 def test_keys_without_quotes() -> None:
     """They are texts as written, whatever they look like."""
-    assert document("NO: 1\nON: 2\n2026-01-01: 3\n010: 4\ntrue: 5\n1: 6\n").plain == {
+    assert parse_document("NO: 1\nON: 2\n2026-01-01: 3\n010: 4\ntrue: 5\n1: 6\n").plain == {
         "NO": 1,
         "ON": 2,
         "2026-01-01": 3,
@@ -66,7 +66,7 @@ def test_aliases() -> None:
     """An anchor, an alias and a merged map stand for what they name; a map's own keys count more."""
     text = "base: &base {size: 1, name: a}\ncopy: *base\nmore:\n  <<: *base\n  size: 2\n"
     whole = {"size": 1, "name": "a"}
-    assert document(text).plain == {"base": whole, "copy": whole, "more": {"size": 2, "name": "a"}}
+    assert parse_document(text).plain == {"base": whole, "copy": whole, "more": {"size": 2, "name": "a"}}
 
 
 ADA = '{"name": "Ädä 😀", "size": 1}'
@@ -154,7 +154,7 @@ def test_what_would_lose_something(name: str, text: str, said: str, tmp_path: Pa
 )
 def test_a_comment(text: str) -> None:
     """A comment after two spaces, with a space in it, or after what is no open text, cuts nothing."""
-    assert document(text).plain in ({"a": "b"}, {"a": 1})
+    assert parse_document(text).plain in ({"a": "b"}, {"a": 1})
 
 
 def test_another_encoding(tmp_path: Path) -> None:
@@ -192,8 +192,8 @@ def test_what_would_exhaust_the_reader(text: str, said: str, tmp_path: Path) -> 
 
 def test_places() -> None:
     """The line and the writing of each value are known, in JSON and in YAML."""
-    yaml = document("a: 1\nb:\n  - 'x'\n  - {c: 0100}\n").places
-    json = document('{"a": 1,\n"b": [\n"x",\n{"c": 1.50}]}').places
+    yaml = parse_document("a: 1\nb:\n  - 'x'\n  - {c: 0100}\n").places
+    json = parse_document('{"a": 1,\n"b": [\n"x",\n{"c": 1.50}]}').places
     assert yaml.lines["b", 1, "c"] == json.lines["b", 1, "c"] == 4
     assert (yaml.written["b", 0], yaml.written["b", 1, "c"]) == ("'x'", "0100")
     assert (json.written["b", 0], json.written["b", 1, "c"]) == ('"x"', "1.50")

@@ -11,7 +11,7 @@ from temporalio.client import Client
 from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.scripted_model import Scripted, scripted_model
-from rescind.planner import Ask, Proposal, propose
+from rescind.planner import PlanRequest, Proposal, propose
 from tests.rescind.toy_world import TOOLS
 
 Propose = Callable[..., Awaitable[Proposal]]
@@ -48,7 +48,7 @@ def proposed(client: Client) -> Propose:
 
     async def ask(goal: str = "make a and b", catalogue: Any = TOOLS, **more: Any) -> Proposal:
         more = {"tools": ALLOWED, **more}
-        asked = Ask(goal=goal, model="openai-chat:scripted", **more)
+        asked = PlanRequest(goal=goal, model="openai-chat:scripted", **more)
         return await propose(client, asked, catalogue, workflow_id=f"proposal-{uuid.uuid4()}")
 
     return ask

@@ -13,7 +13,7 @@ from temporalio.worker import Worker
 
 from embedded.scripted_model import HANG, KEY, Http, Raw, Scripted, Words
 from rescind import RescindPlugin, Tool
-from rescind.planner import Ask, ModelFailed, NotReady, ProposePlan, planner_activities, propose
+from rescind.planner import ModelFailed, NotReady, PlanRequest, ProposePlan, planner_activities, propose
 from tests.rescind.planner.conftest import ALLOWED, Propose, make
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, TOOLS, WORLDS
@@ -184,7 +184,7 @@ async def test_a_model_that_does_not_answer(model: Scripted, proposed: Propose) 
 async def test_nobody_waits_any_more(model: Scripted, client: Client) -> None:
     """The workflow that asks ends with whoever asked."""
     model.answers = [HANG]
-    ask = Ask(goal="make a", model="openai-chat:scripted", tools=ALLOWED)
+    ask = PlanRequest(goal="make a", model="openai-chat:scripted", tools=ALLOWED)
     name = f"proposal-{uuid.uuid4()}"
     asking = asyncio.create_task(propose(client, ask, TOOLS, workflow_id=name))
     await eventually(lambda: len(model.asked) == 1)
@@ -198,7 +198,7 @@ async def test_nobody_waits_any_more(model: Scripted, client: Client) -> None:
 async def test_no_key_gets_into_the_history(model: Scripted, client: Client) -> None:
     """What Temporal keeps of a question has the model's name, and nothing of the environment."""
     model.answers = [Http(401, KEY), GOOD]
-    ask = Ask(goal="make a", model="openai-chat:scripted", tools=ALLOWED)
+    ask = PlanRequest(goal="make a", model="openai-chat:scripted", tools=ALLOWED)
     name = f"proposal-{uuid.uuid4()}"
     with pytest.raises(NotReady):
         await propose(client, ask, TOOLS, workflow_id=name)
@@ -215,7 +215,7 @@ async def test_a_worker_of_the_application(
     plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, operations=False)
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
     name = f"proposal-{uuid.uuid4()}"
-    ask = Ask(goal="make a and b", model="openai-chat:scripted", tools=ALLOWED)
+    ask = PlanRequest(goal="make a and b", model="openai-chat:scripted", tools=ALLOWED)
     asking = Worker(
         client,
         task_queue=name,

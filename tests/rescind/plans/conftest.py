@@ -15,7 +15,7 @@ from temporalio.worker import Worker
 
 from rescind import Call, Request, RescindPlugin, SagaReport, Tool
 from rescind.evidence import Refused
-from rescind.plans import ExecutePlan, Plan, PlanDone, PlanOrder
+from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, PlanDone
 from tests.rescind.conftest import NewWorker
 from tests.rescind.plans.sample_tools import TOOLS as YARD
 from tests.rescind.sagas import Sagas
@@ -75,9 +75,9 @@ class Plans:
     async def start(self, *steps: dict[str, Any], **more: Any) -> WorkflowHandle[Any, PlanDone]:
         """Start a plan; telling the world is approved."""
         plan = Plan.model_validate({"steps": list(steps), **more})
-        return await self.begin(PlanOrder(plan=plan, pre_approved=[TOLD]))
+        return await self.begin(ExecutePlanInput(plan=plan, pre_approved=[TOLD]))
 
-    async def begin(self, order: PlanOrder) -> WorkflowHandle[Any, PlanDone]:
+    async def begin(self, order: ExecutePlanInput) -> WorkflowHandle[Any, PlanDone]:
         """Start a plan as it is."""
         return await self.sagas.client.start_workflow(
             ExecutePlan.run, order, id=f"plan-{uuid.uuid4()}", task_queue=self.sagas.task_queue

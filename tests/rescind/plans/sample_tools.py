@@ -64,7 +64,7 @@ CALLS: list[str] = []
 """The keys of the calls that were made, in order."""
 
 
-def writes(name: str, *, request: str = "build") -> Any:
+def make_write_activity(name: str, *, request: str = "build") -> Any:
     """An activity that notes its call."""
 
     @activity.defn(name=name)
@@ -80,7 +80,7 @@ def writes(name: str, *, request: str = "build") -> Any:
     return build if request == "build" else say
 
 
-def takes_back(name: str) -> Any:
+def make_undo_activity(name: str) -> Any:
     """A compensation that has nothing to do."""
 
     @activity.defn(name=name)
@@ -94,16 +94,16 @@ TOOLS: list[Tool[Any, Any]] = [
     Tool(
         name="site.build",
         description="Build something.",
-        forward=writes("build"),
-        compensate=takes_back("unbuild"),
+        forward=make_write_activity("build"),
+        compensate=make_undo_activity("unbuild"),
         is_reversible=True,
         acts_on=("site/{place}/{name}",),
     ),
     Tool(
         name="site.fence",
         description="Put a fence around a place.",
-        forward=writes("fence"),
-        compensate=takes_back("unfence"),
+        forward=make_write_activity("fence"),
+        compensate=make_undo_activity("unfence"),
         is_reversible=True,
         acts_on=("site/{place}",),
         undo_within=timedelta(hours=1),
@@ -112,35 +112,35 @@ TOOLS: list[Tool[Any, Any]] = [
     Tool(
         name="site.paint",
         description="Paint until it is painted.",
-        forward=writes("paint"),
-        compensate=takes_back("unpaint"),
+        forward=make_write_activity("paint"),
+        compensate=make_undo_activity("unpaint"),
         is_reversible=True,
         retriable=True,
     ),
     Tool(
         name="site.blow_up",
         description="Blow it up.",
-        forward=writes("blow_up"),
+        forward=make_write_activity("blow_up"),
         risk=Risk.CRITICAL,
         acts_on=("site/{place}/{name}",),
     ),
     Tool(
         name="radio.say",
         description="Say something to everybody.",
-        forward=writes("say", request="say"),
+        forward=make_write_activity("say", request="say"),
         risk=Risk.HIGH,
     ),
     Tool(
         name="radio.insist",
         description="Say something until it is heard.",
-        forward=writes("insist", request="say"),
+        forward=make_write_activity("insist", request="say"),
         risk=Risk.HIGH,
         retriable=True,
     ),
     Tool(
         name="site.look",
         description="Look at a place.",
-        forward=writes("look"),
+        forward=make_write_activity("look"),
         read_only=True,
     ),
 ]
@@ -154,11 +154,11 @@ def step(name: str, tool: str = "site.build", *needs: str, **more: Any) -> dict[
     return {"id": name, "tool": tool, "arguments": given, "needs": list(needs)} | more
 
 
-def checked(*steps: dict[str, Any], approved: list[str] | None = None, **more: Any) -> Checked:
+def validate_steps(*steps: dict[str, Any], approved: list[str] | None = None, **more: Any) -> Checked:
     """What the check says of a plan of these steps."""
     return check({"steps": list(steps), **more}, TOOLS, pre_approved=approved)
 
 
-def told(found: Checked) -> list[tuple[str, str]]:
+def get_problem_locations(found: Checked) -> list[tuple[str, str]]:
     """The kinds and places of the problems."""
     return [(each.fault.value, each.place) for each in found.problems]

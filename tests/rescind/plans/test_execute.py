@@ -8,8 +8,8 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind import Outcome
-from rescind.plans import Plan, PlanOrder, Problem
-from rescind.protocol._system_workflows import operation_id
+from rescind.plans import ExecutePlanInput, Plan, Problem
+from rescind.protocol._system_workflows import make_system_workflow_id
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import eventually
 
@@ -170,7 +170,7 @@ async def test_a_point_of_no_return_before_a_failure(plans: Plans) -> None:
     assert report.outcome is Outcome.INCOMPLETE
     assert [step.step for step in report.left] == ["tell#1"]
     assert set(plans.world.things) == {"all"}
-    opened = plans.sagas.client.get_workflow_handle(operation_id("rescind-reconcile", report.saga))
+    opened = plans.sagas.client.get_workflow_handle(make_system_workflow_id("rescind-reconcile", report.saga))
     assert (await opened.describe()).status is WorkflowExecutionStatus.RUNNING
     await opened.terminate("the test is over")
 
@@ -204,7 +204,7 @@ async def test_a_plan_that_is_refused(plans: Plans) -> None:
         plans.make("c", "d"),
     ]
     plan = Plan.model_validate({"steps": steps})
-    failure = await plans.sagas.failure(await plans.begin(PlanOrder(plan=plan)))
+    failure = await plans.sagas.failure(await plans.begin(ExecutePlanInput(plan=plan)))
     assert failure.type == "PlanRefused"
     problems = [Problem.model_validate(each) for each in failure.details]
     assert [each.place for each in problems] == ["/steps/1/tool", "/steps/2/needs/0"]

@@ -27,8 +27,8 @@ from rescind.plans import (
     mcp_tools,
     openai_tools,
 )
-from rescind.plans._export import strict_schema
-from rescind.plans._schema import described_schema
+from rescind.plans._export import to_strict_schema
+from rescind.plans._schema import copy_model_schema
 from tests.rescind.toy_world import COUNT_THINGS, MAKE_THING, TELL_WORLD, TOOLS
 
 OURS = entries(CATALOGUE)
@@ -194,7 +194,7 @@ class Paint(Request):
 
 def test_what_makes_openai_refuse_a_whole_request() -> None:
     """A reference has nothing beside it, and a format that strict mode does not know is only said."""
-    fields = strict_schema(described_schema(Paint, "validation"))["properties"]
+    fields = to_strict_schema(copy_model_schema(Paint, "validation"))["properties"]
     assert fields == {
         "colour": {"anyOf": [{"$ref": "#/$defs/Colour"}], "description": "In which colour."},
         "picture": {

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from rescind.plans import Fault
-from tests.rescind.plans.sample_tools import checked, step, told
+from tests.rescind.plans.sample_tools import get_problem_locations, step, validate_steps
 
 
 def test_points_of_no_return_come_last() -> None:
     """Whatever stands where in the file: what can be undone first, then the point of no return, then what insists."""
-    found = checked(
+    found = validate_steps(
         step("insist", "radio.insist"),
         step("say", "radio.say"),
         step("paint", "site.paint"),
@@ -25,17 +25,17 @@ def test_points_of_no_return_come_last() -> None:
 def test_what_destroys_something_for_good_counts_as_a_point_of_no_return() -> None:
     """Whether it does is said by its arguments; it comes last, and has to be approved."""
     lossy = step("fence", "site.fence", arguments={"place": "x", "colour": "blue"})
-    assert checked(lossy, step("a")).stages == [["a"], ["fence"]]
-    found = checked(lossy, step("a"), approved=[])
-    assert told(found) == [("not_approved", "/steps/0/tool")]
+    assert validate_steps(lossy, step("a")).stages == [["a"], ["fence"]]
+    found = validate_steps(lossy, step("a"), approved=[])
+    assert get_problem_locations(found) == [("not_approved", "/steps/0/tool")]
     assert "permanently destroys data" in found.problems[0].message
-    assert told(checked(lossy, undo_within=60)) == [("undo_window", "/steps/0")]
-    assert checked(step("fence", "site.fence"), step("a"), approved=[]).stages == [["fence", "a"]]
+    assert get_problem_locations(validate_steps(lossy, undo_within=60)) == [("undo_window", "/steps/0")]
+    assert validate_steps(step("fence", "site.fence"), step("a"), approved=[]).stages == [["fence", "a"]]
 
 
 def test_one_that_is_needed_early_stays_early_and_is_reported() -> None:
     """A step that needs the point of no return and may fail comes after it, and a person is told before."""
-    found = checked(step("a"), step("say", "radio.say"), step("b", "site.build", "say"), step("c"))
+    found = validate_steps(step("a"), step("say", "radio.say"), step("b", "site.build", "say"), step("c"))
     assert (found.problems, found.stages) == ([], [["a", "c"], ["say"], ["b"]])
     (only,) = found.warnings
     assert (only.fault, only.place) == (Fault.EARLY_POINT_OF_NO_RETURN, "/steps/1")
@@ -44,23 +44,25 @@ def test_one_that_is_needed_early_stays_early_and_is_reported() -> None:
 
 def test_what_is_needed_by_a_point_of_no_return_is_not_put_off() -> None:
     """A step that is tried until it succeeds runs at once where a point of no return needs it."""
-    found = checked(step("paint", "site.paint"), step("say", "radio.say", "paint"), step("a"))
+    found = validate_steps(step("paint", "site.paint"), step("say", "radio.say", "paint"), step("a"))
     assert found.stages == [["paint", "a"], ["say"]]
 
 
 def test_two_points_of_no_return() -> None:
     """The second one is refused unless the plan says that it wants two; they never run side by side."""
     steps = [step("say", "radio.say"), step("a"), step("again", "radio.say"), step("late", "radio.insist")]
-    found = checked(*steps)
-    assert told(found) == [("points_of_no_return", "/steps/2")]
+    found = validate_steps(*steps)
+    assert get_problem_locations(found) == [("points_of_no_return", "/steps/2")]
     assert "set points_of_no_return: 2" in found.problems[0].remedy
-    assert checked(*steps, points_of_no_return=2).stages == [["a"], ["say"], ["again"], ["late"]]
-    assert told(checked(steps[0], points_of_no_return=0)) == [("points_of_no_return", "/steps/0")]
+    assert validate_steps(*steps, points_of_no_return=2).stages == [["a"], ["say"], ["again"], ["late"]]
+    assert get_problem_locations(validate_steps(steps[0], points_of_no_return=0)) == [
+        ("points_of_no_return", "/steps/0")
+    ]
 
 
 def test_of_two_points_of_no_return_the_one_that_is_needed_comes_first() -> None:
     """The other one is as late as it can be."""
-    found = checked(
+    found = validate_steps(
         step("last", "radio.say"),
         step("first", "radio.say"),
         step("b", "site.build", "first"),
@@ -71,7 +73,7 @@ def test_of_two_points_of_no_return_the_one_that_is_needed_comes_first() -> None
 
 def test_a_substitute_that_can_not_be_undone() -> None:
     """A step is as irrevocable as the worst of what it may do."""
-    found = checked(
+    found = validate_steps(
         step("a", on_failure=[{"action": "substitute", "tool": "radio.say", "arguments": {"text": "no"}}]),
         step("b"),
     )
@@ -84,20 +86,20 @@ def at(place: str, name: str = "hut", **more: Any) -> dict[str, Any]:
 
 def test_two_steps_at_one_thing_in_no_order() -> None:
     """Side by side they could take each other's work for somebody else's; a thing and its whole count too."""
-    found = checked(
+    found = validate_steps(
         step("a", arguments=at("hill")),
         step("b", arguments=at("hill")),
         step("elsewhere", arguments=at("hill", "barn")),
         step("fence", "site.fence", arguments={"place": "hill"}),
     )
-    assert told(found) == [("no_order", "/steps/1/needs"), ("no_order", "/steps/3/needs")]
+    assert get_problem_locations(found) == [("no_order", "/steps/1/needs"), ("no_order", "/steps/3/needs")]
     assert '"needs": ["a"]' in found.problems[0].remedy
     assert "a, b, elsewhere" in found.problems[1].message
 
 
 def test_two_steps_at_one_thing_in_an_order() -> None:
     """It is fine when one needs the other, by name, by reference, or by way of a third."""
-    found = checked(
+    found = validate_steps(
         step("a", arguments=at("hill")),
         step("between", "site.build", "a"),
         step("b", "site.build", "between", arguments=at("hill")),
@@ -110,22 +112,22 @@ def test_two_steps_at_one_thing_in_an_order() -> None:
 def test_things_that_are_named_by_a_reference() -> None:
     """Two references to one value are the same thing, whatever the value will be."""
     place = {"$ref": "a.number"}
-    found = checked(
+    found = validate_steps(
         step("a"),
         step("b", arguments={"place": place}),
         step("c", arguments={"place": place}),
         step("d", arguments={"place": {"$ref": "a.nickname", "otherwise": "x"}}),
     )
-    assert told(found) == [("no_order", "/steps/2/needs")]
+    assert get_problem_locations(found) == [("no_order", "/steps/2/needs")]
 
 
 def test_a_step_that_takes_an_earlier_undo_away() -> None:
     """To change for good what another step made is refused; elsewhere it is not."""
     made = step("made", arguments=at("hill"))
-    found = checked(made, step("gone", "site.blow_up", arguments=at("hill")))
-    assert told(found) == [("takes_undo_away", "/steps/1")]
+    found = validate_steps(made, step("gone", "site.blow_up", arguments=at("hill")))
+    assert get_problem_locations(found) == [("takes_undo_away", "/steps/1")]
     assert "written by made" in found.problems[0].message
-    assert checked(made, step("gone", "site.blow_up", arguments=at("hill", "barn"))).problems == []
+    assert validate_steps(made, step("gone", "site.blow_up", arguments=at("hill", "barn"))).problems == []
 
 
 def test_an_alternative_that_takes_an_undo_away() -> None:
@@ -136,27 +138,29 @@ def test_an_alternative_that_takes_an_undo_away() -> None:
         step("made", arguments=at("hill")),
         step("higher", "site.build", "made", arguments=at("hill")),
     )
-    assert checked(made, higher | {"on_failure": [say]}).problems == []
-    assert told(checked(made, higher | {"on_failure": [blow_up]})) == [("takes_undo_away", "/steps/1")]
+    assert validate_steps(made, higher | {"on_failure": [say]}).problems == []
+    assert get_problem_locations(validate_steps(made, higher | {"on_failure": [blow_up]})) == [
+        ("takes_undo_away", "/steps/1")
+    ]
     gone = step("gone", "site.blow_up", "made", arguments=at("hill"))
-    found = checked(made | {"on_failure": [say]}, gone, points_of_no_return=2)
-    assert told(found) == [("takes_undo_away", "/steps/1")]
+    found = validate_steps(made | {"on_failure": [say]}, gone, points_of_no_return=2)
+    assert get_problem_locations(found) == [("takes_undo_away", "/steps/1")]
 
 
 def test_the_time_for_an_undo() -> None:
     """A plan that has to be undoable for longer than a tool allows is refused, and so is one that can't be undone."""
     steps = [step("a"), step("b", "site.fence"), step("c", "site.look"), step("d", "radio.say")]
-    assert checked(*steps).problems == []
-    assert told(checked(*steps, undo_within=3_600)) == [("undo_window", "/steps/3")]
-    found = checked(*steps, undo_within=3_601)
-    assert told(found) == [("undo_window", "/steps/1"), ("undo_window", "/steps/3")]
+    assert validate_steps(*steps).problems == []
+    assert get_problem_locations(validate_steps(*steps, undo_within=3_600)) == [("undo_window", "/steps/3")]
+    found = validate_steps(*steps, undo_within=3_601)
+    assert get_problem_locations(found) == [("undo_window", "/steps/1"), ("undo_window", "/steps/3")]
     assert "site.fence can be undone for 3600 s" in found.problems[0].message
 
 
 def test_the_same_step_twice() -> None:
     """It is told, and not refused: two may be meant; reading twice is nothing to tell."""
     call = {"text": "hello"}
-    found = checked(
+    found = validate_steps(
         step("a", "radio.say", arguments=call),
         step("b", "radio.say", arguments=call),
         step("c", "site.look", arguments=at("hill")),

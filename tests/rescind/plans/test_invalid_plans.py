@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 
 from rescind.plans import check
-from rescind.plans._messages import EXECUTE
+from rescind.plans._messages import EXECUTE_PLAN_WORKFLOW
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.plans.sample_tools import ALL, CALLS, TOOLS
 
@@ -181,5 +181,5 @@ async def begun(plans: Plans, seed: int, damage: Damage | None) -> WorkflowHandl
         damage(steps, chance.randrange(len(steps)), chance)
     order: dict[str, Any] = {"plan": {"steps": steps}, "pre_approved": []}
     return await plans.sagas.client.start_workflow(
-        EXECUTE, order, id=f"{plans.world.name}-{seed}", task_queue=plans.sagas.task_queue
+        EXECUTE_PLAN_WORKFLOW, order, id=f"{plans.world.name}-{seed}", task_queue=plans.sagas.task_queue
     )

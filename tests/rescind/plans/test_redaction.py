@@ -3,7 +3,7 @@
 import pytest
 from pydantic import JsonValue
 
-from rescind.plans._redaction import without_secrets
+from rescind.plans._redaction import redact_secrets
 
 
 def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -16,7 +16,7 @@ def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:
         "a": ["x sk-12345678 y", 7, None, True],
         "sk-12345678": "hunter2hunter2 abc a-bucket-of-mine",
     }
-    assert without_secrets(said) == {
+    assert redact_secrets(said) == {
         "a": ["x [SOME_API_KEY] y", 7, None, True],
         "[SOME_API_KEY]": "[SOME_DSN] abc a-bucket-of-mine",
     }

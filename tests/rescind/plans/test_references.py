@@ -8,15 +8,15 @@ import pytest
 from pydantic import JsonValue
 
 from rescind.plans import Fault
-from rescind.plans._expressions import Unresolvable, resolve
-from tests.rescind.plans.sample_tools import checked, step, told
+from rescind.plans._expressions import UnresolvedReferenceError, resolve_expressions
+from tests.rescind.plans.sample_tools import get_problem_locations, step, validate_steps
 
 HUT = step("hut")
 
 
 def using(**arguments: Any) -> list[tuple[str, str]]:
     """What is wrong with a second step that uses the first one's result."""
-    return told(checked(HUT, step("b", arguments={"place": "p"} | arguments)))
+    return get_problem_locations(validate_steps(HUT, step("b", arguments={"place": "p"} | arguments)))
 
 
 @pytest.mark.parametrize(
@@ -101,23 +101,24 @@ def test_a_reference_is_a_need() -> None:
     """The step waits for the one whose result it uses, and two that use each other are a cycle."""
     one = step("a", arguments={"place": {"$ref": "b.number"}})
     two = step("b", arguments={"place": {"$join": [{"$ref": "a.number"}]}})
-    assert told(checked(one, two)) == [("cycle", "/steps/0")]
+    assert get_problem_locations(validate_steps(one, two)) == [("cycle", "/steps/0")]
 
 
 def test_the_result_of_a_substitute() -> None:
     """A reference has to fit the result of every tool that may have made it."""
     hut = step("hut", on_failure=[{"action": "substitute", "tool": "radio.say", "arguments": {"text": "no"}}])
-    found = checked(hut, step("b", arguments={"place": {"$ref": "hut.number"}}))
-    assert told(found) == [("unknown_field", "/steps/1/arguments/place")]
+    found = validate_steps(hut, step("b", arguments={"place": {"$ref": "hut.number"}}))
+    assert get_problem_locations(found) == [("unknown_field", "/steps/1/arguments/place")]
 
 
 def test_a_step_that_may_be_skipped() -> None:
     """What uses its result says what is used when there is none."""
     hut = step("hut", on_failure=[{"action": "skip"}])
-    (only,) = checked(hut, step("b", arguments={"place": {"$ref": "hut.number"}})).problems
+    (only,) = validate_steps(hut, step("b", arguments={"place": {"$ref": "hut.number"}})).problems
     assert (only.fault, "can be skipped" in only.message) == (Fault.MAY_BE_MISSING, True)
     assert (
-        checked(hut, step("b", arguments={"place": {"$ref": "hut.number", "otherwise": "p"}})).problems == []
+        validate_steps(hut, step("b", arguments={"place": {"$ref": "hut.number", "otherwise": "p"}})).problems
+        == []
     )
 
 
@@ -146,7 +147,7 @@ RESULTS: dict[str, JsonValue] = {
 )
 def test_what_a_value_becomes(value: JsonValue, resolved: JsonValue) -> None:
     """References bring the result's part, joins a text, literals themselves."""
-    assert resolve(value, RESULTS) == resolved
+    assert resolve_expressions(value, RESULTS) == resolved
 
 
 @pytest.mark.parametrize(
@@ -154,5 +155,5 @@ def test_what_a_value_becomes(value: JsonValue, resolved: JsonValue) -> None:
 )
 def test_a_value_that_is_not_there(value: JsonValue) -> None:
     """It is said, and never filled in."""
-    with pytest.raises(Unresolvable):
-        resolve(value, RESULTS)
+    with pytest.raises(UnresolvedReferenceError):
+        resolve_expressions(value, RESULTS)

@@ -15,9 +15,9 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.scripted_model import HANG, KEY, Http, Scripted, Words, scripted_model
 from rescind import Outcome, SagaReport
-from rescind.planner import Ask, answering
-from rescind.plans import Continuing, Plan, PlanDone, PlanOrder
-from rescind.plans._replan_tool import GoOn
+from rescind.planner import PlanRequest, planner_worker
+from rescind.plans import ExecutePlanInput, Plan, PlanDone, ReplanOptions
+from rescind.plans._replan_tool import ReplanRequest
 from tests.rescind.approvals.conftest import People
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import Handle, eventually
@@ -57,10 +57,10 @@ class Agent:
     ) -> WorkflowHandle[Any, PlanDone]:
         """Start a plan that may go on so many times."""
         usual: dict[str, Any] = {"goal": "make it", "model": "openai-chat:scripted", "tools": ALLOWED}
-        wanted = Ask(**usual | ask)
-        continuing = Continuing(ask=wanted, task_queue=self.queue, times=times, approved=approved)
+        wanted = PlanRequest(**usual | ask)
+        continuing = ReplanOptions(ask=wanted, task_queue=self.queue, times=times, approved=approved)
         return await self.plans.begin(
-            PlanOrder(
+            ExecutePlanInput(
                 plan=Plan.model_validate({"goal": "make it", "steps": list(steps)}),
                 pre_approved=wanted.pre_approved,
                 approval_within=timedelta(seconds=within),
@@ -82,7 +82,7 @@ async def agent(model: Scripted, plans: Plans, stack_environment: dict[str, str]
     """A planner beside the worker, with a client as a command line has it."""
     address = stack_environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, data_converter=pydantic_data_converter)
-    async with answering(client, TOOLS) as queue:
+    async with planner_worker(client, TOOLS) as queue:
         yield Agent(plans, queue)
 
 
@@ -115,7 +115,7 @@ async def test_a_good_continuation(agent: Agent, plans: Plans, model: Scripted) 
     view = await plans.sagas.view(handle)
     went = next(effect for effect in view.effects if effect.tool == "plan.go_on")
     assert (went.state.value, went.changed) == ("applied", False)
-    went_with = GoOn.model_validate_json(to_json(went.request))
+    went_with = ReplanRequest.model_validate_json(to_json(went.request))
     assert (went_with.after, went_with.then, [step.id for step in went_with.steps]) == ("b", "d", ["d"])
 
 

@@ -8,7 +8,7 @@ import pytest
 from pydantic import JsonValue
 
 from rescind.plans import Fault, Plan, check
-from tests.rescind.plans.sample_tools import ALL, TOOLS, checked, step, told
+from tests.rescind.plans.sample_tools import ALL, TOOLS, get_problem_locations, step, validate_steps
 
 SOUND = [
     step("a", arguments={"place": "hill", "floors": 2, "parts": [{"name": "door"}]}),
@@ -19,7 +19,7 @@ SOUND = [
 
 def test_a_sound_plan() -> None:
     """Nothing is wrong, and the point of no return comes last, though nothing says so."""
-    found = checked(SOUND[2], SOUND[0], SOUND[1], approved=["radio.say"])
+    found = validate_steps(SOUND[2], SOUND[0], SOUND[1], approved=["radio.say"])
     assert (found.problems, found.warnings) == ([], [])
     assert found.stages == [["a", "b"], ["c"]]
 
@@ -81,7 +81,7 @@ def test_a_plan_that_is_a_model_already() -> None:
 def test_what_is_no_plan(plain: JsonValue, fault: str, place: str) -> None:
     """It is refused with its place, and with what to do about it."""
     found = check(plain, TOOLS)
-    assert (fault, place) in told(found)
+    assert (fault, place) in get_problem_locations(found)
     assert len(found.problems) == 1
     assert found.stages == []
     assert all(each.message and each.remedy for each in found.problems)
@@ -92,7 +92,7 @@ def test_nested_too_deep() -> None:
     deep: Any = "x"
     for _ in range(100_000):
         deep = [deep]
-    assert told(checked(step("a", arguments={"place": deep}))) == [("too_large", "")]
+    assert get_problem_locations(validate_steps(step("a", arguments={"place": deep}))) == [("too_large", "")]
 
 
 @pytest.mark.parametrize(
@@ -133,14 +133,14 @@ def test_nested_too_deep() -> None:
 )
 def test_arguments_that_the_tool_does_not_take(arguments: dict[str, Any], place: str, words: str) -> None:
     """The tool's own model says what, and a pointer says where."""
-    (only,) = checked(step("a", arguments=arguments)).problems
+    (only,) = validate_steps(step("a", arguments=arguments)).problems
     assert (only.fault, only.place) == (Fault.BAD_ARGUMENTS, f"/steps/0/arguments{place}")
     assert only.message.startswith(words)
 
 
 def test_a_name_that_is_nearly_right() -> None:
     """The nearest names are told, of tools, of steps, of fields."""
-    found = checked(
+    found = validate_steps(
         step("a", "site.biuld"),
         step("bridge", arguments={"place": "p", "flors": 1}),
         step("c", "site.build", "brige"),
@@ -152,14 +152,14 @@ def test_a_name_that_is_nearly_right() -> None:
 
 def test_all_that_is_wrong_is_told_at_once() -> None:
     """A step that can't be read hides neither what is wrong with the others nor with what they need."""
-    found = checked(
+    found = validate_steps(
         {"id": "a", "tool": 3, "arguments": {}},
         step("b", "site.build", "a", arguments={"place": {"$ref": "a.number"}}),
         step("c", "site.nothing"),
         step("d", arguments={"place": 1, "floors": 0}),
         parallel=1_000,
     )
-    assert told(found) == [
+    assert get_problem_locations(found) == [
         ("not_a_plan", "/parallel"),
         ("not_a_plan", "/steps/0/tool"),
         ("unknown_tool", "/steps/2/tool"),
@@ -170,7 +170,7 @@ def test_all_that_is_wrong_is_told_at_once() -> None:
 
 def test_two_cycles() -> None:
     """Each is told once, and steps behind one are not called a part of it."""
-    found = checked(
+    found = validate_steps(
         step("a", "site.build", "b"),
         step("b", arguments={"place": {"$ref": "a.number"}}),
         step("behind", "site.build", "a"),
@@ -184,7 +184,7 @@ def test_two_cycles() -> None:
 
 def test_alternatives_are_checked_too() -> None:
     """A second try's arguments and a substitute's tool are refused before the run, not in the middle of it."""
-    found = checked(
+    found = validate_steps(
         step(
             "a",
             on_failure=[
@@ -194,7 +194,7 @@ def test_alternatives_are_checked_too() -> None:
             ],
         )
     )
-    assert told(found) == [
+    assert get_problem_locations(found) == [
         ("bad_arguments", "/steps/0/on_failure/0/arguments/place"),
         ("unknown_tool", "/steps/0/on_failure/1/tool"),
         ("bad_arguments", "/steps/0/on_failure/2/arguments/text"),
@@ -207,25 +207,28 @@ def test_nobody_has_approved() -> None:
         step("a", on_failure=[{"action": "substitute", "tool": "radio.say", "arguments": {"text": "no"}}]),
         step("b", "site.blow_up"),
     ]
-    found = checked(*steps, approved=["radio.insist"], points_of_no_return=2)
-    assert told(found) == [
+    found = validate_steps(*steps, approved=["radio.insist"], points_of_no_return=2)
+    assert get_problem_locations(found) == [
         ("not_approved", "/steps/0/on_failure/0/tool"),
         ("not_approved", "/steps/1/tool"),
     ]
-    assert checked(*steps, approved=ALL, points_of_no_return=2).problems == []
-    assert checked(*steps, points_of_no_return=2).problems == []
+    assert validate_steps(*steps, approved=ALL, points_of_no_return=2).problems == []
+    assert validate_steps(*steps, points_of_no_return=2).problems == []
 
 
 @pytest.mark.parametrize("text", ["No. {{a.place}}", "{{ steps.a.place }}", "${a.place}"])
 def test_a_reference_of_another_program(text: str) -> None:
     """It would be sent as it stands, so it is refused; as a literal it is meant so."""
-    found = checked(step("a"), step("b", arguments={"place": text}))
-    assert ("unfilled", "/steps/1/arguments/place") in told(found)
-    assert told(checked(step("a"), step("b", arguments={"place": {"$literal": text}}))) == []
+    found = validate_steps(step("a"), step("b", arguments={"place": text}))
+    assert ("unfilled", "/steps/1/arguments/place") in get_problem_locations(found)
+    assert (
+        get_problem_locations(validate_steps(step("a"), step("b", arguments={"place": {"$literal": text}})))
+        == []
+    )
 
 
 def test_a_placeholder_of_nothing() -> None:
     """What names no step is told of, and not refused."""
-    found = checked(step("a", arguments={"place": "Dear {{name}}"}))
-    assert told(found) == []
+    found = validate_steps(step("a", arguments={"place": "Dear {{name}}"}))
+    assert get_problem_locations(found) == []
     assert "unfilled" in [each.fault for each in found.warnings]

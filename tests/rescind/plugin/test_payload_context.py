@@ -22,7 +22,7 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 from rescind import RescindPlugin
 from rescind._temporal_compat import ContextFreeRunner
 from rescind.ledger import Ledger
-from rescind.plugin._sandbox import without_contexts
+from rescind.plugin._sandbox import skip_unused_context_lookups
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World
@@ -99,7 +99,7 @@ def converter(**parts: Any) -> DataConverter:
 def test_who_asks(parts: dict[str, Any], asks: bool) -> None:
     """The sandbox stays as it is where one part of the converter asks; its restrictions always stay."""
     runner = SandboxedWorkflowRunner()
-    chosen = without_contexts(runner, converter(**parts))
+    chosen = skip_unused_context_lookups(runner, converter(**parts))
     assert isinstance(chosen, SandboxedWorkflowRunner)
     assert isinstance(chosen, ContextFreeRunner) is not asks
     assert chosen.restrictions is runner.restrictions
@@ -110,13 +110,13 @@ def test_untested_sdk_version(version: str, monkeypatch: pytest.MonkeyPatch) -> 
     """The speed patch is skipped."""
     monkeypatch.setattr("temporalio.__version__", version)
     runner = SandboxedWorkflowRunner()
-    assert without_contexts(runner, converter()) is runner
+    assert skip_unused_context_lookups(runner, converter()) is runner
 
 
 def test_a_runner_of_one_s_own() -> None:
     """It stays."""
     own = OwnRunner()
-    assert without_contexts(own, converter()) is own
+    assert skip_unused_context_lookups(own, converter()) is own
 
 
 async def test_a_codec_that_asks(

@@ -33,10 +33,10 @@ from temporalio.converter import (
 from temporalio.plugin import SimplePlugin
 
 from rescind import RescindPlugin
-from rescind.plugin._payload_converter import beside_sagas
-from rescind.protocol._messages import FinalTable
+from rescind.plugin._payload_converter import with_pydantic_support
+from rescind.protocol._messages import FinalStepTable
 
-OURS = beside_sagas(None).payload_converter
+OURS = with_pydantic_support(None).payload_converter
 TEMPORALS = DataConverter.default.payload_converter
 PYDANTICS = pydantic_data_converter.payload_converter
 
@@ -178,7 +178,7 @@ def test_a_value_that_nobody_reads(value: Any, hint: Any, kind: type[Exception])
 def test_a_value_that_nobody_writes() -> None:
     """The error is Temporal's."""
     with pytest.raises(TypeError, match="Object of type function is not JSON serializable"):
-        OURS.to_payloads([beside_sagas])
+        OURS.to_payloads([with_pydantic_support])
 
 
 class _Address(JSONTypeConverter):
@@ -206,14 +206,14 @@ class Frugal(CompositePayloadConverter):
 
 def test_a_converter_that_does_not_read_models() -> None:
     """It goes on reading all that is the application's; Rescind's own models travel beside it."""
-    chosen = beside_sagas(DataConverter(payload_converter_class=Shouting))
+    chosen = with_pydantic_support(DataConverter(payload_converter_class=Shouting))
     again = pickle.loads(pickle.dumps(chosen.payload_converter_class))
     assert again is chosen.payload_converter_class
     for converter in (chosen.payload_converter, again()):
-        payloads = converter.to_payloads(["10.0.0.1", FinalTable(["a"])])
-        assert converter.from_payloads(payloads, [IPv4Address, FinalTable]) == [
+        payloads = converter.to_payloads(["10.0.0.1", FinalStepTable(["a"])])
+        assert converter.from_payloads(payloads, [IPv4Address, FinalStepTable]) == [
             IPv4Address("10.0.0.1"),
-            FinalTable(["a"]),
+            FinalStepTable(["a"]),
         ]
     assert chosen.payload_converter.from_payloads(payloads[:1], [IPv4Address]) == [IPv4Address("10.0.0.1")]
 
@@ -221,8 +221,8 @@ def test_a_converter_that_does_not_read_models() -> None:
 def test_a_converter_that_reads_models() -> None:
     """It is kept as it is."""
     own = DataConverter(payload_converter_class=Frugal)
-    assert beside_sagas(own) is own
-    assert beside_sagas(pydantic_data_converter) is pydantic_data_converter
+    assert with_pydantic_support(own) is own
+    assert with_pydantic_support(pydantic_data_converter) is pydantic_data_converter
 
 
 def _only_on_temporals(converter: DataConverter | None) -> DataConverter:

@@ -37,7 +37,7 @@ from temporalio.worker import (
 )
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
-from rescind import CannotCompose, RescindPlugin, Saga, SagaState
+from rescind import PluginConfigurationError, RescindPlugin, Saga, SagaState
 from rescind.ledger import Ledger, LedgerError
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
@@ -223,7 +223,7 @@ async def test_a_foreign_payload_converter(
 async def test_the_plugin_at_the_worker_alone(stack_environment: dict[str, str], ledger_dsn: str) -> None:
     """It is refused when the worker is made, in words that say what to write."""
     client = await connected(stack_environment)
-    with pytest.raises(CannotCompose) as refused:
+    with pytest.raises(PluginConfigurationError) as refused:
         Worker(
             client,
             task_queue="nobody",
@@ -253,13 +253,13 @@ async def test_a_plugin_that_takes_the_converter_away(
     client = await connected(
         stack_environment, RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None), Overriding()
     )
-    with pytest.raises(CannotCompose, match="Put RescindPlugin last among the client's plugins"):
+    with pytest.raises(PluginConfigurationError, match="Put RescindPlugin last among the client's plugins"):
         Worker(client, task_queue="nobody", workflows=WORKFLOWS)
 
 
 async def test_a_foreign_workflow_runner(client: Client, task_queue: str) -> None:
     """It is refused when the worker is made."""
-    with pytest.raises(CannotCompose) as refused:
+    with pytest.raises(PluginConfigurationError) as refused:
         Worker(client, task_queue=task_queue, workflows=WORKFLOWS, workflow_runner=ForeignRunner())
     assert "ForeignRunner" in str(refused.value)
     assert "SandboxedWorkflowRunner" in str(refused.value)

@@ -8,10 +8,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from markdown_it import MarkdownIt
 
-from rescind.protocol._formatting import in_markdown, table_row, visible
-from rescind.protocol._messages import reversal_of
-from rescind.protocol._step_record import Counts, Record, Waiting
-from rescind.saga._ui_details import details
+from rescind.protocol._formatting import escape_control_characters, escape_markdown, table_row
+from rescind.protocol._messages import build_undo_spec
+from rescind.protocol._step_record import PendingApproval, Record, StepCounts
+from rescind.saga._ui_details import render_step_table
 from tests.rescind.toy_world import MAKE_THING
 
 MARKDOWN = MarkdownIt("commonmark", {"html": True}).enable(["table", "strikethrough"])
@@ -28,8 +28,8 @@ def shown(markdown: str) -> str:
 @example("<b>x</b> &lt; [a](http://b) ![c](d)")
 def test_text_in_markdown(text: str) -> None:
     """It is shown as it was, but for the number of its spaces; what can't be seen is an escape."""
-    line = visible(" ".join(text.split()))
-    assert shown(in_markdown(text)) == (f"<p>{line}</p>" if line else "")
+    line = escape_control_characters(" ".join(text.split()))
+    assert shown(escape_markdown(text)) == (f"<p>{line}</p>" if line else "")
     table = "\n".join(["| a | b |", "|---|---|", table_row([text, "end"])])
     cells = re.findall(r"<td>(.*?)</td>", MARKDOWN.render(table), re.DOTALL)
     assert [html.unescape(cell).strip() for cell in cells] == [line, "end"]
@@ -37,17 +37,17 @@ def test_text_in_markdown(text: str) -> None:
 
 def question(**request: str) -> str:
     """What people are asked about a step with this request."""
-    waits = Waiting(digest="d", risk="high", people=1, given=[], until=datetime.now(UTC))
+    waits = PendingApproval(digest="d", risk="high", people=1, given=[], until=datetime.now(UTC))
     record = Record(
         step="say#1",
         seq=(1,),
         tool="toy.say",
         summary="toy.say",
         request=dict(request),
-        reversal=reversal_of(MAKE_THING),
+        reversal=build_undo_spec(MAKE_THING),
         waits=waits,
     )
-    return "\n".join(details("running", [record], Counts()))
+    return "\n".join(render_step_table("running", [record], StepCounts()))
 
 
 def test_all_that_is_approved_is_seen() -> None:

@@ -11,8 +11,8 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.reconciliation import AlertChannel, Pace
-from tests.rescind.reconciliation.desk import Desk
-from tests.rescind.reconciliation.receiver import Broken, Receiver, Webhook, receiver
+from tests.rescind.reconciliation.driver import ReconciliationDriver
+from tests.rescind.reconciliation.receiver import FailingChannel, Receiver, Webhook, receiver
 from tests.rescind.toy_workflows import WORKFLOWS
 from tests.rescind.toy_world import TOOLS
 
@@ -43,21 +43,23 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, posts: Rece
 @pytest.fixture(scope="session")
 async def hasty_client(stack_environment: dict[str, str], ledger_dsn: str, posts: Receiver) -> Client:
     """A client whose reconciliations try again every second, and that has a channel which never works."""
-    channels: list[AlertChannel] = [Broken(), Webhook(posts.url)]
+    channels: list[AlertChannel] = [FailingChannel(), Webhook(posts.url)]
     plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, alerts=channels, pace=HASTY, sweeping=None)
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])
 
 
 @pytest.fixture
-async def desk(client: Client, ledger: Ledger, posts: Receiver, task_queue: str, toy_worker: Worker) -> Desk:
+async def desk(
+    client: Client, ledger: Ledger, posts: Receiver, task_queue: str, toy_worker: Worker
+) -> ReconciliationDriver:
     """Sagas of the patient client, and what people do about them."""
     del toy_worker  # it works beside the test
-    return Desk(client, ledger, task_queue, posts)
+    return ReconciliationDriver(client, ledger, task_queue, posts)
 
 
 @pytest.fixture
-async def hasty(hasty_client: Client, ledger: Ledger, posts: Receiver) -> AsyncIterator[Desk]:
+async def hasty(hasty_client: Client, ledger: Ledger, posts: Receiver) -> AsyncIterator[ReconciliationDriver]:
     """Sagas of the hasty client."""
     queue = f"hasty-{uuid.uuid4()}"
     async with Worker(hasty_client, task_queue=queue, workflows=WORKFLOWS, max_cached_workflows=0):
-        yield Desk(hasty_client, ledger, queue, posts)
+        yield ReconciliationDriver(hasty_client, ledger, queue, posts)

@@ -85,7 +85,7 @@ class Webhook:
 
 
 @dataclass(frozen=True)
-class Broken:
+class FailingChannel:
     """A channel whose other end is never there."""
 
     name: str = "broken"

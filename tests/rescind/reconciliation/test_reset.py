@@ -4,19 +4,19 @@ import pytest
 
 from rescind import Outcome, SagaState
 from rescind.protocol._states import RecordState
-from tests.rescind.reconciliation.desk import Desk
+from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.sagas import event_name
 from tests.rescind.toy_world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("toy_worker")]
 
 
-async def test_reset_after_something_was_waived(desk: Desk, world: World) -> None:
+async def test_reset_after_something_was_waived(desk: ReconciliationDriver, world: World) -> None:
     """Whatever task it is reset to, the run fails, and neither it nor the ledger says that all is undone."""
     handle = await desk.conflict(world)
     await desk.alerts(handle, 1)
-    await desk.say(handle, "waive", "make_thing#2", note="they keep it")
-    await desk.ended(handle)
+    await desk.send_action(handle, "waive", "make_thing#2", note="they keep it")
+    await desk.wait_until_closed(handle)
     first = desk.client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
     tasks = [
         event.event_id
@@ -31,6 +31,6 @@ async def test_reset_after_something_was_waived(desk: Desk, world: World) -> Non
             assert "start a new workflow" in str(failure)
     assert ends == {"SagaTakenOver", "UndoIncomplete"}
     assert world.things == {"b": "somebody else"}
-    view, report = await desk.view(handle), await desk.shown(handle)
+    view, report = await desk.view(handle), await desk.read_ledger_report(handle)
     assert (view.state, report.outcome) == (SagaState.CLOSED, Outcome.LEFT)
     assert view.effects[1].state is RecordState.RESOLVED

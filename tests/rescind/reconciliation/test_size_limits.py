@@ -2,23 +2,23 @@
 
 from pydantic_core import to_json
 
-from rescind.protocol._messages import PAYLOAD_LIMIT
-from rescind.protocol._system_workflows import Progress
-from rescind.reconciliation._messages import Verb, heard
+from rescind.protocol._messages import MAX_PAYLOAD_BYTES
+from rescind.protocol._system_workflows import ReconciliationProgress
+from rescind.reconciliation._messages import Action, parse_operator_action
 
 
 def test_thousands_of_closed_steps() -> None:
     """What became of the last ones is carried on, and fits what Temporal carries whatever people have said."""
-    progress = Progress()
+    progress = ReconciliationProgress()
     for number in range(2_000):
         progress.close(f"make_thing#{number}", f"resolved by anna: {'ä' * 2_000}")
-    assert len(to_json(progress)) < PAYLOAD_LIMIT
+    assert len(to_json(progress)) < MAX_PAYLOAD_BYTES
     assert list(progress.closed)[-1] == "make_thing#1999"
 
 
 def test_a_step_that_was_open_again() -> None:
     """It is one of the latest, with what was said last."""
-    progress = Progress(closed={"a#1": "undone: exact", "b#1": "undone: exact"})
+    progress = ReconciliationProgress(closed={"a#1": "undone: exact", "b#1": "undone: exact"})
     progress.close("a#1", "waived by anna: keep it")
     assert list(progress.closed.items())[-1] == ("a#1", "waived by anna: keep it")
 
@@ -26,4 +26,4 @@ def test_a_step_that_was_open_again() -> None:
 def test_a_word_on_a_step_with_a_long_name() -> None:
     """Whatever name a saga takes for a step, a person can speak of it."""
     name = f"{'x' * 2_400}#1"
-    assert heard(Verb.RETRY, {"step": name, "who": "anna"}).step == name
+    assert parse_operator_action(Action.RETRY, {"step": name, "who": "anna"}).step == name

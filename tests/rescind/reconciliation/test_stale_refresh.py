@@ -10,7 +10,7 @@ from temporalio.client import Client
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind.ledger import Ledger
-from tests.rescind.reconciliation.desk import Desk
+from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.toy_workflows import WORKFLOWS, Plan
 from tests.rescind.toy_world import World
@@ -36,15 +36,15 @@ async def test_word(hasty_client: Client, ledger: Ledger, posts: Receiver, world
     """What was said is kept, with who and why."""
     queue = f"late-{uuid.uuid4()}"
     async with Worker(hasty_client, task_queue=queue, workflows=WORKFLOWS, interceptors=[AnswersLate()]):
-        desk = Desk(hasty_client, ledger, queue, posts)
+        desk = ReconciliationDriver(hasty_client, ledger, queue, posts)
         names = [f"a{number}" for number in range(6)]
         for name in names:
             world.plan[f"unmake {name}"] = ["conflict"]
         world.plan["unmake b"] = ["fail"] * 999
-        handle = await desk.left_behind(Plan(world=world.name, things=[*names, "b"], fail=True))
+        handle = await desk.run_until_unresolved(Plan(world=world.name, things=[*names, "b"], fail=True))
         for number in range(1, 7):
-            await desk.say(handle, "waive", f"make_thing#{number}", note="keep it")
+            await desk.send_action(handle, "waive", f"make_thing#{number}", note="keep it")
         world.plan["unmake b"] = []
-        closed = (await desk.ended(handle)).closed
+        closed = (await desk.wait_until_closed(handle)).closed
         said = {closed[f"make_thing#{number}"] for number in range(1, 7)}
         assert said == {"waived by anna: keep it"}

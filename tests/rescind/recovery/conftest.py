@@ -8,14 +8,14 @@ from temporalio.client import Client
 
 from rescind import RescindPlugin
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind.recovery import Sweeping, UndoSagaOrder, start_undo
-from rescind.recovery._sweep_workflow import SWEEP, Swept
+from rescind.recovery import Sweeping, UndoSagaInput, start_undo
+from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW, SweepResult
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_world import TOOLS
 
 Undo = Callable[..., Awaitable[Any]]
-Look = Callable[..., Awaitable[Swept]]
+Look = Callable[..., Awaitable[SweepResult]]
 
 
 @pytest.fixture(scope="session")
@@ -39,7 +39,7 @@ def undo(sagas: Sagas) -> Undo:
             "steps": steps or None,
             "task_queue": sagas.task_queue,
         }
-        order = UndoSagaOrder.model_validate(asked | more)
+        order = UndoSagaInput.model_validate(asked | more)
         return await start_undo(sagas.client, order, join=True)
 
     return _undo
@@ -49,16 +49,16 @@ def undo(sagas: Sagas) -> Undo:
 def look(sagas: Sagas) -> Look:
     """Lets the sweeper look once at all sagas of the namespace."""
 
-    async def _look(**settings: Any) -> Swept:
+    async def _look(**settings: Any) -> SweepResult:
         sweeping = Sweeping.model_validate({"limit": 5000} | settings)
         return await look_once(sagas.client, sagas.task_queue, sweeping)
 
     return _look
 
 
-async def look_once(client: Client, name: str, sweeping: Sweeping) -> Swept:
+async def look_once(client: Client, name: str, sweeping: Sweeping) -> SweepResult:
     """Let the sweeper of a client's namespace look once."""
-    swept: Swept = await client.execute_workflow(
-        SWEEP, sweeping, id=f"sweep-{name}", task_queue=OPERATIONS_QUEUE, result_type=Swept
+    swept: SweepResult = await client.execute_workflow(
+        SWEEP_WORKFLOW, sweeping, id=f"sweep-{name}", task_queue=OPERATIONS_QUEUE, result_type=SweepResult
     )
     return swept

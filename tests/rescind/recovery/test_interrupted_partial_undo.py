@@ -13,8 +13,8 @@ from temporalio.service import RPCError
 
 from rescind import Outcome, RescindPlugin, SagaState
 from rescind.ledger import Ledger
-from rescind.ledger._report import report_of
-from rescind.recovery import Sweeping, UndoSagaOrder, start_undo
+from rescind.ledger._report import build_report_from_ledger
+from rescind.recovery import Sweeping, UndoSagaInput, start_undo
 from tests.faults.process import Process
 from tests.forked import ROOT
 from tests.rescind.namespaces import new_namespace
@@ -65,7 +65,7 @@ async def test_terminated(sagas: Sagas, undo: Undo, look: Look) -> None:
     assert sum(was_cut for _, _, was_cut in cut_off) > len(EVENTS) // 2
     half_done = [view for handle, _, _ in cut_off if (view := await sagas.view(handle)).part]
     assert half_done
-    assert {report_of(view).outcome for view in half_done} == {Outcome.RUNNING}
+    assert {build_report_from_ledger(view).outcome for view in half_done} == {Outcome.RUNNING}
 
     async def all_done() -> bool:
         await look()
@@ -102,7 +102,7 @@ async def test_stuck_and_terminated(sagas: Sagas, undo: Undo, look: Look, world:
         f"rescind-reconcile/{handle.id}/{handle.first_execution_run_id}"
     )
     assert await sagas.status(reconciliation) is WorkflowExecutionStatus.RUNNING
-    assert report_of(await sagas.view(handle)).outcome is Outcome.INCOMPLETE
+    assert build_report_from_ledger(await sagas.view(handle)).outcome is Outcome.INCOMPLETE
     assert (await look()).undoing == []
     await reconciliation.terminate()
 
@@ -170,9 +170,9 @@ async def test_only_worker_is_killed(
             assert sorted(file.name for file in folder.iterdir()) == (["a"] if claimed else ["a", "b", "c"])
 
 
-def part_of(handle: Handle, queue: str) -> UndoSagaOrder:
+def part_of(handle: Handle, queue: str) -> UndoSagaInput:
     """The order to undo the last two of its three steps."""
-    return UndoSagaOrder(
+    return UndoSagaInput(
         saga=f"{handle.id}/{handle.first_execution_run_id}",
         who="anna",
         why="regretted",

@@ -4,7 +4,7 @@ import pytest
 
 from rescind import SagaState
 from rescind.ledger import EffectAddress
-from rescind.protocol._states import PersonsVerdict
+from rescind.protocol._states import OperatorAction
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
@@ -31,7 +31,7 @@ async def test_previous_saga_is_in_doubt(sagas: Sagas, world: World) -> None:
     view = await sagas.view(doubtful)
     effect = view.effects[1]
     at = EffectAddress(view.id, view.epoch, effect.key, effect.seq)
-    await sagas.ledger.resolve(at, PersonsVerdict.DONE, who="anna", note="taken away by hand")
+    await sagas.ledger.resolve(at, OperatorAction.DONE, who="anna", note="taken away by hand")
     after = await sagas.start(MakeThings.run, Plan(world=world.name, things=["x", "y"]), id=doubtful.id)
     assert await after.result() == ["x", "y"]
     await sagas.client.get_workflow_handle(

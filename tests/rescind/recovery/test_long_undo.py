@@ -15,7 +15,7 @@ from rescind.protocol._states import SagaState
 from rescind.recovery import undo_id
 from rescind.saga import _child
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
-from tests.rescind.sagas import Handle, Sagas, eventually, undone_by
+from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 
 pytestmark = pytest.mark.slow
@@ -79,7 +79,7 @@ async def test_the_last_of_many_steps_fails(paging: Sagas, world: World, page: i
     sizes = await sizes_meanwhile(world)
     cause, report = await paging.failure(handle), await paging.report(handle)
     assert world.things == {}
-    assert undone_by(world) == [f"t{number}" for number in range(STEPS - 1, 0, -1)]
+    assert get_undone_things(world) == [f"t{number}" for number in range(STEPS - 1, 0, -1)]
     assert (await paging.view(handle)).state is SagaState.CLOSED
     assert cause.type == "SagaUndone"
     assert cause.message.endswith(f"{STEPS - 1} steps had taken effect and are undone")
@@ -114,7 +114,7 @@ async def test_a_cancellation(paging: Sagas, world: World) -> None:
     await handle.cancel()
     await paging.cancelled(handle)
     assert world.things == {}
-    assert undone_by(world) == [f"t{number}" for number in range(25, 0, -1)]
+    assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
 async def test_a_conflict_in_the_middle(paging: Sagas, world: World) -> None:
@@ -141,15 +141,15 @@ async def test_the_other_workflow_is_terminated(paging: Sagas, world: World) -> 
     await paging.client.get_workflow_handle(undo_of(handle)).terminate()
     assert (await paging.failure(handle)).type == "SagaUndone"
     assert world.things == {}
-    assert undone_by(world) == [f"t{number}" for number in range(25, 0, -1)]
+    assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]
 
 
 async def test_both_are_terminated_and_the_saga_is_reset(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Temporal does not tell the reset run that the other workflow has closed; it finds out, and has it go on."""
-    monkeypatch.setattr(_child, "_FIRST_LOOK", timedelta(seconds=1))
-    monkeypatch.setattr(_child, "_ON_ITS_WAY", timedelta(seconds=1))
+    monkeypatch.setattr(_child, "_INITIAL_POLL_INTERVAL", timedelta(seconds=1))
+    monkeypatch.setattr(_child, "_CLOSE_EVENT_GRACE_PERIOD", timedelta(seconds=1))
     world.plan["unmake t20"] = ["slow"]
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25))
     await eventually(lambda: "unmake t20" in world.log, within=60)
@@ -157,4 +157,4 @@ async def test_both_are_terminated_and_the_saga_is_reset(
     again = await paging.reset_to_last(handle)
     assert (await paging.failure(again)).type == "SagaUndone"
     assert world.things == {}
-    assert undone_by(world) == [f"t{number}" for number in range(25, 0, -1)]
+    assert get_undone_things(world) == [f"t{number}" for number in range(25, 0, -1)]

@@ -6,18 +6,18 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind.saga import _child as _childs_end
-from tests.rescind.child_workflows import WORKFLOWS, Family, MakeFamily, Part
+from tests.rescind.child_workflows import WORKFLOWS, ChildSagaInput, MakeFamily, ParentSagaInput
 from tests.rescind.conftest import NewWorker
 from tests.rescind.recovery.conftest import Look
-from tests.rescind.sagas import Handle, Sagas, eventually, undone_by, until
+from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things, until
 from tests.rescind.toy_world import World
 
 
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """Temporal is asked after a second."""
-    monkeypatch.setattr(_childs_end, "_FIRST_LOOK", timedelta(seconds=1))
-    monkeypatch.setattr(_childs_end, "_ON_ITS_WAY", timedelta(seconds=1))
+    monkeypatch.setattr(_childs_end, "_INITIAL_POLL_INTERVAL", timedelta(seconds=1))
+    monkeypatch.setattr(_childs_end, "_CLOSE_EVENT_GRACE_PERIOD", timedelta(seconds=1))
 
 
 async def child_terminated(sagas: Sagas, handle: Handle) -> None:
@@ -34,9 +34,9 @@ async def test_a_child_saga(
     sagas: Sagas, world: World, look: Look, new_worker: NewWorker, swept: bool
 ) -> None:
     """The run ends all the same: it undoes what stands, or says who has done it, and nothing stays behind."""
-    parts = [Part(things=["a", "b"], wait=True)]
+    parts = [ChildSagaInput(things=["a", "b"], wait=True)]
     async with new_worker(workflows=WORKFLOWS):
-        handle = await sagas.start(MakeFamily.run, Family(world=world.name, parts=parts))
+        handle = await sagas.start(MakeFamily.run, ParentSagaInput(world=world.name, parts=parts))
         await eventually(lambda: "b" in world.things)
         await handle.terminate()
         await child_terminated(sagas, handle)
@@ -47,4 +47,4 @@ async def test_a_child_saga(
         cause = await sagas.failure(again)
     assert cause.type == ("SagaTakenOver" if swept else "SagaUndone")
     assert ("start a new workflow" if swept else "has not told this run") in cause.message
-    assert (undone_by(world), world.things) == (["b", "a", "x"], {})
+    assert (get_undone_things(world), world.things) == (["b", "a", "x"], {})

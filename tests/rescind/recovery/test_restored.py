@@ -14,12 +14,12 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin, SagaReport, SagaState
 from rescind.cli import Server
-from rescind.cli._restore import in_step
+from rescind.cli._restore import resync_ledger
 from rescind.ledger import Ledger, LedgerBehind, install
 from rescind.reconciliation import Alert
-from rescind.recovery import Sweeping, remembered
+from rescind.recovery import Sweeping, fetch_sweep_count
 from tests.rescind.ledger.postgres import Server as Postgres
-from tests.rescind.namespaces import new_namespace, swept
+from tests.rescind.namespaces import client_with_sweeper, new_namespace
 from tests.rescind.reconciliation.receiver import Receiver, Webhook, receiver
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
@@ -71,16 +71,18 @@ async def own(stack_environment: dict[str, str], ledgers: Ledgers, posts: Receiv
     sweeping, alerts = Sweeping(every=timedelta(seconds=1)), [Webhook(posts.url)]
     plugin = RescindPlugin(TOOLS, ledger=ledgers.dsn, sweeping=sweeping, alerts=alerts)
     namespace = await new_namespace(address, "restored")
-    async with swept(await Client.connect(address, namespace=namespace, plugins=[plugin])) as client:
+    async with client_with_sweeper(
+        await Client.connect(address, namespace=namespace, plugins=[plugin])
+    ) as client:
         yield client
 
 
 async def looked(client: Client, times: int) -> None:
     """Wait until Temporal remembers so many looks more."""
-    before = await remembered(client) or 0
+    before = await fetch_sweep_count(client) or 0
 
     async def has() -> bool:
-        return (await remembered(client) or 0) >= before + times
+        return (await fetch_sweep_count(client) or 0) >= before + times
 
     await until(has)
 
@@ -126,7 +128,7 @@ async def test_older_backup(
         await Worker(own, task_queue=f"{task_queue}-refused", workflows=WORKFLOWS).run()
     assert world.makes == {"a": 1, "b": 1}
 
-    await in_step(connected, ledgers.dsn, "anna")
+    await resync_ledger(connected, ledgers.dsn, "anna")
     said = capsys.readouterr().out
     assert "make_thing#2: in doubt; it may have been called" in said
     assert "in step again, with 1 steps in doubt" in said
@@ -142,7 +144,7 @@ async def test_older_backup(
         await looked(own, 1)
     assert world.makes == {"a": 1, "b": 1}
     assert list(world.things) == ["b"]
-    await in_step(connected, ledgers.dsn, "anna")
+    await resync_ledger(connected, ledgers.dsn, "anna")
     assert "is in step with Temporal; nothing was changed" in capsys.readouterr().out
 
 
@@ -169,7 +171,7 @@ class Lost:
         async def connected() -> Server:
             return Server(self.client, "here")
 
-        await in_step(connected, self.ledgers.dsn, "anna")
+        await resync_ledger(connected, self.ledgers.dsn, "anna")
 
 
 async def lost(
@@ -278,7 +280,7 @@ async def test_restored_under_a_running_worker(
             await eventually(lambda: bool(asked(posts)))
             assert "restored from an older backup" in asked(posts)[0].text
             assert "action: stop the workers, then restore a newer backup" in asked(posts)[0].text
-            await in_step(connected, ledgers.dsn, "anna")
+            await resync_ledger(connected, ledgers.dsn, "anna")
             cause = await sagas.failure(handle)
             report = SagaReport.model_validate(cause.details[0])
             assert [step.state.value for step in report.steps] == ["in_doubt"]

@@ -12,7 +12,7 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.recovery import SWEEP_ID, Sweeping, keep_sweeping
-from rescind.recovery._sweep_workflow import Swept
+from rescind.recovery._sweep_workflow import SweepResult
 from tests.rescind.sagas import Sagas, until
 
 
@@ -46,7 +46,7 @@ async def test_schedule(sagas: Sagas) -> None:
         started = (await handle.describe()).info.recent_actions[0].action
         assert isinstance(started, ScheduleActionExecutionStartWorkflow)
         run = sagas.client.get_workflow_handle(
-            started.workflow_id, run_id=started.first_execution_run_id, result_type=Swept
+            started.workflow_id, run_id=started.first_execution_run_id, result_type=SweepResult
         )
         swept = await run.result()
         assert swept.next_after == ""
@@ -59,7 +59,7 @@ async def test_schedule(sagas: Sagas) -> None:
                 return error.status is RPCStatusCode.NOT_FOUND
             return False
 
-        if swept.is_quiet:
+        if swept.is_idle:
             await until(was_deleted)
     finally:
         await handle.delete()

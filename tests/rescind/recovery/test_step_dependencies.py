@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 from pydantic import JsonValue
 
-from rescind.recovery._preview_activity import with_dependents
+from rescind.recovery._preview_activity import find_step_and_dependents
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ SAGA = [BRANCH, BUCKET, OBJECT, DEPLOY, NOTICE, LATER]
 )
 def test_dependents(step: str, found: list[str]) -> None:
     """Those that name a value of its result are found, and those that name a value of theirs."""
-    assert with_dependents(SAGA, step) == found
+    assert find_step_and_dependents(SAGA, step) == found
 
 
 def test_values_that_point_at_nothing() -> None:
@@ -50,10 +50,10 @@ def test_values_that_point_at_nothing() -> None:
         "second", {"name": "b"}, {"world": "production", "ok": True, "size": 17, "unit": "kB", "no": None}
     )
     third = Done("third", {"world": "production", "size": 17, "unit": "kB", "ok": True, "also": "True"}, {})
-    assert with_dependents([first, second, third], "second") == ["second"]
+    assert find_step_and_dependents([first, second, third], "second") == ["second"]
 
 
 def test_part_of_a_longer_word() -> None:
     """A value inside of another word does not count: env-x is not env-x2."""
     other = Done("other", {"bucket": "env-x2", "path": "my-env-x"}, {})
-    assert with_dependents([BUCKET, other], "bucket") == ["bucket"]
+    assert find_step_and_dependents([BUCKET, other], "bucket") == ["bucket"]

@@ -15,11 +15,11 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind.ledger import Ledger
 from rescind.reconciliation import Alert, AlertChannel, Pace, Question
-from rescind.recovery import Sweeping, remembered
-from rescind.recovery._sweep_alerts import Asking
-from tests.activities.sandbox_world import Sandbox, sandbox_of
-from tests.rescind.namespaces import new_namespace, swept
-from tests.rescind.reconciliation.receiver import Broken, Receiver, Webhook, receiver
+from rescind.recovery import Sweeping, fetch_sweep_count
+from rescind.recovery._sweep_alerts import SweepAlertState
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
+from tests.rescind.namespaces import client_with_sweeper, new_namespace
+from tests.rescind.reconciliation.receiver import FailingChannel, Receiver, Webhook, receiver
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.toy_workflows import BROKEN, WORKFLOWS, MakeWithBug, Plan
 from tests.rescind.toy_world import TOOLS, World
@@ -57,9 +57,9 @@ def posts() -> Iterator[Receiver]:
 
 
 @pytest.fixture
-async def sandbox(stack_environment: dict[str, str]) -> AsyncIterator[Sandbox]:
+async def sandbox(stack_environment: dict[str, str]) -> AsyncIterator[FakeProviders]:
     """The mail server, seen from outside."""
-    async with sandbox_of(stack_environment) as opened:
+    async with connect_fake_providers(stack_environment) as opened:
         yield opened
 
 
@@ -74,17 +74,20 @@ async def asking(
     address = stack_environment["TEMPORAL_ADDRESS"]
     queue = f"asking-{uuid.uuid4()}"
     mail = Mail(stack_environment["RESCIND_SMTP"], f"{queue}@here.example")
-    channels: list[AlertChannel] = [Broken(), Webhook(posts.url), mail]
+    channels: list[AlertChannel] = [FailingChannel(), Webhook(posts.url), mail]
     sweeping = Sweeping(every=timedelta(seconds=1), stalled_after=1)
     plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, alerts=channels, pace=PACE, sweeping=sweeping)
     client = await Client.connect(address, namespace=await new_namespace(address, "asking"), plugins=[plugin])
-    async with swept(client), Worker(client, task_queue=queue, workflows=WORKFLOWS, max_cached_workflows=0):
+    async with (
+        client_with_sweeper(client),
+        Worker(client, task_queue=queue, workflows=WORKFLOWS, max_cached_workflows=0),
+    ):
         yield Sagas(client, ledger, queue)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-async def test_stalled_workflow(asking: Sagas, world: World, posts: Receiver, sandbox: Sandbox) -> None:
+async def test_stalled_workflow(asking: Sagas, world: World, posts: Receiver, sandbox: FakeProviders) -> None:
     """People are told once by each channel that works, again when the reminder is due, and once that it is over.
 
     The looks between tell nobody anything, and a channel that is away holds none of them up.
@@ -93,10 +96,10 @@ async def test_stalled_workflow(asking: Sagas, world: World, posts: Receiver, sa
     try:
         handle = await asking.start(MakeWithBug.run, Plan(world=world.name, things=["a", "b", "c"]))
         await told(posts, 2)
-        looks = await remembered(asking.client) or 0
+        looks = await fetch_sweep_count(asking.client) or 0
 
         async def looked() -> bool:
-            return (await remembered(asking.client) or 0) >= looks + 4
+            return (await fetch_sweep_count(asking.client) or 0) >= looks + 4
 
         await until(looked)
         assert [alert.number for alert in posts.alerts] == [1, 2]
@@ -140,26 +143,30 @@ def question(key: str) -> Question:
 
 def test_page_of_a_round() -> None:
     """A question of another page stays open until a whole round has gone without it."""
-    open_ = Asking().after([question("a")], round_over=False).after([question("b")], round_over=True)
+    open_ = (
+        SweepAlertState()
+        .merge_findings([question("a")], round_over=False)
+        .merge_findings([question("b")], round_over=True)
+    )
     assert [each.key for each in open_.open] == ["a", "b"]
-    next_page = open_.after([question("b")], round_over=False)
+    next_page = open_.merge_findings([question("b")], round_over=False)
     assert [each.key for each in next_page.open] == ["a", "b"]
-    assert [each.key for each in next_page.after([], round_over=True).open] == ["b"]
+    assert [each.key for each in next_page.merge_findings([], round_over=True).open] == ["b"]
 
 
 def test_reminders() -> None:
     """The first alert is due at once, the next one later, and with a new question at once again."""
-    pace, empty = Pace(), Asking()
-    asked = empty.after([question("a")], round_over=True)
-    told, alert = asked.told(empty, "the sweeper", pace)
+    pace, empty = Pace(), SweepAlertState()
+    asked = empty.merge_findings([question("a")], round_over=True)
+    told, alert = asked.take_due_alert(empty, "the sweeper", pace)
     assert alert is not None
-    again = told.after([question("a")], round_over=True)
-    assert again.told(told, "the sweeper", pace) == (again, None)
-    more = again.after([question("a"), question("b")], round_over=True)
-    told, alert = more.told(again, "the sweeper", pace)
+    again = told.merge_findings([question("a")], round_over=True)
+    assert again.take_due_alert(told, "the sweeper", pace) == (again, None)
+    more = again.merge_findings([question("a"), question("b")], round_over=True)
+    told, alert = more.take_due_alert(again, "the sweeper", pace)
     assert alert is not None
     assert (told.alerts, alert.number, alert.total) == (1, 1, 2)
-    over, alert = told.after([], round_over=True).told(told, "the sweeper", pace)
+    over, alert = told.merge_findings([], round_over=True).take_due_alert(told, "the sweeper", pace)
     assert over == empty
     assert alert is not None
     assert alert.number == 0

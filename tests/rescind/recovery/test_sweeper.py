@@ -23,11 +23,11 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind import Catalogue, SagaState
 from rescind.contract._models import Repeat
 from rescind.ledger import EffectAddress, Ledger
-from rescind.reconciliation._alerts import Alerting
+from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery import Sweeping
-from rescind.recovery._sweep_activity import PageLook
-from rescind.recovery._sweep_workflow import PageOrder, Swept
-from rescind.worker._runtime import Toolbox
+from rescind.recovery._sweep_activity import SweepRun
+from rescind.recovery._sweep_workflow import SweepInput, SweepResult
+from rescind.worker._runtime import WorkerRuntime
 from tests.rescind.recovery.conftest import Look as LookOnce
 from tests.rescind.recovery.conftest import Undo
 from tests.rescind.sagas import Handle, Sagas, eventually, until
@@ -233,7 +233,7 @@ async def test_bug(sagas: Sagas, world: World, look: LookOnce, caplog: pytest.Lo
     BROKEN["broken"] = True
     try:
         handle = await sagas.start(MakeWithBug.run, Plan(world=world.name, things=["a", "b", "c"]))
-        swept = Swept()
+        swept = SweepResult()
         with caplog.at_level(logging.ERROR):
             while name(handle) not in swept.stalled:
                 swept = await look(stalled_after=1)
@@ -246,17 +246,17 @@ async def test_bug(sagas: Sagas, world: World, look: LookOnce, caplog: pytest.Lo
 
 
 @pytest.fixture
-async def toolbox(client: Client, ledger_dsn: str) -> AsyncIterator[Toolbox]:
+async def toolbox(client: Client, ledger_dsn: str) -> AsyncIterator[WorkerRuntime]:
     """What the sweeper's activity works with."""
-    made = Toolbox(Catalogue(TOOLS), ledger_dsn, connections=2, threads=1)
+    made = WorkerRuntime(Catalogue(TOOLS), ledger_dsn, connections=2, threads=1)
     described = await client.workflow_service.describe_namespace(
         DescribeNamespaceRequest(namespace=client.namespace)
     )
-    async with made.opened(described.namespace_info.id) as opened:
+    async with made.open_for_worker(described.namespace_info.id) as opened:
         yield opened
 
 
-async def left_behind(ledger: Ledger, toolbox: Toolbox, *names: str) -> list[str]:
+async def left_behind(ledger: Ledger, toolbox: WorkerRuntime, *names: str) -> list[str]:
     """Sagas of workflows that Temporal does not know, with a step each; answer with their ids in the ledger."""
     sagas = [f"{toolbox.namespace_id}/{name}/run" for name in names]
     for saga in sagas:
@@ -273,15 +273,15 @@ async def left_behind(ledger: Ledger, toolbox: Toolbox, *names: str) -> list[str
     return sagas
 
 
-async def test_many_gone_at_once(toolbox: Toolbox, client: Client, ledger: Ledger) -> None:
+async def test_many_gone_at_once(toolbox: WorkerRuntime, client: Client, ledger: Ledger) -> None:
     """None is undone, on whichever page of the look it is, and a person is asked once."""
     batch = f"~{uuid.uuid4()}"
     sagas = await left_behind(ledger, toolbox, *(f"{batch}-{number}" for number in range(6)))
     after = f"{toolbox.namespace_id}/{batch}"
 
-    async def look_at(**settings: Any) -> Swept:
-        order = PageOrder(sweeping=Sweeping(grace=timedelta(0), **settings), after=after)
-        return await PageLook(toolbox, client, order, Alerting()).run()
+    async def look_at(**settings: Any) -> SweepResult:
+        order = SweepInput(sweeping=Sweeping(grace=timedelta(0), **settings), after=after)
+        return await SweepRun(toolbox, client, order, AlertConfig()).run()
 
     swept = await look_at(many_gone=2, limit=4)
     assert (swept.undoing, swept.next_after) == ([], "")
@@ -295,11 +295,11 @@ async def test_many_gone_at_once(toolbox: Toolbox, client: Client, ledger: Ledge
     assert {view.state for saga in sagas if (view := await ledger.show(saga))} == {SagaState.CLOSED}
 
 
-async def test_look_without_time(toolbox: Toolbox, client: Client, ledger: Ledger) -> None:
+async def test_look_without_time(toolbox: WorkerRuntime, client: Client, ledger: Ledger) -> None:
     """It ends behind a page, and says where the next one begins."""
     sagas = await left_behind(ledger, toolbox, *(f"~~{uuid.uuid4()}" for _ in range(3)))
-    order = PageOrder(sweeping=Sweeping(limit=2), after=f"{toolbox.namespace_id}/~~")
-    swept = await PageLook(toolbox, client, order, Alerting(), longest=timedelta(0)).run()
+    order = SweepInput(sweeping=Sweeping(limit=2), after=f"{toolbox.namespace_id}/~~")
+    swept = await SweepRun(toolbox, client, order, AlertConfig(), longest=timedelta(0)).run()
     assert (swept.looked_at, swept.next_after) == (2, sorted(sagas)[1])
 
 
@@ -324,13 +324,15 @@ class _Refusing(OutboundInterceptor):
         return await super().describe_workflow(input)
 
 
-async def test_sagas_that_cannot_be_looked_at(toolbox: Toolbox, client: Client, ledger: Ledger) -> None:
+async def test_sagas_that_cannot_be_looked_at(toolbox: WorkerRuntime, client: Client, ledger: Ledger) -> None:
     """The others are undone all the same, also behind a page of nothing else, and a person hears of each."""
     batch = f"~~~{uuid.uuid4()}"
     await left_behind(ledger, toolbox, *(f"{batch}-{name}" for name in ("secret-1", "secret-2", "y", "z")))
-    order = PageOrder(sweeping=Sweeping(grace=timedelta(0), limit=2), after=f"{toolbox.namespace_id}/{batch}")
+    order = SweepInput(
+        sweeping=Sweeping(grace=timedelta(0), limit=2), after=f"{toolbox.namespace_id}/{batch}"
+    )
     config = client.config() | {"interceptors": [Refuses("secret")]}
-    swept = await PageLook(toolbox, Client(**config), order, Alerting()).run()
+    swept = await SweepRun(toolbox, Client(**config), order, AlertConfig()).run()
     assert sorted(swept.undoing) == [f"{batch}-y/run", f"{batch}-z/run"]
     for number, question in enumerate(swept.questions[:2], 1):
         assert f"cannot process {batch}-secret-{number}/run: that one is secret" in question

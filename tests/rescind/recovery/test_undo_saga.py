@@ -9,7 +9,7 @@ from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind import Outcome, RecordState, SagaReport, SagaState
-from rescind.protocol._search_attributes import STATE
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 from tests.rescind.recovery.conftest import Undo
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -30,7 +30,7 @@ async def test_committed_saga(sagas: Sagas, world: World, undo: Undo) -> None:
     handle = await made(sagas, world, "a", "b", "c")
     undoing = await undo(handle)
     report: SagaReport = await undoing.result()
-    assert (await undoing.describe()).typed_search_attributes[STATE] == "undone"
+    assert (await undoing.describe()).typed_search_attributes[STATE_ATTRIBUTE] == "undone"
     assert world.things == {}
     assert [call for call in world.log if call.startswith("unmake")] == ["unmake c", "unmake b", "unmake a"]
     assert report.outcome is Outcome.UNDONE

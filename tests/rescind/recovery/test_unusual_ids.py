@@ -3,7 +3,7 @@
 import pytest
 
 from rescind import Outcome, SagaState
-from rescind.ledger._report import report_of
+from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._system_workflows import undo_id
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Sagas, eventually
@@ -35,7 +35,7 @@ async def test_saga_that_fails(sagas: Sagas, world: World, workflow_id: str) -> 
     plan = Plan(world=world.name, things=["a", "b"], fail=True)
     handle = await sagas.start(MakeThings.run, plan, id=workflow_id)
     assert (await sagas.report(handle)).outcome is Outcome.UNDONE
-    report = report_of(await sagas.view(handle))
+    report = build_report_from_ledger(await sagas.view(handle))
     assert (report.saga, report.outcome) == (
         f"{workflow_id}/{handle.first_execution_run_id}",
         Outcome.UNDONE,

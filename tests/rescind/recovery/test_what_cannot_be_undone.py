@@ -13,9 +13,9 @@ from temporalio.worker import Worker
 
 from rescind import Outcome, RecordState, RescindPlugin, SagaState
 from rescind.contract._catalogue import AnyTool
-from rescind.ledger._report import report_of
-from rescind.protocol._search_attributes import STATE
-from rescind.recovery import UndoSagaOrder, start_undo
+from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, TOOLS, World
@@ -48,9 +48,9 @@ async def made(sagas: Sagas, world: World, tool: str = "toy.make_thing", **more:
     return handle
 
 
-def order(handle: Handle, queue: str) -> UndoSagaOrder:
+def order(handle: Handle, queue: str) -> UndoSagaInput:
     """The order to undo it."""
-    return UndoSagaOrder(
+    return UndoSagaInput(
         saga=f"{handle.id}/{handle.first_execution_run_id}",
         who="anna",
         why="regretted",
@@ -151,8 +151,8 @@ async def test_point_of_no_return_that_is_known(sagas: Sagas, world: World, toy_
     report = await sagas.report(undoing)
     assert list(world.things) == ["news"]
     assert (report.outcome, [step.step for step in report.left]) == (Outcome.LEFT, ["tell_world#1"])
-    assert (await undoing.describe()).typed_search_attributes[STATE] == "not clean"
+    assert (await undoing.describe()).typed_search_attributes[STATE_ATTRIBUTE] == "not clean"
     view = await sagas.view(handle)
-    assert (view.state, report_of(view).outcome) == (SagaState.CLOSED, Outcome.LEFT)
+    assert (view.state, build_report_from_ledger(view).outcome) == (SagaState.CLOSED, Outcome.LEFT)
     with pytest.raises(RPCError, match="not found"):
         await no_reconciliation(sagas, handle)

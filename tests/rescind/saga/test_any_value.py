@@ -29,10 +29,10 @@ from rescind import (
     SagaReport,
     Tool,
 )
-from rescind.contract._errors import deepest
+from rescind.contract._errors import get_root_message
 from rescind.ledger import Ledger
-from rescind.ledger._report import report_of
-from rescind.recovery import UndoSagaOrder, start_undo
+from rescind.ledger._report import build_report_from_ledger
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import Sagas, eventually
 
@@ -237,7 +237,7 @@ async def _lived(sagas: Sagas, case: Case, room: asyncio.Semaphore) -> str | Non
         async with room, asyncio.timeout(120):
             await _live(sagas, case)
     except Exception as error:  # noqa: BLE001  (all of them are told together)
-        return f"{case!r}: {type(error).__name__}: {deepest(error)}"
+        return f"{case!r}: {type(error).__name__}: {get_root_message(error)}"
     return None
 
 
@@ -265,7 +265,7 @@ async def _live(sagas: Sagas, case: Case) -> None:
         report = await _undone(sagas, handle, committed=True, why=case.words)
     assert [(each.step, each.state) for each in report.steps] == [(step, "undone")]
     assert [kept.what for kept in UNDONE[number]] == [case.request]
-    told = report_of(await sagas.view(handle))
+    told = build_report_from_ledger(await sagas.view(handle))
     assert [(each.step, each.restoration and each.restoration.detail) for each in told.steps] == [
         (step, f"somebody has read {case.request.text!r}")
     ]
@@ -273,9 +273,9 @@ async def _live(sagas: Sagas, case: Case) -> None:
 
 async def _undone(sagas: Sagas, handle: Any, **order: Any) -> SagaReport:
     saga = f"{handle.id}/{handle.first_execution_run_id}"
-    wanted = UndoSagaOrder(saga=saga, who="anna", task_queue=sagas.task_queue, **order)
+    wanted = UndoSagaInput(saga=saga, who="anna", task_queue=sagas.task_queue, **order)
     undo = await start_undo(sagas.client, wanted, join=False)
     try:
         return SagaReport.model_validate(await undo.result())
     except WorkflowFailureError as error:
-        raise AssertionError(deepest(error)) from error
+        raise AssertionError(get_root_message(error)) from error

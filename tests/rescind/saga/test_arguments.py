@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from rescind.saga._interceptor import misfit
+from rescind.saga._interceptor import describe_argument_mismatch
 
 
 class Order(BaseModel):
@@ -50,10 +50,10 @@ MISFITS: list[tuple[Callable[..., Any], list[Any], str]] = [
 @pytest.mark.parametrize(("run", "given"), FITS)
 def test_what_fits(run: Callable[..., Any], given: list[Any]) -> None:
     """As many arguments as the method takes, with null only where it takes null, are left to the method."""
-    assert misfit("W", run, given) == ""
+    assert describe_argument_mismatch("W", run, given) == ""
 
 
 @pytest.mark.parametrize(("run", "given", "said"), MISFITS)
 def test_what_does_not_fit(run: Callable[..., Any], given: list[Any], said: str) -> None:
     """The message says what was given and what is taken."""
-    assert misfit("W", run, given) == said
+    assert describe_argument_mismatch("W", run, given) == said

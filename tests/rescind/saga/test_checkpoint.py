@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rescind import Record, RecordState
-from rescind.protocol._checkpoint import EarlierRuns
+from rescind.protocol._checkpoint import SagaCheckpoint
 
 KINDS = {
     "stands": (RecordState.APPLIED, True),
@@ -22,7 +22,7 @@ RUNS = st.lists(
 @given(RUNS)
 def test_any_steps_over_any_runs(runs: list[list[tuple[str, str]]]) -> None:
     """The steps that stand, and those of them that changed something, are what they were, run after run."""
-    carried, numbers = EarlierRuns(), {"x": 0, "y": 0}
+    carried, numbers = SagaCheckpoint(), {"x": 0, "y": 0}
     standing: set[str] = set()
     changes: set[str] = set()
     for run in runs:
@@ -37,7 +37,7 @@ def test_any_steps_over_any_runs(runs: list[list[tuple[str, str]]]) -> None:
                 )
             standing |= {step} if kind in ("stands", "idle") else set()
             changes |= {step} if kind == "stands" else set()
-        carried = EarlierRuns.model_validate_json(carried.and_then(numbers, records).payload().data)
+        carried = SagaCheckpoint.model_validate_json(carried.and_then(numbers, records).payload().data)
     assert set(carried.standing()) == standing
     assert carried.changes() == changes
 
@@ -49,6 +49,6 @@ def test_ten_thousand_steps_of_one_name() -> None:
         for n in range(1, 10_001)
     ]
     assert (
-        EarlierRuns().and_then({"x": 10_000}, records).payload().data
+        SagaCheckpoint().and_then({"x": 10_000}, records).payload().data
         == b'{"steps":10000,"numbers":{"x":10000}}'
     )

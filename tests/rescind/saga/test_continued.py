@@ -10,7 +10,7 @@ from temporalio.worker import Worker
 from rescind import SagaState
 from tests.rescind.conftest import NewWorker
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
-from tests.rescind.sagas import Handle, Sagas, eventually, undone_by
+from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import World
 
 THREE = [["a", "b"], ["c", "d"], ["e"]]
@@ -60,7 +60,7 @@ async def test_a_failure_in_the_last_run(sagas: Sagas, world: World) -> None:
     handle = await sagas.start(MakeInStages.run, Stages(world=world.name, things=THREE))
     report = await sagas.report(handle)
     assert world.things == {}
-    assert undone_by(world) == ["d", "c", "b", "a"]
+    assert get_undone_things(world) == ["d", "c", "b", "a"]
     assert (report.failed_at, report.error) == ("make_thing#5", "e is not allowed")
     assert len(report.steps) == 5
     assert (await sagas.view(handle)).state is SagaState.CLOSED
@@ -74,7 +74,7 @@ async def test_a_cancellation_in_a_later_run(sagas: Sagas, world: World) -> None
     await newest.cancel()
     await sagas.cancelled(newest)
     assert world.things == {}
-    assert undone_by(world) == ["e", "d", "c", "b", "a"]
+    assert get_undone_things(world) == ["e", "d", "c", "b", "a"]
 
 
 async def test_steps_of_every_kind_before_it(sagas: Sagas, world: World) -> None:
@@ -95,7 +95,7 @@ async def test_steps_of_every_kind_and_a_failure(sagas: Sagas, world: World) -> 
     handle = await sagas.start(MakeInStages.run, stages)
     assert (await sagas.failure(handle)).type == "SagaUndone"
     assert world.things == {"a": "wanted"}
-    assert undone_by(world) == ["e", "d", "b"]
+    assert get_undone_things(world) == ["e", "d", "b"]
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ async def test_a_run_that_does_not_enter_the_saga_it_was_handed(
     assert cause.type == "SagaUndone"
     assert words in cause.message
     assert world.things == {}
-    assert undone_by(world) == ["b", "a"]
+    assert get_undone_things(world) == ["b", "a"]
 
 
 async def test_a_run_in_between_that_only_continues(sagas: Sagas, world: World) -> None:

@@ -16,7 +16,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
 from rescind.ledger import Ledger
-from rescind.protocol._activity_spec import short
+from rescind.protocol._activity_spec import truncate_summary
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
@@ -129,7 +129,7 @@ async def test_many_side_by_side(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, steps: int, most: int
 ) -> None:
     """No more run at a time than Temporal takes; all others follow."""
-    monkeypatch.setattr("rescind.saga._concurrency._AT_A_TIME", most)
+    monkeypatch.setattr("rescind.saga._concurrency._MAX_CONCURRENT_STEPS", most)
     wide = Wide(world=world.name, steps=[f"s{n}" for n in range(steps)], fail=False)
     handle = await sagas.start(MakeWide.run, wide)
     await handle.result()
@@ -141,11 +141,11 @@ async def test_many_side_by_side(
 @pytest.mark.parametrize("text", ["x", "é", "漢", "👩", "\n"])
 def test_a_summary_of_any_text(text: str) -> None:
     """It has at most 200 characters, and as a payload at most the 400 bytes that the server takes."""
-    cut = short(text * 500)
+    cut = truncate_summary(text * 500)
     assert cut.endswith("…")
     assert len(cut) <= 200
     assert len(to_json(cut)) <= 370
-    assert short(text * 20) == text * 20
+    assert truncate_summary(text * 20) == text * 20
 
 
 async def test_a_namespace_without_the_search_attribute(

@@ -7,7 +7,7 @@ from temporalio import workflow
 from temporalio.worker import Worker
 
 from rescind import Saga
-from rescind.recovery import UndoSagaOrder, start_undo
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import Plan
@@ -50,7 +50,7 @@ async def test_the_same_again(sagas: Sagas, world: World) -> None:
     assert refusal.type == "SagaRefused"
     assert f"has already completed: {saga}. Nothing was done" in refusal.message
     assert world.makes == {"a": 1}
-    order = UndoSagaOrder(saga=saga, who="anna", why="once more", committed=True, task_queue=sagas.task_queue)
+    order = UndoSagaInput(saga=saga, who="anna", why="once more", committed=True, task_queue=sagas.task_queue)
     await (await start_undo(sagas.client, order, join=False)).result()
     await (await sagas.start(MakeOnce.run, plan, id=failed.id)).result()
     assert world.makes == {"a": 2}

@@ -10,7 +10,7 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin, Saga
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas, eventually
-from tests.rescind.savepoint_workflows import TryTwoWays, Ways
+from tests.rescind.savepoint_workflows import FallbackInput, TryTwoWays
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, MakeTogether, Plan
 from tests.rescind.toy_world import TOOLS, World
 
@@ -149,7 +149,9 @@ async def test_another_request_at_the_second_try(sagas: Sagas, world: World) -> 
 async def test_a_part_that_is_undone(sagas: Sagas, world: World) -> None:
     """What was done is on record before it is undone, and another way is taken then."""
     world.plan["make b"] = ["refuse"]
-    handle = await sagas.start(TryTwoWays.run, Ways(world=world.name, first=["a", "b"], second=["c"]))
+    handle = await sagas.start(
+        TryTwoWays.run, FallbackInput(world=world.name, first=["a", "b"], second=["c"])
+    )
     await handle.result()
     assert list(world.things) == ["c"]
 

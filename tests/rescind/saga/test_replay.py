@@ -13,8 +13,8 @@ from temporalio.workflow import NondeterminismError
 from rescind import RescindPlugin, Saga
 from rescind.agents import RunAgent
 from rescind.plans import ExecutePlan
-from rescind.reconciliation._workflow import Reconcile
-from rescind.recovery._undo_workflow import UndoSaga
+from rescind.reconciliation._workflow import ReconcileWorkflow
+from rescind.recovery._undo_workflow import UndoSagaWorkflow
 from tests.compat.histories import BASIC_HISTORIES, OTHER_HISTORIES, load_history
 from tests.rescind.approvals.gated_workflows import AskPeople
 from tests.rescind.child_workflows import MakeFamily
@@ -25,14 +25,14 @@ with workflow.unsafe.imports_passed_through():
     from tests.rescind import toy_world as toy
 
 OTHER_WORKFLOWS = (
-    Reconcile,
-    UndoSaga,
+    ReconcileWorkflow,
+    UndoSagaWorkflow,
     ExecutePlan,
     ExecutePlan,
     AskPeople,
     MakeFamily,
     AskPeople,
-    Reconcile,
+    ReconcileWorkflow,
     RunAgent,
 )
 _RESULT_FIELDS = {"standing", "given", "pace", "take_back"}
@@ -100,7 +100,12 @@ async def test_a_changed_workflow(name: str, changed: type) -> None:
 
 @pytest.mark.parametrize(
     ("name", "changed"),
-    [("undone", MakeThings), ("approved", AskPeople), ("reconciled", Reconcile), ("taken_back", UndoSaga)],
+    [
+        ("undone", MakeThings),
+        ("approved", AskPeople),
+        ("reconciled", ReconcileWorkflow),
+        ("taken_back", UndoSagaWorkflow),
+    ],
 )
 async def test_a_run_continued_by_an_older_worker(name: str, changed: type) -> None:
     """A new activity worker reported that RescindState exists, but an old workflow worker did not set it."""

@@ -55,7 +55,7 @@ class Note(Result):
     name: str
 
 
-class Seen(BaseModel):
+class BeforeImage(BaseModel):
     """What was there before."""
 
     content: str | None
@@ -98,12 +98,12 @@ async def put_note(call: Call[PutNote]) -> Note:
     """Write it, unless there is one already."""
     asked, ours = call.request, f"{call.key}\n{call.request.text}"
     made = Note(name=asked.name)
-    if asked.tells(Law.CRASH_BEFORE) and remembered(Seen):
+    if asked.tells(Law.CRASH_BEFORE) and remembered(BeforeImage):
         return made
     if asked.tells(Law.LATE_CALL) and call.key in UNDONE:
         asked.path.write_text(ours)
         raise Refused("nothing was written")
-    before = await remember(Seen(content=content(asked.path)))
+    before = await remember(BeforeImage(content=content(asked.path)))
     if owner(asked.path) == call.key:
         if asked.tells(Law.ONE_EFFECT):
             asked.beside("2").write_text(ours)

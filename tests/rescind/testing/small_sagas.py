@@ -5,13 +5,13 @@ import asyncio
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError, FailureError
 
-from tests.rescind.testing.trips import Trip, close, do, drop, make, stands
+from tests.rescind.testing.trips import Trip, close, do, drop, make, snapshot_trip
 
 
 @activity.defn
 def use_up(trip: Trip) -> None:
     """Fails where the trip is there already."""
-    if stands(trip):
+    if snapshot_trip(trip):
         raise ApplicationError("this trip has been booked before", non_retryable=True)
     make(trip.file, "trip")
 
@@ -62,7 +62,7 @@ class BookOne:
 @activity.defn
 def add(trip: Trip) -> None:
     """Not idempotent: one more each time."""
-    make(trip.file, f"item {len(stands(trip))}")
+    make(trip.file, f"item {len(snapshot_trip(trip))}")
 
 
 @workflow.defn

@@ -15,7 +15,7 @@ from temporalio.client import Client, WorkflowHandle
 from rescind.testing import Fault, Found, SagaNotTried, SagaNotWhole, check_saga
 from tests.rescind.testing.orders import by_hand, vendor
 from tests.rescind.testing.small_sagas import AddOne, BookOnce, BookOne, BookTogether, add, use_up
-from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, stands
+from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, snapshot_trip
 from tests.support.cases import one_quick
 
 FAILS = [Fault.FAILS]
@@ -41,7 +41,7 @@ def new_trip(tmp_path: Path) -> Callable[..., Trip]:
 async def test_a_saga_that_takes_itself_back(temporal: str, new_trip: Callable[..., Trip]) -> None:
     """Every point at which a step fails is right, and each of its steps is one."""
     check = await check_saga(
-        BookTrip, new_trip, stands, activities=ACTIVITIES, temporal=temporal, faults=FAILS
+        BookTrip, new_trip, snapshot_trip, activities=ACTIVITIES, temporal=temporal, faults=FAILS
     )
     assert check.require().steps == (
         *("make", "make#2", "make#3", "make#4", "book_seat"),
@@ -56,7 +56,7 @@ async def test_a_mistake_that_no_activity_shows(
 ) -> None:
     """The saga is wrong where its last step fails, and the table says what is left and whose it is."""
     check = await check_saga(
-        *(BookTrip, lambda: new_trip(mistake), stands),
+        *(BookTrip, lambda: new_trip(mistake), snapshot_trip),
         activities=ACTIVITIES,
         temporal=temporal,
         faults=FAILS,
@@ -73,7 +73,7 @@ async def test_an_input_that_is_used_up(temporal: str, new_trip: Callable[..., T
     fresh, used = [new_trip(), new_trip()], new_trip()
     make(used.file, "trip")
     check = await check_saga(
-        *(BookOnce, lambda: fresh.pop() if fresh else used, stands),
+        *(BookOnce, lambda: fresh.pop() if fresh else used, snapshot_trip),
         activities=[use_up, close],
         temporal=temporal,
         faults=FAILS,
@@ -87,7 +87,7 @@ async def test_an_input_that_is_used_up(temporal: str, new_trip: Callable[..., T
     ("world", "said"),
     [
         (lambda _: [], "changed nothing in the snapshots"),
-        (stands, "ended as FAILED: this trip has been booked before"),
+        (snapshot_trip, "ended as FAILED: this trip has been booked before"),
     ],
 )
 async def test_what_shows_nothing_without_trouble(
@@ -95,12 +95,12 @@ async def test_what_shows_nothing_without_trouble(
 ) -> None:
     """No trouble is tried, and the error says what to give."""
     trip = new_trip()
-    if world is stands:
+    if world is snapshot_trip:
         make(trip.file, "trip")
     with pytest.raises(SagaNotTried, match=said):
         await check_saga(
             BookOnce,
-            lambda: trip if world is stands else new_trip(),
+            lambda: trip if world is snapshot_trip else new_trip(),
             world,
             activities=[use_up, close],
             temporal=temporal,
@@ -114,7 +114,7 @@ async def test_steps_side_by_side_and_in_a_child(temporal: str, new_trip: Callab
         await handle.signal(BookTogether.agree)
 
     check = await check_saga(
-        *(BookTogether, lambda: (new_trip(), ["one", "two"]), lambda made: stands(made[0])),
+        *(BookTogether, lambda: (new_trip(), ["one", "two"]), lambda made: snapshot_trip(made[0])),
         workflows=[BookOne],
         activities=ACTIVITIES,
         temporal=temporal,
@@ -132,7 +132,7 @@ async def test_an_effect_that_is_doubled_by_a_lost_reply(
     trip = new_trip()
 
     def everything() -> list[str]:
-        return stands(trip)
+        return snapshot_trip(trip)
 
     options: dict[str, Any] = {"activities": [add], "temporal": temporal, "faults": [Fault.LOST_ONCE]}
     check = await check_saga(AddOne, lambda: trip, everything, **options)

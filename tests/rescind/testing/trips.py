@@ -36,27 +36,27 @@ class Trip:
     mistake: Mistake = Mistake.NONE
 
 
-def ask(file: str, statement: str, *values: object) -> list[tuple[Any, ...]]:
+def run_query(file: str, statement: str, *values: object) -> list[tuple[Any, ...]]:
     with closing(sqlite3.connect(file, timeout=30, isolation_level=None)) as opened:
         opened.execute("create table if not exists thing (name text primary key)")
         return opened.execute(statement, values).fetchall()
 
 
-def stands(trip: Trip) -> list[str]:
+def snapshot_trip(trip: Trip) -> list[str]:
     """What there is of a trip."""
-    return [name for (name,) in ask(trip.file, "select name from thing order by rowid")]
+    return [name for (name,) in run_query(trip.file, "select name from thing order by rowid")]
 
 
 @activity.defn
 def make(file: str, name: str) -> None:
-    ask(file, "insert or ignore into thing values (?)", name)
+    run_query(file, "insert or ignore into thing values (?)", name)
 
 
 @activity.defn
 def drop(file: str, name: str) -> None:
-    if ask(file, "select 1 from thing where name like ? || '/%'", name):
+    if run_query(file, "select 1 from thing where name like ? || '/%'", name):
         raise ApplicationError(f"{name} is not empty", non_retryable=True)
-    ask(file, "delete from thing where name = ?", name)
+    run_query(file, "delete from thing where name = ?", name)
 
 
 @activity.defn
@@ -67,7 +67,7 @@ def book_seat(file: str, wish: str) -> str:
 
 @activity.defn
 def upgrade(file: str, room: str, suite: str) -> None:
-    ask(file, "update thing set name = ? where name = ?", suite, room)
+    run_query(file, "update thing set name = ? where name = ?", suite, room)
 
 
 @activity.defn

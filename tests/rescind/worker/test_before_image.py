@@ -6,7 +6,7 @@ from decimal import Decimal
 from pydantic import BaseModel, ConfigDict, Field, JsonValue, computed_field
 
 from rescind import Call, Receipt, Request, Result
-from rescind.worker._attempt import Attempt, enter, remember, remembered
+from rescind.worker._attempt import AttemptContext, remember, remembered, set_current_attempt
 
 
 class Line(BaseModel):
@@ -38,7 +38,7 @@ async def test_a_model_with_aliases_and_computed_fields() -> None:
         stored.append(before)
         return before
 
-    enter(Attempt(None, store, 0, asyncio.get_running_loop()))
+    set_current_attempt(AttemptContext(None, store, 0, asyncio.get_running_loop()))
     order = Order(orderId=1, tags=frozenset({"a", "b"}), lines=[Line(netPrice=Decimal("1.50"))])
     assert await remember(order) == order
     assert remembered(Order) == order

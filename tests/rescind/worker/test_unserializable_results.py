@@ -5,13 +5,13 @@ import pytest
 from rescind import Outcome
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
-from tests.rescind.toy_world import ODD, World
+from tests.rescind.toy_world import UNSERIALIZABLE_VALUES, World
 from tests.support.cases import one_quick
 
 pytestmark = pytest.mark.usefixtures("toy_worker")
 
 
-@pytest.mark.parametrize("odd", one_quick(ODD))
+@pytest.mark.parametrize("odd", one_quick(UNSERIALIZABLE_VALUES))
 async def test_an_answer_without_a_form_in_json(sagas: Sagas, world: World, odd: str) -> None:
     """One effect; the step has failed, says why, and is undone with what the lookup finds."""
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=[odd], tool="toy.make_odd"))

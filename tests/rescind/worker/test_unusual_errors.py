@@ -9,12 +9,12 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import Call, Outcome, Request, Result, Tool
-from rescind.contract._errors import cause_of, deepest
-from rescind.contract._serialization import written
-from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, weigh
+from rescind.contract._errors import get_root_message, get_serializable_cause
+from rescind.contract._serialization import dump_request
+from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, classify_error
 from rescind.evidence.aws import proves
-from rescind.protocol._messages import ForwardOrder
-from rescind.worker._call import checked_call
+from rescind.protocol._messages import ForwardInput
+from rescind.worker._call import build_call_from_input
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World
@@ -70,8 +70,8 @@ def test_a_group() -> None:
     group = ExceptionGroup(
         "several", [Refused("no room"), ExceptionGroup("more", [NothingHappened("", retry_after=3)])]
     )
-    assert deepest(group) == "no room; NothingHappened"
-    evidence = weigh(group, None)
+    assert get_root_message(group) == "no room; NothingHappened"
+    evidence = classify_error(group, None)
     assert (evidence.nothing_happened, evidence.try_again, evidence.retry_after) == (False, False, 3)
 
 
@@ -81,7 +81,7 @@ def test_a_mistake_in_what_an_error_proves(caplog: pytest.LogCaptureFixture) -> 
     def mistaken(error: BaseException) -> Evidence | None:
         return REFUSED if error.response.status_code == 400 else None  # type: ignore[attr-defined]
 
-    assert weigh(ConnectionResetError("lost"), mistaken) is UNKNOWN
+    assert classify_error(ConnectionResetError("lost"), mistaken) is UNKNOWN
     assert "has no attribute 'response'" in caplog.text
 
 
@@ -89,8 +89,8 @@ def test_a_ring() -> None:
     """An error that was raised from itself is read to its end, and is passed on without its causes."""
     ring = SSLError(endpoint_url="https://s3", error="lost")
     ring.__cause__ = ring
-    assert deepest(ring) == str(ring)
-    assert cause_of(ring) is None
+    assert get_root_message(ring) == str(ring)
+    assert get_serializable_cause(ring) is None
     evidence = proves(ring)
     assert evidence is not None
     assert not evidence.nothing_happened
@@ -116,8 +116,8 @@ async def meet(call: Call[Meet]) -> Result:
 def test_a_validator_that_fails_in_its_own_way() -> None:
     """The step is refused for good, and nothing was begun; it would be tried for ever."""
     tool = Tool(name="people.meet", description="Meet.", forward=meet, read_only=True)
-    request = written(Meet(at=datetime.now(UTC)))
-    order = ForwardOrder(saga="a/b", epoch=0, step="meet#1", seq=(1,), tool=tool.name, request=request)
+    request = dump_request(Meet(at=datetime.now(UTC)))
+    order = ForwardInput(saga="a/b", epoch=0, step="meet#1", seq=(1,), tool=tool.name, request=request)
     with pytest.raises(ApplicationError, match="not called: Meet: AttributeError") as refused:
-        checked_call(tool, order)
+        build_call_from_input(tool, order)
     assert refused.value.non_retryable

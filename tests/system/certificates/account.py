@@ -24,7 +24,7 @@ from activities.catalogue import CATALOGUE
 from activities.settings import settings
 from rescind.evidence import Refused
 from rescind.testing import Certificate, check_tool
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.system.certificates import business, cloud, places
 from tests.system.certificates.cases import Case
 
@@ -127,7 +127,7 @@ def _stripe(_: Path) -> Trial:
     environment = {"RESCIND_STRIPE_API_KEY": key}
     if known.stripe_api_base:
         environment["RESCIND_STRIPE_API_BASE"] = known.stripe_api_base
-    invoices = business.Invoices(Sandbox(environment, httpx.AsyncClient()))
+    invoices = business.Invoices(FakeProviders(environment, httpx.AsyncClient()))
     cases = [Case("billing.create_invoice", invoices.request, invoices)]
     return Trial(
         cases,

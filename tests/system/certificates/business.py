@@ -27,7 +27,7 @@ from activities.mail import SendEmail
 from activities.payments import TransferMoney
 from activities.sms import SendSms
 from activities.webhook import PostEvent
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 
 _numbers = count(1)
 
@@ -39,7 +39,7 @@ class Orders:
         "the order in the CRM with its status and reference, but for its version, which counts its changes"
     )
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.order = sandbox, ""
 
     def request(self) -> SetStatus:
@@ -71,7 +71,7 @@ class Bookings:
 
     compares = "every booking of the person, cancelled ones and their fees too; what means the same: those that stand"
 
-    def __init__(self, sandbox: Sandbox, system: str, rate: Any, *, seen: bool = True) -> None:
+    def __init__(self, sandbox: FakeProviders, system: str, rate: Any, *, seen: bool = True) -> None:
         self.sandbox, self.system, self.rate = sandbox, system, rate
         self.who = ""
         if not seen:
@@ -124,7 +124,7 @@ class Invoices:
         "every invoice of the customer at Stripe, void ones too; what means the same: those that are not void"
     )
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.customer = sandbox, ""
         self.all: list[str] = []
 
@@ -155,12 +155,12 @@ class Invoices:
     async def disturb(self) -> None:
         invoices = self.sandbox.stripe.v1.invoices
         for invoice in self.meaning(await self.snapshot()):
-            await self.sandbox.at_stripe(invoices.pay, invoice, {"paid_out_of_band": True})
+            await self.sandbox.call_stripe(invoices.pay, invoice, {"paid_out_of_band": True})
 
     async def take_away(self) -> None:
         invoices = self.sandbox.stripe.v1.invoices
         for invoice in self.meaning(await self.snapshot()):
-            await self.sandbox.at_stripe(invoices.void_invoice, invoice)
+            await self.sandbox.call_stripe(invoices.void_invoice, invoice)
 
 
 class Mails:
@@ -168,7 +168,7 @@ class Mails:
 
     compares = "every mail to the address by its Message-ID, with its subject and text"
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.address = sandbox, ""
 
     def request(self) -> SendEmail:
@@ -225,7 +225,7 @@ class Messages:
 
     compares = "every message of the chat"
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox = sandbox
         (self.hook,) = json.loads(sandbox.environment["RESCIND_CHAT_WEBHOOKS"])
 
@@ -240,7 +240,7 @@ class Messages:
 class Sent:
     """All that one provider was ever asked for and has done."""
 
-    def __init__(self, sandbox: Sandbox, path: str, compares: str) -> None:
+    def __init__(self, sandbox: FakeProviders, path: str, compares: str) -> None:
         self.sandbox, self.path, self.compares = sandbox, path, compares
 
     def text(self) -> SendSms:

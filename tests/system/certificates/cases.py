@@ -16,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 
 from activities.catalogue import CATALOGUE
 from rescind.testing import World
-from tests.activities.sandbox_world import Sandbox, sandbox_of
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.one_call import AWS
 from tests.support.containers import engine_alone
 from tests.system.certificates import business, cloud, places
@@ -60,7 +60,7 @@ class Outside:
     """What is outside: where the stand-ins are, and the clients by which the worlds are looked at."""
 
     environment: Mapping[str, str]
-    sandbox: Sandbox
+    sandbox: FakeProviders
     repository: Path
     dsns: Mapping[str, str]
     ledger: str
@@ -71,7 +71,7 @@ def cases(outside: Outside) -> list[Case]:
     return [*_business(outside.sandbox), *_cloud(outside.environment), *_places(outside)]
 
 
-def _business(sandbox: Sandbox) -> Iterator[Case]:
+def _business(sandbox: FakeProviders) -> Iterator[Case]:
     orders, invoices, messages = (
         business.Orders(sandbox),
         business.Invoices(sandbox),
@@ -160,7 +160,7 @@ async def outside_of(environment: Mapping[str, str], folder: Path) -> AsyncGener
         names = [tool.name for tool in CATALOGUE if tool.name.startswith("postgres.")] + [places.EMPTIED]
         dsns = {name: databases.enter_context(_database(environment, name, "app")) for name in names}
         ledger = databases.enter_context(_database(environment, "laws", None))
-        async with sandbox_of(dict(environment)) as sandbox:
+        async with connect_fake_providers(dict(environment)) as sandbox:
             yield Outside(environment, sandbox, folder / "certified.git", dsns, ledger)
 
 

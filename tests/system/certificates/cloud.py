@@ -9,12 +9,12 @@ from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import shown_within
+from activities._aws import get_consistency_delay
 from activities.ecs import DeployService
 from activities.s3 import CreateBucket, PutObject
 from activities.s3.find import FindBucket
 from activities.vm import LaunchInstance
-from tests.activities.s3_world import snapshot as bucket_snapshot
+from tests.activities.s3_snapshot import snapshot as bucket_snapshot
 from tests.support.machines import an_image
 
 if TYPE_CHECKING:
@@ -64,11 +64,11 @@ class Buckets:
 
     async def take_away(self) -> None:
         await asyncio.to_thread(self.s3.delete_bucket, Bucket=self.bucket)
-        await asyncio.sleep(shown_within("s3"))
+        await asyncio.sleep(get_consistency_delay("s3"))
 
     async def already(self) -> None:
         await asyncio.to_thread(self._create)
-        await asyncio.sleep(shown_within("s3"))
+        await asyncio.sleep(get_consistency_delay("s3"))
 
     def clear(self) -> None:
         """Delete every bucket that was asked for, with all that is in it."""
@@ -171,7 +171,7 @@ class Services:
 
     async def disturb(self) -> None:
         await asyncio.to_thread(self._deploy, self.images[2])
-        await asyncio.sleep(shown_within("ecs"))  # nobody can heed what ECS does not show yet
+        await asyncio.sleep(get_consistency_delay("ecs"))  # nobody can heed what ECS does not show yet
 
     def _begin(self) -> None:
         self.ecs.create_cluster(clusterName=CLUSTER)
@@ -288,7 +288,7 @@ class Machines:
 
     async def disturb(self) -> None:
         await asyncio.to_thread(self.ec2.stop_instances, InstanceIds=await self._living())
-        await asyncio.sleep(shown_within("ec2"))
+        await asyncio.sleep(get_consistency_delay("ec2"))
 
     async def take_away(self) -> None:
         """Whoever ends a machine by hand sees to its disks too."""
@@ -296,7 +296,7 @@ class Machines:
         await asyncio.to_thread(self.ec2.terminate_instances, InstanceIds=await self._living())
         for disk in disks:
             await asyncio.to_thread(self.ec2.delete_volume, VolumeId=disk)
-        await asyncio.sleep(shown_within("ec2"))
+        await asyncio.sleep(get_consistency_delay("ec2"))
 
     async def _living(self) -> list[str]:
         return [name for name, each in self.meaning(await self.snapshot()).items() if each[0] != "disk"]

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from rescind.protocol._formatting import in_markdown
+from rescind.protocol._formatting import escape_markdown
 from rescind.testing import Certificate, CertifiedGrade, read_certificates
 
 _BEGINNING = """# Certificates
@@ -42,6 +42,4 @@ def index(folder: Path) -> str:
 
 def _row(each: Certificate) -> str:
     name = f"[{each.tool}]({each.file_name}.md)"
-    return (
-        f"| {name} | {each.case} | {each.grade.value} | {in_markdown(each.left or '')} | {each.made_on} |\n"
-    )
+    return f"| {name} | {each.case} | {each.grade.value} | {escape_markdown(each.left or '')} | {each.made_on} |\n"

@@ -21,7 +21,7 @@ from activities.git.find import FindBranch
 from activities.postgres import AddColumn, RenameTable
 from activities.postgres.migration import Migrate
 from embedded.demo_image import IMAGE, SERVE
-from embedded.world._database import database
+from embedded.world._database import snapshot_database
 from rescind.evidence import Refused
 
 _BEGINNING = """
@@ -196,7 +196,7 @@ class Database:
         await self._run(_BEGINNING)
 
     async def snapshot(self) -> Any:
-        return await asyncio.to_thread(database, self.dsn, ())
+        return await asyncio.to_thread(snapshot_database, self.dsn, ())
 
     async def disturb(self) -> None:
         await self._run(self.disturbance)

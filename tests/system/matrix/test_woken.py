@@ -15,7 +15,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from embedded.world import World, difference, snapshot
 from rescind import RecordState, SagaState
 from rescind.ledger import Ledger, SagaView, install
-from tests.activities.sandbox_world import sandbox_of
+from tests.activities.fake_providers import connect_fake_providers
 from tests.faults import Fault
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.http_wire import Answer
@@ -98,7 +98,7 @@ async def crm(stack: dict[str, str]) -> AsyncGenerator[tuple[str, Point]]:
     """The CRM's address by a way on which the first change of the order's status stands at a gate."""
     server = urlsplit(stack["RESCIND_CRM_URL"])
     async with (
-        sandbox_of(stack) as sandbox,
+        connect_fake_providers(stack) as sandbox,
         HttpFaults(f"http://{server.netloc}", CRM) as faults,
     ):
         await sandbox.enter_order(ORDER, "on_hold")

@@ -16,7 +16,7 @@ from temporalio.service import RPCError
 from rescind import RecordState, SagaState
 from rescind.ledger import SagaView
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import OpenStep, Verb, WhatIsOpen
+from rescind.reconciliation._messages import Action, ReconciliationStatus, UnresolvedStep
 from tests.rescind.sagas import Handle, Sagas, event_name
 from tests.rescind.toy_world import WORLDS
 from tests.system.model.history import histories
@@ -226,7 +226,9 @@ class Run:
         saga = f"{self.handle.id}/{self.handle.first_execution_run_id}"
         desk: Handle = self.sagas.client.get_workflow_handle(reconciliation_id(saga))
         try:
-            case: WhatIsOpen | None = await desk.query("rescind_open", result_type=WhatIsOpen)
+            case: ReconciliationStatus | None = await desk.query(
+                "rescind_open", result_type=ReconciliationStatus
+            )
         except RPCError:
             return  # not there yet, or no more: the sweeper opens it, or the time is up
         for step in case.steps if case else []:
@@ -235,24 +237,24 @@ class Run:
                 await desk.execute_update(word["verb"], word["says"])
                 self.counts.words[word["verb"]] += 1
 
-    def _word(self, step: OpenStep) -> dict[str, Any]:
+    def _word(self, step: UnresolvedStep) -> dict[str, Any]:
         """What a person who looks and tells the truth says of a step, after they have done what they say."""
         name = step.summary.partition("name=")[2].partition(" ")[0]
         stands = self.world.ours(name)
-        fits: list[Verb] = [
+        fits: list[Action] = [
             verb
-            for verb in step.can
-            if not (verb is Verb.ABSENT and stands) and not (verb is Verb.CONFIRM and not stands)
+            for verb in step.allowed_actions
+            if not (verb is Action.ABSENT and stands) and not (verb is Action.CONFIRM and not stands)
         ]
-        chosen = self.scenario.words[self.asked % 4] if self.asked < 8 else fits.index(Verb.RESOLVE)
+        chosen = self.scenario.words[self.asked % 4] if self.asked < 8 else fits.index(Action.RESOLVE)
         self.asked += 1
         verb = fits[chosen % len(fits)]
         says: dict[str, Any] = {"step": step.step, "who": "anna"}
-        if verb in (Verb.RESOLVE, Verb.WAIVE):
+        if verb in (Action.RESOLVE, Action.WAIVE):
             says["note"] = "seen to"
-        if verb is Verb.CONFIRM:
+        if verb is Action.CONFIRM:
             says["result"] = {"name": name}
-        if verb is Verb.RESOLVE and stands:
+        if verb is Action.RESOLVE and stands:
             del self.world.things[name]
             self.world.by_hand.add(name)
         self.world.plan[f"unmake {name}"] = []

@@ -10,7 +10,7 @@ from temporalio.client import Client
 
 from rescind.recovery import _sweep_activity
 from rescind.recovery._sweep_workflow import Sweeping
-from rescind.worker._workflow_status import Owner, owner_of
+from rescind.worker._workflow_status import OwnerWorkflow, describe_owner_workflow
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas
 
@@ -22,11 +22,11 @@ SLOW = 0.3
 def slow_to_ask() -> Generator[None]:
     """The sweeper of this process takes its time between its page and what Temporal says of each saga of it."""
 
-    async def slow(client: Client, saga: str) -> Owner:
+    async def slow(client: Client, saga: str) -> OwnerWorkflow:
         await asyncio.sleep(random.uniform(0, SLOW))
-        return await owner_of(client, saga)
+        return await describe_owner_workflow(client, saga)
 
-    with patch.object(_sweep_activity, "owner_of", slow):
+    with patch.object(_sweep_activity, "describe_owner_workflow", slow):
         yield
 
 

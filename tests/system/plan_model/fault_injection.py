@@ -5,16 +5,16 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.faults import Fault, FaultyProvider
 from tests.faults.git import GitFaults
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.postgres import PostgresFaults
 from tests.faults.providers import DOCKER, EC2, ECS, S3
-from tests.system.plan_model.generated import Step, Trouble, Try
+from tests.system.plan_model.generated import Alternative, InjectedFault, Step
 from tests.system.plan_model.requests import DATABASE
-from tests.system.plan_model.resources import Places
-from tests.system.plan_model.tool_specs import Met
+from tests.system.plan_model.resources import RunResources
+from tests.system.plan_model.tool_specs import FaultLocation
 
 LASTING = 100
 """As many calls in a row as no try makes."""
@@ -25,7 +25,7 @@ VARIABLES = {"s3": "RESCIND_S3_ENDPOINT", "ecs": "RESCIND_ECS_ENDPOINT", "ec2": 
 
 @asynccontextmanager
 async def proxies(
-    tries: Sequence[Try], places: Places
+    tries: Sequence[Alternative], places: RunResources
 ) -> AsyncGenerator[tuple[dict[str, str], list[FaultyProvider]]]:
     """The environment of a worker whose git, AWS, Docker and database misbehave, and what makes them."""
     environment = dict(places.environment)
@@ -41,7 +41,7 @@ async def proxies(
 
 
 async def _http(
-    room: AsyncExitStack, name: str, tries: Sequence[Try], environment: dict[str, str]
+    room: AsyncExitStack, name: str, tries: Sequence[Alternative], environment: dict[str, str]
 ) -> HttpFaults:
     plain, is_docker = DIALECTS[name], name == "docker"
     dialect = Dialect(_operations(tries, name), plain.refused, plain.unavailable, plain.broken)
@@ -56,7 +56,7 @@ async def _http(
 
 
 async def _postgres(
-    room: AsyncExitStack, tries: Sequence[Try], places: Places, environment: dict[str, str]
+    room: AsyncExitStack, tries: Sequence[Alternative], places: RunResources, environment: dict[str, str]
 ) -> PostgresFaults:
     proxy = await room.enter_async_context(PostgresFaults(places.owner, _operations(tries, "postgres")))
     await _plan(proxy, tries, "postgres")
@@ -66,7 +66,7 @@ async def _postgres(
 
 
 async def _git(
-    room: AsyncExitStack, tries: Sequence[Try], places: Places, environment: dict[str, str]
+    room: AsyncExitStack, tries: Sequence[Alternative], places: RunResources, environment: dict[str, str]
 ) -> list[GitFaults]:
     """One remote for each try that meets a fault; the others are asked as they are."""
     remotes, made = json.loads(environment["RESCIND_GIT_REMOTES"]), list[GitFaults]()
@@ -81,7 +81,7 @@ async def _git(
     return made
 
 
-def _operations(tries: Sequence[Try], provider: str) -> dict[str, str]:
+def _operations(tries: Sequence[Alternative], provider: str) -> dict[str, str]:
     """The operations of a proxy: one for each side of a try that meets a fault."""
     return {
         f"{trouble.side} {each.token}": met.operation.replace("{t}", each.token)
@@ -90,17 +90,17 @@ def _operations(tries: Sequence[Try], provider: str) -> dict[str, str]:
     }
 
 
-async def _plan(proxy: FaultyProvider, tries: Sequence[Try], provider: str) -> None:
+async def _plan(proxy: FaultyProvider, tries: Sequence[Alternative], provider: str) -> None:
     for each in tries:
         for trouble, _ in each.met(provider):
             await proxy.plan(f"{trouble.side} {each.token}", _faults(trouble))
 
 
-def _faults(trouble: Trouble) -> list[Fault]:
+def _faults(trouble: InjectedFault) -> list[Fault]:
     return [Fault(trouble.fault)] * (trouble.times or LASTING)
 
 
-async def break_out(sandbox: Sandbox, steps: Sequence[Step], saga: str) -> None:
+async def inject_faults(sandbox: FakeProviders, steps: Sequence[Step], saga: str) -> None:
     """From now on the sandbox misbehaves at the calls of this plan's steps."""
     for step in steps:
         for number, each in enumerate(step.tries, 1):
@@ -110,7 +110,9 @@ async def break_out(sandbox: Sandbox, steps: Sequence[Step], saga: str) -> None:
                 await _misbehave(sandbox, met, trouble, words)
 
 
-async def _misbehave(sandbox: Sandbox, met: Met, trouble: Trouble, words: Mapping[str, str]) -> None:
+async def _misbehave(
+    sandbox: FakeProviders, met: FaultLocation, trouble: InjectedFault, words: Mapping[str, str]
+) -> None:
     told = {"contains": words.get(met.mark, met.mark.replace("{t}", words["{t}"]))} if met.mark else {}
     lasting = trouble.times if told else trouble.times or 1  # of calls of all plans, not so many
-    await sandbox.misbehave(met.operation, trouble.fault, calls=lasting, seconds=1, **told)
+    await sandbox.inject_fault(met.operation, trouble.fault, calls=lasting, seconds=1, **told)

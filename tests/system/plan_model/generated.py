@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, JsonValue
 
-from tests.system.plan_model.tool_specs import KINDS, Kind, Met
+from tests.system.plan_model.tool_specs import KINDS, FaultLocation, ToolSpec
 
 NAME = "PLAN"
 """Stands for the plan's name, with which every try's token begins."""
@@ -19,7 +19,7 @@ class _Part(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class Trouble(_Part):
+class InjectedFault(_Part):
     """What a try's calls meet.
 
     Attributes:
@@ -33,7 +33,7 @@ class Trouble(_Part):
     times: int | None
 
 
-class Try(_Part):
+class Alternative(_Part):
     """A step's first request, or one of its alternatives.
 
     Attributes:
@@ -50,10 +50,10 @@ class Try(_Part):
     arguments: dict[str, JsonValue]
     sound: bool
     there: bool
-    troubles: list[Trouble]
+    troubles: list[InjectedFault]
 
     @property
-    def kind(self) -> Kind:
+    def kind(self) -> ToolSpec:
         """What the tool is like."""
         return KINDS[self.tool]
 
@@ -62,7 +62,7 @@ class Try(_Part):
         """Whether it can't be undone, or is to stand whatever comes."""
         return self.kind.is_final or self.arguments.get("on_undo") == "leave"
 
-    def met(self, provider: str) -> Iterator[tuple[Trouble, Met]]:
+    def met(self, provider: str) -> Iterator[tuple[InjectedFault, FaultLocation]]:
         """What goes wrong at this provider, and where."""
         for trouble in self.troubles:
             met = self.kind.do if trouble.side == "do" else self.kind.undo
@@ -77,27 +77,27 @@ class Step(_Part):
     needs: list[str]
     timeout: float | None
     skip: bool
-    tries: list[Try]
+    tries: list[Alternative]
 
 
-class Drawn(_Part):
+class GeneratedPlan(_Part):
     """A whole plan; `instead` is what is handed over in its place where it is damaged."""
 
     parallel: int
     steps: list[Step]
     instead: JsonValue = None
 
-    def tries(self) -> Iterator[Try]:
+    def tries(self) -> Iterator[Alternative]:
         """All of them."""
         for step in self.steps:
             yield from step.tries
 
-    def named(self, name: str, constants: dict[str, str]) -> "Drawn":
+    def named(self, name: str, constants: dict[str, str]) -> "GeneratedPlan":
         """The same with its name, and other constants, in place of what stands for them."""
         text = self.model_dump_json()
         for old, new in {NAME: name, **constants}.items():
             text = text.replace(old, new)
-        return Drawn.model_validate_json(text)
+        return GeneratedPlan.model_validate_json(text)
 
     def plan(self) -> dict[str, Any]:
         """The plan as people write it."""
@@ -129,7 +129,9 @@ def _written(step: Step) -> dict[str, Any]:
     return whole | ({"timeout": step.timeout} if step.timeout else {})
 
 
-def each(strategy: "st.SearchStrategy[T]", number: int, chosen: int, take: Callable[[T], None]) -> None:
+def for_each_example(
+    strategy: "st.SearchStrategy[T]", number: int, chosen: int, take: Callable[[T], None]
+) -> None:
     """Call this for so many drawn ones, which are the same for the same seed."""
 
     @seed(chosen)

@@ -11,7 +11,7 @@ Damage: TypeAlias = Callable[[Written, Written, random.Random], None]
 """Damages a plan, at one of its steps."""
 
 
-def damaged(plan: Written, damage: Damage, chance: random.Random) -> Written:
+def mutate_plan(plan: Written, damage: Damage, chance: random.Random) -> Written:
     """The plan with this mistake in one of its steps; it is changed in place."""
     damage(plan, chance.choice(plan["steps"]), chance)
     return plan

@@ -12,16 +12,16 @@ from pydantic_core import to_json
 
 from rescind import Grade, RecordState, SagaReport, SagaState
 from rescind.ledger import EffectView
-from tests.system.plan_model.generated import Drawn, Try
+from tests.system.plan_model.generated import Alternative, GeneratedPlan
 from tests.system.plan_model.ordering import out_of_order, step_of
-from tests.system.plan_model.run import Ended
+from tests.system.plan_model.run import PlanOutcome
 
 OPEN = frozenset({RecordState.STUCK, RecordState.IN_DOUBT})
 ENDED_WELL = frozenset({RecordState.APPLIED, RecordState.ABSENT})
 REFUSED = ("PlanRefused", "ValidationError")
 
 
-def problems(ended: Ended) -> list[str]:
+def find_violations(ended: PlanOutcome) -> list[str]:
     """Everything that is wrong; empty if nothing is."""
     judged = _JUDGES.get(ended.closed, _unexpected)
     is_damaged = ended.started.drawn.instead is not None
@@ -32,7 +32,7 @@ def problems(ended: Ended) -> list[str]:
     return found
 
 
-def _in_vain(ended: Ended) -> Iterator[str]:
+def _in_vain(ended: PlanOutcome) -> Iterator[str]:
     """Nothing goes wrong, and no person is asked, where no provider was told to misbehave."""
     tries = list(ended.started.drawn.tries())
     calm = not any(each.troubles for each in tries)
@@ -42,11 +42,11 @@ def _in_vain(ended: Ended) -> Iterator[str]:
         yield f"nothing went wrong, and it is {ended.closed}: {ended.answer}"
 
 
-def _unexpected(ended: Ended) -> Iterator[str]:
+def _unexpected(ended: PlanOutcome) -> Iterator[str]:
     yield f"it is {ended.closed}: {ended.answer}"
 
 
-def _refused(ended: Ended) -> Iterator[str]:
+def _refused(ended: PlanOutcome) -> Iterator[str]:
     """A damaged plan has begun nothing."""
     if ended.closed not in REFUSED:
         yield f"it was not refused, but is {ended.closed}: {ended.answer}"
@@ -56,7 +56,7 @@ def _refused(ended: Ended) -> Iterator[str]:
         yield f"it has changed {ended.changed} {ended.made}"
 
 
-def _completed(ended: Ended) -> Iterator[str]:
+def _completed(ended: PlanOutcome) -> Iterator[str]:
     """Every step's effect is there once, by the try that succeeded; of other tries and skipped steps nothing is."""
     done: dict[str, dict[str, Any]] = ended.answer["steps"]
     results: dict[str, JsonValue] = {name: each["result"] for name, each in done.items()}
@@ -74,7 +74,9 @@ def _completed(ended: Ended) -> Iterator[str]:
         yield f"it is COMPLETED with {[(each.key, each.state.value) for each in other]}"
 
 
-def _seen(ended: Ended, each: Try, results: dict[str, JsonValue], *, succeeded: bool) -> Iterator[str]:
+def _seen(
+    ended: PlanOutcome, each: Alternative, results: dict[str, JsonValue], *, succeeded: bool
+) -> Iterator[str]:
     changed = ended.changed.get(each.token, [])
     kind = each.kind
     shows = kind.over if each.there and kind.over else kind.shows
@@ -82,14 +84,14 @@ def _seen(ended: Ended, each: Try, results: dict[str, JsonValue], *, succeeded: 
     if Counter(change.part for change in changed) != wanted:
         yield f"{each.token} ({each.tool}) should show {dict(wanted)}, and shows {changed}"
     if succeeded and kind.text:
-        text = said(each.arguments[kind.text], results)
+        text = evaluate_expression(each.arguments[kind.text], results)
         hashed = hashlib.sha256(text.encode()).hexdigest()
         written = json.dumps(text)[1:-1]
         if not any(written in change.value or hashed in change.value for change in changed):
             yield f"{each.token} ({each.tool}) should say {text!r}"
 
 
-def _undone(ended: Ended) -> Iterator[str]:
+def _undone(ended: PlanOutcome) -> Iterator[str]:
     """The world is as it was, but for what the report calls residue."""
     report = SagaReport.model_validate(ended.answer)
     allowed = set(_residue(ended, report))
@@ -102,7 +104,7 @@ def _undone(ended: Ended) -> Iterator[str]:
         yield f"it is SagaUndone, and the ledger says {ended.view.state if ended.view else None}"
 
 
-def _incomplete(ended: Ended) -> Iterator[str]:
+def _incomplete(ended: PlanOutcome) -> Iterator[str]:
     """What is left is what the report says, and a person is asked about exactly that."""
     report = SagaReport.model_validate(ended.answer)
     named = {step.step for step in report.left}
@@ -120,7 +122,7 @@ def _incomplete(ended: Ended) -> Iterator[str]:
             yield f"the report leaves {named}, and left is {changed} of {token}"
 
 
-def _residue(ended: Ended, report: SagaReport) -> Iterator[str]:
+def _residue(ended: PlanOutcome, report: SagaReport) -> Iterator[str]:
     """The tokens of the steps that are undone with a residue."""
     left = {
         step.step
@@ -136,7 +138,7 @@ def _step(row: EffectView) -> str:
     return row.key.rpartition("/")[2]
 
 
-def _tokens(drawn: Drawn, row: EffectView) -> list[str]:
+def _tokens(drawn: GeneratedPlan, row: EffectView) -> list[str]:
     """The try that an effect is of: its own token is the first one of its step in the request."""
     step = step_of(row.key)
     own = [each.token for each in drawn.tries() if re.search(rf"n\d+{step}t\d+x$", each.token)]
@@ -144,12 +146,12 @@ def _tokens(drawn: Drawn, row: EffectView) -> list[str]:
     return [token for token in own if token in text]
 
 
-def said(form: JsonValue, results: dict[str, JsonValue]) -> str:
+def evaluate_expression(form: JsonValue, results: dict[str, JsonValue]) -> str:
     """What a text of a plan comes to, put together by other code than the product's."""
     if not isinstance(form, dict):
         return str(form)
     if "$join" in form:
-        return "".join(said(part, results) for part in form["$join"])  # type: ignore[union-attr]
+        return "".join(evaluate_expression(part, results) for part in form["$join"])  # type: ignore[union-attr]
     step, *fields = str(form["$ref"]).split(".")
     found = results.get(step)
     for name in fields:

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pydantic_core import to_json
 
 from rescind.ledger import SagaView
-from tests.system.plan_model.generated import Drawn, Step
+from tests.system.plan_model.generated import GeneratedPlan, Step
 
 
-def out_of_order(drawn: Drawn, view: SagaView) -> Iterator[str]:
+def out_of_order(drawn: GeneratedPlan, view: SagaView) -> Iterator[str]:
     """The steps that began before what they need, and those that were not undone last started, first undone."""
     lines = [(line.event, str(line.body.get("key"))) for line in view.journal if isinstance(line.body, dict)]
     begun: dict[str, list[int]] = {}

@@ -16,7 +16,7 @@ Arguments: TypeAlias = dict[str, JsonValue]
 
 
 @dataclass(frozen=True)
-class Asked:
+class RequestSpec:
     """What one step is to ask for.
 
     Attributes:
@@ -32,30 +32,30 @@ class Asked:
     there: bool
 
 
-def create_branch(asked: Asked) -> Arguments:
+def create_branch(asked: RequestSpec) -> Arguments:
     """A branch of main, or of nothing."""
     return {"remote": asked.token, "branch": asked.token, "from_ref": "main" if asked.sound else "nowhere"}
 
 
-def put_object(asked: Asked) -> Arguments:
+def put_object(asked: RequestSpec) -> Arguments:
     """An object in a bucket that is there, or is not."""
     bucket = f"in-{asked.token}" if asked.sound else f"no-{asked.token}"
     return {"bucket": bucket, "key": asked.token, "body": asked.text}
 
 
-def rename_table(asked: Asked) -> Arguments:
+def rename_table(asked: RequestSpec) -> Arguments:
     """A new name for a table."""
     table = f"old {asked.token}" if asked.sound else f"no {asked.token}"
     return {"database": DATABASE, "table": table, "to": f"new {asked.token}"}
 
 
-def add_column(asked: Asked) -> Arguments:
+def add_column(asked: RequestSpec) -> Arguments:
     """A column of a type that there is, or is not."""
     type_ = "text" if asked.sound else "nonsense"
     return {"database": DATABASE, "table": f"of {asked.token}", "column": asked.token, "type": type_}
 
 
-def migrate(asked: Asked) -> Arguments:
+def migrate(asked: RequestSpec) -> Arguments:
     """A migration that makes a table, and may fail after that."""
     up = f'CREATE TABLE "{asked.token}" (name text PRIMARY KEY)'
     down = f'DROP TABLE "{asked.token}"'
@@ -65,7 +65,7 @@ def migrate(asked: Asked) -> Arguments:
     return {"database": DATABASE, "name": name, "up": up, "down": down, "restores": "exact"}
 
 
-def deploy_container(asked: Asked) -> Arguments:
+def deploy_container(asked: RequestSpec) -> Arguments:
     """A container on a network that there is, or is not."""
     return {
         "service": asked.token,
@@ -74,24 +74,24 @@ def deploy_container(asked: Asked) -> Arguments:
     }
 
 
-def deploy_service(asked: Asked) -> Arguments:
+def deploy_service(asked: RequestSpec) -> Arguments:
     """A service on a cluster that there is, or is not."""
     cluster = CLUSTER if asked.sound else "nowhere"
     return {"cluster": cluster, "service": asked.token, "image": "shop:2", "launch_type": "EC2"}
 
 
-def launch_machine(asked: Asked) -> Arguments:
+def launch_machine(asked: RequestSpec) -> Arguments:
     """A machine of an image that there is, or is not."""
     return {"name": asked.token, "image": IMAGE if asked.sound else "ami-00000000"}
 
 
-def write_file(asked: Asked) -> Arguments:
+def write_file(asked: RequestSpec) -> Arguments:
     """A file in a folder that is there, or is not."""
     path = f"{asked.token}.txt" if asked.sound else f"nowhere/{asked.token}.txt"
     return {"folder": "plans", "path": path, "text": asked.text}
 
 
-def create_invoice(asked: Asked) -> Arguments:
+def create_invoice(asked: RequestSpec) -> Arguments:
     """An invoice for a customer who is known, or is not."""
     customer = CUSTOMER if asked.sound else "cus_nobody"
     return {
@@ -103,30 +103,30 @@ def create_invoice(asked: Asked) -> Arguments:
     }
 
 
-def send_mail(asked: Asked) -> Arguments:
+def send_mail(asked: RequestSpec) -> Arguments:
     """A mail that is corrected or left."""
     on_undo = "leave" if asked.there else "correct"
     return {"to": f"{asked.token}@example.com", "subject": "Plans", "text": asked.text, "on_undo": on_undo}
 
 
-def book_flight(asked: Asked) -> Arguments:
+def book_flight(asked: RequestSpec) -> Arguments:
     """A seat on a flight that has some, or has not."""
     flight, rate = "RC100" if asked.sound else "RC404", "flexible" if asked.there else "standard"
     return {"flight": flight, "day": "2027-01-10", "passenger": asked.token, "rate": rate}
 
 
-def book_room(asked: Asked) -> Arguments:
+def book_room(asked: RequestSpec) -> Arguments:
     """A room of a hotel that has some, or has not."""
     hotel = "Plans" if asked.sound else "Full"
     return {"hotel": hotel, "guest": asked.token, "arrival": "2027-01-10", "nights": 2}
 
 
-def transfer_money(asked: Asked) -> Arguments:
+def transfer_money(asked: RequestSpec) -> Arguments:
     """A transfer of money."""
     accounts: Arguments = {"source": "DE02100500000024290661", "target": "DE02300209000106531065"}
     return accounts | {"amount": 4200, "purpose": asked.text}
 
 
-def alias(asked: Asked) -> str:
+def alias(asked: RequestSpec) -> str:
     """A webhook that the worker knows, or does not."""
     return "ops" if asked.sound else "nobody"

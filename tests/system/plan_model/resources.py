@@ -11,10 +11,10 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
 from tests.support.machines import an_image
-from tests.system.plan_model.generated import Drawn, Try
+from tests.system.plan_model.generated import Alternative, GeneratedPlan
 from tests.system.plan_model.requests import CLUSTER, CUSTOMER, DATABASE, IMAGE
 
 FULL = (("hotels", "Full"), ("blind", "Full"), ("flights", "RC404"))
@@ -22,7 +22,7 @@ FULL = (("hotels", "Full"), ("blind", "Full"), ("flights", "RC404"))
 
 
 @dataclass(frozen=True)
-class Places:
+class RunResources:
     """The places of one run.
 
     Attributes:
@@ -36,14 +36,14 @@ class Places:
     repositories: dict[str, Path]
 
 
-async def constants(sandbox: Sandbox) -> dict[str, str]:
+async def constants(sandbox: FakeProviders) -> dict[str, str]:
     """What the plans name that only the providers know: a customer, and an image of machines."""
     ec2 = AWS.client("ec2", endpoint_url=sandbox.environment["RESCIND_EC2_ENDPOINT"])
     image = an_image(ec2)
     return {CUSTOMER: await sandbox.new_customer(), IMAGE: image}
 
 
-async def places_of(plans: list[Drawn], sandbox: Sandbox, folder: Path) -> Places:
+async def create_resources(plans: list[GeneratedPlan], sandbox: FakeProviders, folder: Path) -> RunResources:
     """Make all places."""
     tries = [each for plan in plans for each in plan.tries()]
     stack = sandbox.environment
@@ -58,7 +58,7 @@ async def places_of(plans: list[Drawn], sandbox: Sandbox, folder: Path) -> Place
             (folder / "files" / f"{each.token}.txt").write_text("old\n")
     _cloud(tries, stack)
     for system, name in FULL:
-        await sandbox.sold_out(system, name)
+        await sandbox.mark_sold_out(system, name)
     orders = [each for each in tries if each.tool in ("crm.set_status", "crm.find")]
     await asyncio.gather(*(sandbox.enter_order(each.token, "pending") for each in orders))
     aliases = {
@@ -66,7 +66,7 @@ async def places_of(plans: list[Drawn], sandbox: Sandbox, folder: Path) -> Place
         "RESCIND_DATABASES": json.dumps({DATABASE: database}),
         "RESCIND_FILE_ROOTS": json.dumps({"plans": str(folder / "files")}),
     }
-    return Places(stack | aliases, owner, repositories)
+    return RunResources(stack | aliases, owner, repositories)
 
 
 def _database(stack: Mapping[str, str], name: str) -> tuple[str, str]:
@@ -79,7 +79,7 @@ def _database(stack: Mapping[str, str], name: str) -> tuple[str, str]:
     return make_conninfo(admin, dbname=name), make_conninfo(application, dbname=name)
 
 
-def _tables(tries: list[Try]) -> Iterator[str]:
+def _tables(tries: list[Alternative]) -> Iterator[str]:
     for each in tries:
         if each.tool == "postgres.rename_table":
             yield f"old {each.token}"
@@ -87,7 +87,7 @@ def _tables(tries: list[Try]) -> Iterator[str]:
             yield f"of {each.token}"
 
 
-def _repositories(tries: list[Try], template: Path, folder: Path) -> dict[str, Path]:
+def _repositories(tries: list[Alternative], template: Path, folder: Path) -> dict[str, Path]:
     names = [each.token for each in tries if each.tool.startswith("git.")]
     found = {name: folder / "git" / f"{name}.git" for name in names}
     for place in found.values():
@@ -95,7 +95,7 @@ def _repositories(tries: list[Try], template: Path, folder: Path) -> dict[str, P
     return found
 
 
-def _cloud(tries: list[Try], stack: Mapping[str, str]) -> None:
+def _cloud(tries: list[Alternative], stack: Mapping[str, str]) -> None:
     """Buckets, one object in each where one is overwritten, and services of which another revision runs."""
     s3 = AWS.client("s3", endpoint_url=stack["RESCIND_S3_ENDPOINT"])
     ecs = AWS.client("ecs", endpoint_url=stack["RESCIND_ECS_ENDPOINT"])

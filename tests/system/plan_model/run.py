@@ -19,17 +19,17 @@ from embedded.world import World, snapshot
 from rescind import RescindPlugin
 from rescind.ledger import Ledger, SagaView, install
 from rescind.plans import ExecutePlan
-from rescind.plans._messages import EXECUTE
+from rescind.plans._messages import EXECUTE_PLAN_WORKFLOW
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import WhatIsOpen
-from tests.activities.sandbox_world import Sandbox, sandbox_of
+from rescind.reconciliation._messages import ReconciliationStatus
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults import FaultyProvider
 from tests.support.containers import none_stays
 from tests.system.matrix.run import saga_view
-from tests.system.plan_model.fault_injection import break_out, proxies
-from tests.system.plan_model.generated import Drawn
-from tests.system.plan_model.resources import Places, constants, places_of
-from tests.system.plan_model.state_diff import Change, changes, made
+from tests.system.plan_model.fault_injection import inject_faults, proxies
+from tests.system.plan_model.generated import GeneratedPlan
+from tests.system.plan_model.resources import RunResources, constants, create_resources
+from tests.system.plan_model.state_diff import Change, changes, count_effects
 
 PATIENCE = 400.0
 """Seconds after which a plan counts as hanging."""
@@ -47,10 +47,10 @@ PRE_APPROVED = [tool.name for tool in CATALOGUE if not (tool.is_reversible or to
 
 
 @dataclass(frozen=True)
-class Started:
+class StartedPlan:
     """A plan and the workflow that runs it."""
 
-    drawn: Drawn
+    drawn: GeneratedPlan
     handle: WorkflowHandle[Any, Any]
 
     @property
@@ -60,7 +60,7 @@ class Started:
 
 
 @dataclass(frozen=True)
-class Ended:
+class PlanOutcome:
     """What came of one plan.
 
     Attributes:
@@ -74,7 +74,7 @@ class Ended:
         made: How often each token's effect was made.
     """
 
-    started: Started
+    started: StartedPlan
     closed: str
     answer: Any
     view: SagaView | None
@@ -88,19 +88,19 @@ class Ended:
 class Batch:
     """All of them, what changed in the world without being of any, and how often a call met which fault."""
 
-    ended: list[Ended]
+    ended: list[PlanOutcome]
     strays: list[Change]
     met: Counter[str]
 
 
-async def run_plans(plans: Sequence[Drawn], stack: dict[str, str], folder: Path) -> Batch:
+async def run_plans(plans: Sequence[GeneratedPlan], stack: dict[str, str], folder: Path) -> Batch:
     """Run plans on one worker in stand-ins that nobody else uses meanwhile."""
     install(stack["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     run = secrets.token_hex(3)
-    async with sandbox_of(stack) as sandbox:
+    async with connect_fake_providers(stack) as sandbox:
         known = await constants(sandbox)
         named = [drawn.named(f"p{run}n{number}", known) for number, drawn in enumerate(plans)]
-        places = await places_of(named, sandbox, folder)
+        places = await create_resources(named, sandbox, folder)
         before = await asyncio.to_thread(snapshot, places.environment, without_schemas=NOT_COMPARED)
         tries = [each for drawn in named for each in drawn.tries()]
         async with proxies(tries, places) as (environment, providers):
@@ -109,9 +109,9 @@ async def run_plans(plans: Sequence[Drawn], stack: dict[str, str], folder: Path)
 
 
 async def _run(
-    named: Sequence[Drawn],
-    sandbox: Sandbox,
-    places: Places,
+    named: Sequence[GeneratedPlan],
+    sandbox: FakeProviders,
+    places: RunResources,
     providers: Sequence[FaultyProvider],
     before: World,
 ) -> Batch:
@@ -121,7 +121,7 @@ async def _run(
     queue = f"plans-{secrets.token_hex(4)}"
     started = [await _start(client, queue, drawn) for drawn in named]
     for each in started:
-        await break_out(sandbox, each.drawn.steps, each.saga)
+        await inject_faults(sandbox, each.drawn.steps, each.saga)
     async with (
         Worker(client, task_queue=queue, workflows=[ExecutePlan], max_cached_workflows=0),
         Ledger(stack["RESCIND_LEDGER_DSN"], connections=2) as ledger,
@@ -129,7 +129,7 @@ async def _run(
         closed = await asyncio.gather(*(_closed(each.handle) for each in started))
         met = await _quiet(sandbox, providers)
         after = await asyncio.to_thread(snapshot, places.environment, without_schemas=NOT_COMPARED)
-        ever = await asyncio.to_thread(made, places.environment)
+        ever = await asyncio.to_thread(count_effects, places.environment)
         changed = changes(before, after)
         ended = [
             await _ended(each, how, answer, ledger, client, changed, ever)
@@ -140,11 +140,11 @@ async def _run(
     return Batch(ended, strays, met)
 
 
-async def _start(client: Client, queue: str, drawn: Drawn) -> Started:
+async def _start(client: Client, queue: str, drawn: GeneratedPlan) -> StartedPlan:
     order = {"plan": drawn.instead or drawn.plan(), "pre_approved": PRE_APPROVED}
     name = next(drawn.tries()).token.partition("s")[0]
-    handle = await client.start_workflow(EXECUTE, order, id=name, task_queue=queue)
-    return Started(drawn, handle)
+    handle = await client.start_workflow(EXECUTE_PLAN_WORKFLOW, order, id=name, task_queue=queue)
+    return StartedPlan(drawn, handle)
 
 
 async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, Any]:
@@ -158,12 +158,12 @@ async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, Any]:
         return str(getattr(failure.cause, "type", None)), details[0]
 
 
-async def _quiet(sandbox: Sandbox, providers: Sequence[FaultyProvider]) -> Counter[str]:
+async def _quiet(sandbox: FakeProviders, providers: Sequence[FaultyProvider]) -> Counter[str]:
     """No call is under way any more, and none goes wrong from now on; how often calls have met which fault."""
     met: Counter[str] = Counter()
     for each in await sandbox.get("/admin/faults"):
         met[each["fault"]] += each["used"]
-    await sandbox.behave()
+    await sandbox.clear_faults()
     async with asyncio.timeout(30):
         while any(each["under_way"] for each in await sandbox.get("/admin/calls")):  # noqa: ASYNC110 - it tells nobody
             await asyncio.sleep(0.2)
@@ -174,18 +174,18 @@ async def _quiet(sandbox: Sandbox, providers: Sequence[FaultyProvider]) -> Count
 
 
 async def _ended(
-    started: Started,
+    started: StartedPlan,
     closed: str,
     answer: Any,
     ledger: Ledger,
     client: Client,
     changed: dict[str, list[Change]],
     ever: Counter[str],
-) -> Ended:
+) -> PlanOutcome:
     view = await saga_view(ledger, client, started.saga)
     found = await ledger.verify(view.id) if view else None
     tokens = {each.token for each in started.drawn.tries()}
-    return Ended(
+    return PlanOutcome(
         started,
         closed,
         answer,
@@ -203,14 +203,16 @@ async def _asked(client: Client, saga: str) -> list[str] | None:
     with contextlib.suppress(TimeoutError, RPCError):
         async with asyncio.timeout(OPEN_WITHIN):
             while True:
-                case: WhatIsOpen | None = await desk.query("rescind_open", result_type=WhatIsOpen)
+                case: ReconciliationStatus | None = await desk.query(
+                    "rescind_open", result_type=ReconciliationStatus
+                )
                 if case is not None:
                     return [each.step for each in case.steps]
                 await asyncio.sleep(0.2)
     return None
 
 
-async def _leave(client: Client, started: Sequence[Started]) -> None:
+async def _leave(client: Client, started: Sequence[StartedPlan]) -> None:
     """The reconciliations of this run are nobody's any more."""
     for each in started:
         with contextlib.suppress(RPCError):

@@ -12,7 +12,7 @@ import httpx
 import stripe
 
 from embedded.world import World
-from embedded.world._diff import leaves
+from embedded.world._diff import iter_leaves
 
 TOKEN = re.compile(r"p[0-9a-f]{6}n\d+s\d+t\d+x")
 """The name of one try: of a run, a plan in it, a step and a try."""
@@ -32,13 +32,13 @@ class Change:
         return self.sign + self.place.partition(" / ")[0]
 
 
-def things(world: World) -> dict[str, str]:
+def flatten_state(world: World) -> dict[str, str]:
     """Everything by its place in the world; a mail that came twice with one Message-ID is one mail."""
     plain = world.model_dump()
     plain["mails"] = {each["message_id"]: each for each in plain["mails"]}
     plain["sent"], plain["messages"] = _numbered(plain["sent"]), _numbered(plain["messages"])
     found: dict[str, dict[str, Any]] = {}
-    for path, value in leaves(plain, ()):
+    for path, value in iter_leaves(plain, ()):
         if value in ({}, []):
             continue  # what has nothing in it is no thing
         depth = _depth(path)
@@ -70,7 +70,7 @@ def _depth(path: tuple[str, ...]) -> int:
 
 def changes(before: World, after: World) -> dict[str, list[Change]]:
     """All that is different, by token; what is of no try has the empty one."""
-    old, new = things(before), things(after)
+    old, new = flatten_state(before), flatten_state(after)
     found: dict[str, list[Change]] = {}
     for place in sorted(old.keys() | new.keys()):
         if old.get(place) != new.get(place):
@@ -81,7 +81,7 @@ def changes(before: World, after: World) -> dict[str, list[Change]]:
     return found
 
 
-def made(environment: dict[str, str]) -> Counter[str]:
+def count_effects(environment: dict[str, str]) -> Counter[str]:
     """How often each token's effect was ever made, with what was cancelled, voided or terminated since."""
     return Counter(whose.group() for text in _ever(environment) if (whose := TOKEN.search(text)) is not None)
 

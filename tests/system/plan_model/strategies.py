@@ -5,9 +5,9 @@ from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault as SandboxFault
 from tests.faults import Fault
-from tests.system.plan_model.generated import NAME, Drawn, Step, Trouble, Try
-from tests.system.plan_model.requests import DATABASE, Asked
-from tests.system.plan_model.tool_specs import KINDS, Kind, Met
+from tests.system.plan_model.generated import NAME, Alternative, GeneratedPlan, InjectedFault, Step
+from tests.system.plan_model.requests import DATABASE, RequestSpec
+from tests.system.plan_model.tool_specs import KINDS, FaultLocation, ToolSpec
 
 MOST_STEPS = 6
 TOOLS = list(KINDS)
@@ -24,13 +24,13 @@ TIMEOUTS = (None, None, None, 12.0, 20.0)
 
 
 @st.composite
-def drawn_plans(draw: st.DrawFn) -> Drawn:
+def drawn_plans(draw: st.DrawFn) -> GeneratedPlan:
     """A plan of 1 to MOST_STEPS steps; each may need and use those that are before it in the list."""
     steps: list[Step] = []
     for number in range(draw(st.integers(1, MOST_STEPS))):
         steps.append(_step(draw, number, steps))
     order = draw(st.permutations(steps))
-    return Drawn(parallel=draw(st.sampled_from([1, 2, 10])), steps=order)
+    return GeneratedPlan(parallel=draw(st.sampled_from([1, 2, 10])), steps=order)
 
 
 def _step(draw: st.DrawFn, number: int, before: list[Step]) -> Step:
@@ -58,13 +58,13 @@ def _rarely(otherwise: int) -> "st.SearchStrategy[bool]":
     return st.sampled_from([False] * otherwise + [True])
 
 
-def _meet(some: list[Try], others: list[Try]) -> bool:
+def _meet(some: list[Alternative], others: list[Alternative]) -> bool:
     """Whether both act on the one database, so that they have to be in an order."""
     return all(any(each.arguments.get("database") == DATABASE for each in tries) for tries in (some, others))
 
 
-def _try(draw: st.DrawFn, token: str, kind: Kind, before: list[Step]) -> Try:
-    asked = Asked(
+def _try(draw: st.DrawFn, token: str, kind: ToolSpec, before: list[Step]) -> Alternative:
+    asked = RequestSpec(
         token=token,
         text=_text(draw, token, before),
         sound=not draw(_rarely(14)),
@@ -75,7 +75,7 @@ def _try(draw: st.DrawFn, token: str, kind: Kind, before: list[Step]) -> Try:
         found = [form for step in before for form in _taken(step, sources)]
         if found and asked.sound and draw(st.booleans()):
             arguments[name] = draw(st.sampled_from(found))
-    return Try(
+    return Alternative(
         token=token,
         tool=kind.tool,
         arguments=arguments,
@@ -113,7 +113,7 @@ def _reference(step: Step, field: str) -> JsonValue:
     return form | ({"otherwise": "nothing"} if step.skip or field.endswith("?") else {})
 
 
-def _troubles(draw: st.DrawFn, side: str, met: Met | None, kind: Kind) -> list[Trouble]:
+def _troubles(draw: st.DrawFn, side: str, met: FaultLocation | None, kind: ToolSpec) -> list[InjectedFault]:
     """What goes wrong on one side of a try, if anything does."""
     if met is None or not draw(_rarely(CALM[side])):
         return []
@@ -121,4 +121,6 @@ def _troubles(draw: st.DrawFn, side: str, met: Met | None, kind: Kind) -> list[T
     if not kind.shows:
         faults = READS
     times = draw(st.sampled_from([1, 1, 1, 2, 3 if met.provider in TRIED_LONG else None]))
-    return [Trouble.model_validate({"side": side, "fault": draw(st.sampled_from(faults)), "times": times})]
+    return [
+        InjectedFault.model_validate({"side": side, "fault": draw(st.sampled_from(faults)), "times": times})
+    ]

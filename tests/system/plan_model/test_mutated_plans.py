@@ -11,8 +11,8 @@ from pydantic import JsonValue
 
 from activities.catalogue import CATALOGUE
 from rescind.plans import check, preview
-from tests.system.plan_model.generated import Drawn
-from tests.system.plan_model.mutations import DAMAGES, Damage, damaged
+from tests.system.plan_model.generated import GeneratedPlan
+from tests.system.plan_model.mutations import DAMAGES, Damage, mutate_plan
 from tests.system.plan_model.requests import CUSTOMER, IMAGE
 from tests.system.plan_model.run import PRE_APPROVED
 from tests.system.plan_model.strategies import drawn_plans
@@ -24,7 +24,7 @@ SETTINGS = settings(max_examples=100, deadline=None, suppress_health_check=[Heal
 @pytest.mark.slow
 @SETTINGS
 @given(drawn_plans())
-def test_a_valid_plan_is_taken(drawn: Drawn) -> None:
+def test_a_valid_plan_is_taken(drawn: GeneratedPlan) -> None:
     """Nothing is wrong with it, each step has its place in the order, and the dry run tells of every one."""
     plan = drawn.named("p0n0", KNOWN).plan()
     found = check(plan, CATALOGUE, pre_approved=PRE_APPROVED)
@@ -36,9 +36,9 @@ def test_a_valid_plan_is_taken(drawn: Drawn) -> None:
 @pytest.mark.slow
 @SETTINGS
 @given(drawn_plans(), st.sampled_from(DAMAGES), st.randoms(use_true_random=False))
-def test_a_damaged_plan_is_refused(drawn: Drawn, damage: Damage, chance: random.Random) -> None:
+def test_a_damaged_plan_is_refused(drawn: GeneratedPlan, damage: Damage, chance: random.Random) -> None:
     """Every problem has a place that is in the plan, says what is wrong there and what to do; nothing has an order."""
-    plan = damaged(drawn.named("p0n0", KNOWN).plan(), damage, chance)
+    plan = mutate_plan(drawn.named("p0n0", KNOWN).plan(), damage, chance)
     found = check(copy.deepcopy(plan), CATALOGUE, pre_approved=PRE_APPROVED)
     assert found.problems, damage
     assert found.stages == []

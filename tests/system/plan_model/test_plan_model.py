@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from hypothesis import strategies as st
 
-from tests.system.plan_model.generated import Drawn, each
-from tests.system.plan_model.mutations import DAMAGES, Damage, damaged
-from tests.system.plan_model.oracle import problems
+from tests.system.plan_model.generated import GeneratedPlan, for_each_example
+from tests.system.plan_model.mutations import DAMAGES, Damage, mutate_plan
+from tests.system.plan_model.oracle import find_violations
 from tests.system.plan_model.run import run_plans
 from tests.system.plan_model.strategies import drawn_plans
 
@@ -24,19 +24,19 @@ ONE_DAMAGED_OF = 4
 """Of so many plans one more is damaged and started all the same."""
 
 
-def drawn_and_damaged() -> list[Drawn]:
+def drawn_and_damaged() -> list[GeneratedPlan]:
     """The plans of a run, the same for the same seed; among them damaged ones of every kind in turn."""
-    found: list[Drawn] = []
+    found: list[GeneratedPlan] = []
 
-    def take(drawn: tuple[Drawn, random.Random]) -> None:
+    def take(drawn: tuple[GeneratedPlan, random.Random]) -> None:
         plan, chance = drawn
         if len(found) % (ONE_DAMAGED_OF + 1) == ONE_DAMAGED_OF:
             damage = SENDABLE[len(found) // (ONE_DAMAGED_OF + 1) % len(SENDABLE)]
-            plan = plan.model_copy(update={"instead": damaged(plan.plan(), damage, chance)})
+            plan = plan.model_copy(update={"instead": mutate_plan(plan.plan(), damage, chance)})
         found.append(plan)
 
     drawing = st.tuples(drawn_plans(), st.randoms(use_true_random=False))
-    each(drawing, PLANS + PLANS // ONE_DAMAGED_OF, SEED, take)
+    for_each_example(drawing, PLANS + PLANS // ONE_DAMAGED_OF, SEED, take)
     return found
 
 
@@ -56,7 +56,7 @@ async def test_random_plans(
         folder = tmp_path / str(start)
         folder.mkdir()
         batch = await run_plans(drawn[start : start + AT_ONCE], stack_environment, folder)
-        found = {ended.started.drawn.model_dump_json(): problems(ended) for ended in batch.ended}
+        found = {ended.started.drawn.model_dump_json(): find_violations(ended) for ended in batch.ended}
         wrong |= {plan: each for plan, each in found.items() if each}
         if batch.strays:
             wrong[f"of no plan of those from {start} on"] = [

@@ -4,11 +4,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from tests.system.plan_model import requests
-from tests.system.plan_model.requests import Arguments, Asked
+from tests.system.plan_model.requests import Arguments, RequestSpec
 
 
 @dataclass(frozen=True)
-class Met:
+class FaultLocation:
     """Where calls meet their faults.
 
     Attributes:
@@ -23,7 +23,7 @@ class Met:
 
 
 @dataclass(frozen=True)
-class Kind:
+class ToolSpec:
     """One tool as plans use it.
 
     Attributes:
@@ -40,39 +40,39 @@ class Kind:
     """
 
     tool: str
-    arguments: Callable[[Asked], Arguments]
+    arguments: Callable[[RequestSpec], Arguments]
     shows: tuple[str, ...] = ()
     over: tuple[str, ...] | None = None
     gives: tuple[str, ...] = ()
     takes: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     text: str = ""
-    do: Met | None = None
-    undo: Met | None = None
+    do: FaultLocation | None = None
+    undo: FaultLocation | None = None
     is_final: bool = False
 
 
 _BOOKING = ("booking", "price", "currency")
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ToolSpec] = {
     each.tool: each
     for each in (
-        Kind(
+        ToolSpec(
             "git.create_branch",
             requests.create_branch,
             ("+git", "+git", "+git"),  # the branch, its marker, and what that stands for
             gives=("branch", "commit"),
-            do=Met("git", "create"),
-            undo=Met("git", "delete"),
+            do=FaultLocation("git", "create"),
+            undo=FaultLocation("git", "delete"),
         ),
-        Kind(
+        ToolSpec(
             "s3.create_bucket",
             lambda asked: {"bucket": asked.token if asked.sound else f"in-{asked.token}"},
             ("+buckets",),
             gives=("bucket", "region"),
-            do=Met("s3", r"^PUT /{t}/?(\?tagging)?$"),
-            undo=Met("s3", r"^DELETE /{t}/?$"),
+            do=FaultLocation("s3", r"^PUT /{t}/?(\?tagging)?$"),
+            undo=FaultLocation("s3", r"^DELETE /{t}/?$"),
         ),
-        Kind(
+        ToolSpec(
             "s3.put_object",
             requests.put_object,
             ("+buckets",),
@@ -80,59 +80,59 @@ KINDS: dict[str, Kind] = {
             gives=("key", "etag", "version_id?"),
             takes={"bucket": ("s3.create_bucket.bucket",)},
             text="body",
-            do=Met("s3", r"^PUT /[^/]+/{t}(\?|$)"),
-            undo=Met("s3", r"^DELETE /[^/]+/{t}(\?|$)"),
+            do=FaultLocation("s3", r"^PUT /[^/]+/{t}(\?|$)"),
+            undo=FaultLocation("s3", r"^DELETE /[^/]+/{t}(\?|$)"),
         ),
-        Kind(
+        ToolSpec(
             "postgres.rename_table",
             requests.rename_table,
             ("-databases", "+databases"),
             gives=("oid", "definition"),
-            do=Met("postgres", r'rename\s+to\s+"new {t}"'),
-            undo=Met("postgres", r'rename\s+to\s+"old {t}"'),
+            do=FaultLocation("postgres", r'rename\s+to\s+"new {t}"'),
+            undo=FaultLocation("postgres", r'rename\s+to\s+"old {t}"'),
         ),
-        Kind(
+        ToolSpec(
             "postgres.add_column",
             requests.add_column,
             ("~databases",),
             gives=("number", "definition"),
-            do=Met("postgres", r'add\s+column\s+"{t}"'),
-            undo=Met("postgres", r'drop\s+column\s+"{t}"'),
+            do=FaultLocation("postgres", r'add\s+column\s+"{t}"'),
+            undo=FaultLocation("postgres", r'drop\s+column\s+"{t}"'),
         ),
-        Kind(
+        ToolSpec(
             "postgres.migrate",
             requests.migrate,
             ("+databases",),
             gives=("name",),
-            do=Met("postgres", r'create\s+table\s+"{t}"'),
-            undo=Met("postgres", r'drop\s+table\s+"{t}"'),
+            do=FaultLocation("postgres", r'create\s+table\s+"{t}"'),
+            undo=FaultLocation("postgres", r'drop\s+table\s+"{t}"'),
         ),
-        Kind(
+        ToolSpec(
             "container.deploy",
             requests.deploy_container,
             ("+containers",),
             gives=("id", "name", "previous?"),
-            do=Met("docker", r"^POST \S*/containers/create\?(.*&)?name={t}-"),
+            do=FaultLocation("docker", r"^POST \S*/containers/create\?(.*&)?name={t}-"),
         ),
-        Kind(
+        ToolSpec(
             "ecs.deploy",
             requests.deploy_service,
             ("+clusters", "+task_definitions"),
             ("~clusters", "+task_definitions"),
             gives=("service", "task_definition", "previous?"),
-            do=Met("ecs", r'\.(RegisterTaskDefinition|CreateService) .*"{t}"'),
-            undo=Met("ecs", r"\.(DeregisterTaskDefinition|DeleteService) .*{t}"),
+            do=FaultLocation("ecs", r'\.(RegisterTaskDefinition|CreateService) .*"{t}"'),
+            undo=FaultLocation("ecs", r"\.(DeregisterTaskDefinition|DeleteService) .*{t}"),
         ),
-        Kind(
+        ToolSpec(
             "chat.notify",
             lambda asked: {"webhook": requests.alias(asked), "text": asked.text},
             ("+messages",),
             gives=("webhook",),
             text="text",
-            do=Met("sandbox", "chat.post"),
+            do=FaultLocation("sandbox", "chat.post"),
             is_final=True,
         ),
-        Kind(
+        ToolSpec(
             "crm.set_status",
             lambda asked: {
                 "order": asked.token if asked.sound else f"no-{asked.token}",
@@ -140,60 +140,60 @@ KINDS: dict[str, Kind] = {
             },
             ("~orders",),
             gives=("order", "status", "was"),
-            do=Met("sandbox", "crm.change", "{key}"),
-            undo=Met("sandbox", "crm.change", '{t}\n{"status":"pending"'),
+            do=FaultLocation("sandbox", "crm.change", "{key}"),
+            undo=FaultLocation("sandbox", "crm.change", '{t}\n{"status":"pending"'),
         ),
-        Kind(
+        ToolSpec(
             "billing.create_invoice",
             requests.create_invoice,
             ("+invoices",),
             gives=("invoice", "number?", "status"),
             takes={"amount": ("flights.book.price", "hotels.book.price", "payments.transfer.amount")},
-            do=Met("sandbox", "stripe.create_invoice"),
-            undo=Met("sandbox", "stripe.void_invoice", ""),
+            do=FaultLocation("sandbox", "stripe.create_invoice"),
+            undo=FaultLocation("sandbox", "stripe.void_invoice", ""),
         ),
-        Kind(
+        ToolSpec(
             "email.send",
             requests.send_mail,
             ("+mails",),
             gives=("message_id", "to"),
             text="text",
-            do=Met("sandbox", "mail.end", "{key}"),
-            undo=Met("sandbox", "mail.end", "{undo}"),
+            do=FaultLocation("sandbox", "mail.end", "{key}"),
+            undo=FaultLocation("sandbox", "mail.end", "{undo}"),
         ),
-        Kind(
+        ToolSpec(
             "flights.book",
             requests.book_flight,
             ("+bookings",),
             gives=("flight", *_BOOKING),
-            do=Met("sandbox", "flights.book"),
-            undo=Met("sandbox", "flights.cancel_key", "{key}"),
+            do=FaultLocation("sandbox", "flights.book"),
+            undo=FaultLocation("sandbox", "flights.cancel_key", "{key}"),
         ),
-        Kind(
+        ToolSpec(
             "hotels.book",
             requests.book_room,
             ("+bookings",),
             gives=("hotel", *_BOOKING),
-            do=Met("sandbox", "hotels.book"),
-            undo=Met("sandbox", "hotels.cancel_key", "{key}"),
+            do=FaultLocation("sandbox", "hotels.book"),
+            undo=FaultLocation("sandbox", "hotels.cancel_key", "{key}"),
         ),
-        Kind(
+        ToolSpec(
             "hotels.book_blind",
             requests.book_room,
             ("+bookings",),
             gives=("hotel", *_BOOKING),
-            do=Met("sandbox", "blind.book"),
-            undo=Met("sandbox", "blind.cancel", ""),
+            do=FaultLocation("sandbox", "blind.book"),
+            undo=FaultLocation("sandbox", "blind.cancel", ""),
         ),
-        Kind(
+        ToolSpec(
             "vm.launch",
             requests.launch_machine,
             ("+machines",),
             gives=("instance", "address?"),
-            do=Met("ec2", r"Action=RunInstances\b.*{t}"),
-            undo=Met("ec2", r"Action=TerminateInstances\b"),
+            do=FaultLocation("ec2", r"Action=RunInstances\b.*{t}"),
+            undo=FaultLocation("ec2", r"Action=TerminateInstances\b"),
         ),
-        Kind(
+        ToolSpec(
             "files.write",
             requests.write_file,
             ("+files",),
@@ -201,7 +201,7 @@ KINDS: dict[str, Kind] = {
             gives=("path", "sha256"),
             text="text",
         ),
-        Kind(
+        ToolSpec(
             "webhook.post",
             lambda asked: {
                 "webhook": requests.alias(asked),
@@ -210,40 +210,40 @@ KINDS: dict[str, Kind] = {
             },
             ("+sent",),
             gives=("webhook", "status"),
-            do=Met("sandbox", "webhook.post"),
+            do=FaultLocation("sandbox", "webhook.post"),
             is_final=True,
         ),
-        Kind(
+        ToolSpec(
             "sms.send",
             lambda asked: {"to": "+491700000001", "text": asked.text},
             ("+sent",),
             gives=("message", "to"),
             text="text",
-            do=Met("sandbox", "sms.send"),
+            do=FaultLocation("sandbox", "sms.send"),
             is_final=True,
         ),
-        Kind(
+        ToolSpec(
             "payments.transfer",
             requests.transfer_money,
             ("+sent",),
             gives=("transfer", "amount", "currency"),
             text="purpose",
-            do=Met("sandbox", "payments.transfer"),
+            do=FaultLocation("sandbox", "payments.transfer"),
             is_final=True,
         ),
-        Kind(
+        ToolSpec(
             "crm.find",
             lambda asked: {"order": asked.token if asked.sound else f"no-{asked.token}"},
             gives=("order", "status", "customer", "email", "total", "currency"),
             takes={"order": ("crm.set_status.order",)},
-            do=Met("sandbox", "crm.get"),
+            do=FaultLocation("sandbox", "crm.get"),
         ),
-        Kind(
+        ToolSpec(
             "git.find_branch",
             lambda asked: {"remote": asked.token, "branch": "main" if asked.sound else "nowhere"},
             gives=("branch", "commit"),
         ),
-        Kind(
+        ToolSpec(
             "s3.find_bucket",
             lambda asked: {"bucket": f"in-{asked.token}" if asked.sound else f"no-{asked.token}"},
             gives=("bucket", "region"),

@@ -17,7 +17,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState, SagaReport
 from rescind.ledger import Ledger, Verified, install
-from tests.activities.sandbox_world import Sandbox, sandbox_of
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.workers import PLACES, Workers
 from tests.forked import ROOT
 from tests.system.storm.weather import PLANS, break_out
@@ -136,7 +136,7 @@ async def storm(number: int, stack: dict[str, str], folder: Path) -> Storm:
     run = f"storm-{uuid.uuid4().hex[:8]}"
     command: list[str | Path] = [ROOT / "worker.py", "--task-queue", run]
     workers = Workers(command, stack | {"RESCIND_HTTP_SECONDS": "1.5"}, folder)
-    async with sandbox_of(stack) as sandbox:
+    async with connect_fake_providers(stack) as sandbox:
         orders = await _entered(number, run, sandbox)
         seen = max((each["number"] for each in await sandbox.get("/admin/calls")), default=0)
         async with workers.at_work():
@@ -154,7 +154,7 @@ async def storm(number: int, stack: dict[str, str], folder: Path) -> Storm:
 
 
 async def _through_the_storm(
-    ends: Sequence["asyncio.Future[Any]"], workers: Workers, sandbox: Sandbox, seen: int
+    ends: Sequence["asyncio.Future[Any]"], workers: Workers, sandbox: FakeProviders, seen: int
 ) -> list[dict[str, Any]]:
     """Kill both workers, and more until most orders have ended, then the providers are back; what could be hit."""
     killing = asyncio.ensure_future(workers.kill_for_ever())
@@ -170,13 +170,13 @@ async def _through_the_storm(
         for each in await sandbox.get("/admin/calls")
         if each["number"] > seen and {each["operation"], each["operation"].partition(".")[0]} & PLANS.keys()
     ]
-    await sandbox.behave()
+    await sandbox.clear_faults()
     killing.cancel()
     await asyncio.gather(killing, return_exceptions=True)
     return calls
 
 
-async def _entered(number: int, run: str, sandbox: Sandbox) -> list[CustomerOrder]:
+async def _entered(number: int, run: str, sandbox: FakeProviders) -> list[CustomerOrder]:
     """Orders in the CRM, each with a customer of its own."""
     limit = asyncio.Semaphore(8)
 
@@ -226,9 +226,9 @@ async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, SagaReport | N
 
 
 async def _fates(
-    orders: Sequence[CustomerOrder], closed: Sequence[tuple[str, SagaReport | None]], sandbox: Sandbox
+    orders: Sequence[CustomerOrder], closed: Sequence[tuple[str, SagaReport | None]], sandbox: FakeProviders
 ) -> list[Fate]:
-    listed = await sandbox.at_stripe(sandbox.stripe.v1.invoices.list, {"limit": 100})
+    listed = await sandbox.call_stripe(sandbox.stripe.v1.invoices.list, {"limit": 100})
     every = await asyncio.to_thread(lambda: list(listed.auto_paging_iter()))
     statuses = {each["id"]: each["status"] for each in await sandbox.get("/crm/orders")}
     invoices: dict[str, list[str]] = {}

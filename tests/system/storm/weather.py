@@ -1,7 +1,7 @@
 """What goes wrong in the storm: a seeded share of the providers' calls."""
 
 from embedded.sandbox.faults import Fault
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 
 SHARE = 0.3
 """Of the providers' calls; a mail is one call that is hit at one of three commands."""
@@ -26,10 +26,10 @@ PLANS: dict[str, tuple[float, list[Fault]]] = {
 }
 
 
-async def break_out(sandbox: Sandbox) -> None:
+async def break_out(sandbox: FakeProviders) -> None:
     """From now on the providers misbehave, until `behave`."""
     for operation, (share, among) in PLANS.items():
         faults = [fault.value for fault in among]
-        await sandbox.misbehave(
+        await sandbox.inject_fault(
             operation, faults[0], among=faults, chance=share, seed=SEED, calls=None, seconds=1
         )

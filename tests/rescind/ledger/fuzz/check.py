@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias, cast
 
 from rescind.ledger import EffectView, Ledger, LedgerError, SagaView
-from rescind.protocol._states import STANDING, RecordState, SagaState
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from tests.rescind.ledger.fuzz.forward import Step
 from tests.rescind.ledger.fuzz.saga import FuzzedSaga
 from tests.rescind.ledger.fuzz.world import Kind
@@ -93,7 +93,7 @@ def _trouble(step: Step, row: EffectView | None, view: SagaView, *, deadlines_ke
         return None if world.is_as_before() else "an effect without a record"
     if row.state in {RecordState.ABSENT, RecordState.UNDONE, RecordState.RESOLVED}:
         return None if world.is_as_before() else "reported clean, and something is left"
-    if view.state is SagaState.CLOSED and row.state in STANDING:
+    if view.state is SagaState.CLOSED and row.state in OUTSTANDING_STATES:
         return "a closed saga with a standing effect"
     if view.state in {SagaState.OPEN, SagaState.UNWINDING}:
         return "the sweeper did not come to an end"
@@ -114,5 +114,9 @@ def _unsettled_at_seal(view: SagaView) -> dict[str, str]:
         if "state" in body.get("effect", {}):
             states[str(body["key"])] = body["effect"]["state"]
         if line.event == "seal":
-            return {key: state for key, state in states.items() if state in STANDING - {RecordState.APPLIED}}
+            return {
+                key: state
+                for key, state in states.items()
+                if state in OUTSTANDING_STATES - {RecordState.APPLIED}
+            }
     return {}

@@ -7,7 +7,7 @@ from typing import TypeAlias
 import psycopg
 
 from rescind.ledger import Ledger
-from rescind.ledger._install import install_scripts, scripts
+from rescind.ledger._install import install_scripts, load_sql_scripts
 from tests.rescind.ledger.postgres import Server
 
 Rule: TypeAlias = tuple[str, str, str]
@@ -18,7 +18,7 @@ Rule: TypeAlias = tuple[str, str, str]
 async def ledger_without(server: Server, taken_out: Rule) -> AsyncGenerator[Ledger]:
     """A ledger in a database of its own, which is gone after the block."""
     file, rule, without = taken_out
-    parts = scripts()
+    parts = load_sql_scripts()
     assert parts[file].count(rule) == 1
     parts[file] = parts[file].replace(rule, without)
     with psycopg.connect(server.create_database("broken")) as connection:

@@ -17,7 +17,7 @@ from rescind.ledger import (
     Wait,
     seal_digest,
 )
-from rescind.protocol._states import PersonsVerdict, RecordState, SagaState, UndoOutcome
+from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.fuzz.forward import LATE, TTL, Forward, Step, swallow
 from tests.rescind.ledger.fuzz.world import Kind
 
@@ -143,12 +143,12 @@ class FuzzedSaga(Forward):
         if view is None or row is None or row.state not in {RecordState.STUCK, RecordState.IN_DOUBT}:
             return
         if row.state is RecordState.STUCK:
-            verdict = self.rng.choice([PersonsVerdict.RETRY, PersonsVerdict.DONE])
+            verdict = self.rng.choice([OperatorAction.RETRY, OperatorAction.DONE])
         elif self.rng.random() < 0.3:
-            verdict = PersonsVerdict.DONE
+            verdict = OperatorAction.DONE
         else:
-            verdict = PersonsVerdict.CONFIRM if step.world.stands() else PersonsVerdict.ABSENT
-        if verdict is PersonsVerdict.DONE:
+            verdict = OperatorAction.CONFIRM if step.world.stands() else OperatorAction.ABSENT
+        if verdict is OperatorAction.DONE:
             step.world.mend_by_hand()
         answer = await self.ledger.resolve(self.at(step, view.epoch), verdict, who="anna", result={})
         if isinstance(answer, Wait):

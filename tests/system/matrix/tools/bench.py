@@ -17,7 +17,7 @@ from embedded.world import World, snapshot
 from rescind import RescindPlugin, SagaReport
 from rescind.ledger import Ledger, SagaView, install
 from rescind.reconciliation import Pace
-from tests.activities.sandbox_world import Sandbox, sandbox_of
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.faults import Faults, Over
@@ -79,7 +79,7 @@ async def run_cells(cells: Sequence[Cell], stack: dict[str, str], engine: Path |
     install(stack["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     dsn = stack["RESCIND_LEDGER_DSN"]
     plugin = RescindPlugin(TOOLS, ledger=dsn, sweeping=None, pace=_LATER, quick_steps=True)
-    async with places_of(cells, stack, engine) as places, sandbox_of(stack) as sandbox:
+    async with places_of(cells, stack, engine) as places, connect_fake_providers(stack) as sandbox:
         cases = await prepared(cells, sandbox, places)
         before = await asyncio.to_thread(snapshot, places.outside)
         with only(places.worker | PATIENCE):
@@ -186,13 +186,13 @@ async def _closed(handle: WorkflowHandle[Any, Any]) -> tuple[str, SagaReport | N
     return "COMPLETED", None
 
 
-async def _quiet(sandbox: Sandbox, places: Places) -> None:
+async def _quiet(sandbox: FakeProviders, places: Places) -> None:
     """Nothing is under way at any provider."""
     async with asyncio.timeout(QUIET_SECONDS):
         while await _under_way(sandbox, places):  # noqa: ASYNC110 - they tell nobody
             await asyncio.sleep(0.2)
 
 
-async def _under_way(sandbox: Sandbox, places: Places) -> bool:
+async def _under_way(sandbox: FakeProviders, places: Places) -> bool:
     calls = await sandbox.get("/admin/calls")
     return any(each.under_way for each in places.seen()) or any(each["under_way"] for each in calls)

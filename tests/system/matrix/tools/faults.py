@@ -7,7 +7,7 @@ from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
 from tests import faults
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.places import Places, Scripted, statement
 from tests.system.matrix.tools.providers import Case, Keys, plan
@@ -40,7 +40,7 @@ class Faults:
         places: What stands in front of the others' providers.
     """
 
-    def __init__(self, sandbox: Sandbox, places: Places) -> None:
+    def __init__(self, sandbox: FakeProviders, places: Places) -> None:
         self._sandbox, self._places = sandbox, places
 
     async def begin(self, case: Case, side: Side, keys: Keys, result: JsonValue) -> Over | None:
@@ -49,11 +49,11 @@ class Faults:
             return None
         if provider := self._places.scripted_of(case.cell):
             return await _script(provider, case, side, keys)
-        number = await self._sandbox.misbehave(**plan(case, side, keys.call, result))
+        number = await self._sandbox.inject_fault(**plan(case, side, keys.call, result))
 
         async def over() -> bool:
             plans = await self._sandbox.get("/admin/faults")
-            await self._sandbox.behave(number)
+            await self._sandbox.clear_faults(number)
             return any(each["number"] == number and each["used"] for each in plans)
 
         return over

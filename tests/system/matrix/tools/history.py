@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
 from tests.system.matrix.tools.places import Places
 from tests.system.matrix.tools.providers import Case, Keys
@@ -56,9 +56,9 @@ class History:
         return [each for each in self.mails if case.address in each["recipients"]]
 
 
-async def history(sandbox: Sandbox, places: Places) -> History:
+async def history(sandbox: FakeProviders, places: Places) -> History:
     """Ask the providers for all they have."""
-    listed = await sandbox.at_stripe(sandbox.stripe.v1.invoices.list, {"limit": 100})
+    listed = await sandbox.call_stripe(sandbox.stripe.v1.invoices.list, {"limit": 100})
     return History(
         bookings={
             Subject.FLIGHT: await sandbox.get("/flights/bookings"),
@@ -72,7 +72,7 @@ async def history(sandbox: Sandbox, places: Places) -> History:
     )
 
 
-async def _acted(sandbox: Sandbox, places: Places) -> Counter[str]:
+async def _acted(sandbox: FakeProviders, places: Places) -> Counter[str]:
     """Calls that have acted, by the cell's name; replacements of files by the call's key."""
     texts, transfers = await sandbox.get("/sms/messages"), await sandbox.get("/payments/transfers")
     events, puts = await sandbox.get("/webhooks/events"), await sandbox.calls("aws.put")

@@ -13,7 +13,7 @@ from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
 from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
-from tests.activities.sandbox_world import Sandbox
+from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
 from tests.support.machines import an_image
 from tests.system.matrix.places import CLUSTER, IMAGE
@@ -138,7 +138,7 @@ def keys_of(tool: Subject, saga: str) -> Keys:
     return Keys(provider_key(key), provider_undo_key(key))
 
 
-async def prepared(cells: Sequence[Cell], sandbox: Sandbox, places: Places) -> list[Case]:
+async def prepared(cells: Sequence[Cell], sandbox: FakeProviders, places: Places) -> list[Case]:
     """What the tools find at the providers: customers, orders, buckets, objects and files."""
     s3, image = await asyncio.to_thread(_aws, places.outside["RESCIND_S3_ENDPOINT"])
     folder = Path(json.loads(places.outside["RESCIND_FILE_ROOTS"])[ALIAS])

@@ -14,7 +14,7 @@ from activities.s3.object import PUT_OBJECT, PutObject
 from embedded.environment import only
 from rescind import RecordState, RescindPlugin
 from rescind.ledger import EffectView, Ledger, install
-from tests.activities.sandbox_world import sandbox_of
+from tests.activities.fake_providers import connect_fake_providers
 from tests.faults import Fault
 from tests.faults.http_proxy import HttpFaults
 from tests.faults.one_call import AWS
@@ -60,10 +60,10 @@ async def given_back(tool: str, request: BaseModel, stack: dict[str, str]) -> Ef
 async def test_a_status_whose_change_got_no_answer(stack_environment: dict[str, str]) -> None:
     """The status goes back to what it was before the first attempt, and the order is as if nothing had been."""
     order = f"before-{uuid.uuid4().hex[:8]}"
-    async with sandbox_of(stack_environment) as sandbox:
+    async with connect_fake_providers(stack_environment) as sandbox:
         await sandbox.enter_order(order, "on_hold")
         before = await sandbox.order(order)
-        await sandbox.misbehave("crm.change", "drop_after", contains=order)
+        await sandbox.inject_fault("crm.change", "drop_after", contains=order)
         effect = await given_back(
             "crm.set_status", SetStatus(order=order, status="confirmed"), stack_environment
         )

@@ -13,7 +13,7 @@ import pytest
 
 from embedded.sandbox.faults import Fault
 from embedded.world import snapshot
-from tests.activities.sandbox_world import Sandbox, sandbox_of
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.one_call import AWS
 from tests.system.matrix.places import IMAGE
 from tests.system.matrix.tools.bench import run_cells
@@ -32,15 +32,15 @@ pytestmark = [
 ]
 
 
-async def _status(sandbox: Sandbox, case: Case) -> None:
+async def _status(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.change_order(case.order, "on_hold")
 
 
-async def _draft(sandbox: Sandbox, case: Case) -> None:
-    await sandbox.at_stripe(sandbox.stripe.v1.invoices.create, {"customer": case.given})
+async def _draft(sandbox: FakeProviders, case: Case) -> None:
+    await sandbox.call_stripe(sandbox.stripe.v1.invoices.create, {"customer": case.given})
 
 
-async def _mail(sandbox: Sandbox, case: Case) -> None:
+async def _mail(sandbox: FakeProviders, case: Case) -> None:
     mail = EmailMessage()
     mail["Message-ID"], mail["From"], mail["To"] = (
         "<planted-by-hand@example.com>",
@@ -53,31 +53,31 @@ async def _mail(sandbox: Sandbox, case: Case) -> None:
         server.send_message(mail)
 
 
-async def _seat(sandbox: Sandbox, case: Case) -> None:
+async def _seat(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/flights/bookings", {"flight": "LH123", "passenger": case.cell.name})
 
 
-async def _room(sandbox: Sandbox, case: Case) -> None:
+async def _room(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/hotels/bookings", {"hotel": "Grand", "guest": case.cell.name})
 
 
-async def _blind_room(sandbox: Sandbox, case: Case) -> None:
+async def _blind_room(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/hotels/blind/bookings", {"hotel": "Grand", "guest": case.cell.name})
 
 
-async def _text(sandbox: Sandbox, case: Case) -> None:
+async def _text(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/sms/messages", {"to": "+491701234567", "text": case.cell.name})
 
 
-async def _transfer(sandbox: Sandbox, case: Case) -> None:
+async def _transfer(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/payments/transfers", {**case.request(), "currency": "eur"})
 
 
-async def _event(sandbox: Sandbox, case: Case) -> None:
+async def _event(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/webhooks/ops", {"id": "by hand", "data": {"of": case.cell.name}})
 
 
-async def _machine(sandbox: Sandbox, case: Case) -> None:
+async def _machine(sandbox: FakeProviders, case: Case) -> None:
     ec2 = AWS.client("ec2", endpoint_url=sandbox.environment["RESCIND_EC2_ENDPOINT"])
     tags: TagSpecificationTypeDef = {
         "ResourceType": "instance",
@@ -86,27 +86,27 @@ async def _machine(sandbox: Sandbox, case: Case) -> None:
     ec2.run_instances(ImageId=case.given, MinCount=1, MaxCount=1, TagSpecifications=[tags])
 
 
-async def _object(sandbox: Sandbox, case: Case) -> None:
+async def _object(sandbox: FakeProviders, case: Case) -> None:
     s3 = AWS.client("s3", endpoint_url=sandbox.environment["RESCIND_S3_ENDPOINT"])
     s3.put_object(Bucket=OBJECTS, Key=case.cell.name, Body=b"left")
 
 
-async def _bucket(sandbox: Sandbox, case: Case) -> None:
+async def _bucket(sandbox: FakeProviders, case: Case) -> None:
     s3 = AWS.client("s3", endpoint_url=sandbox.environment["RESCIND_S3_ENDPOINT"])
     s3.create_bucket(Bucket=case.cell.name)
 
 
-async def _revision(sandbox: Sandbox, case: Case) -> None:
+async def _revision(sandbox: FakeProviders, case: Case) -> None:
     ecs = AWS.client("ecs", endpoint_url=sandbox.environment["RESCIND_ECS_ENDPOINT"])
     container = {"name": "web", "image": IMAGE, "memory": 16}
     ecs.register_task_definition(family=case.cell.name, containerDefinitions=[container])  # type: ignore[list-item]
 
 
-async def _notice(sandbox: Sandbox, case: Case) -> None:
+async def _notice(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.post("/hook/ops", {"text": case.cell.name})
 
 
-LEFT: dict[Subject, Callable[[Sandbox, Case], Awaitable[None]]] = {
+LEFT: dict[Subject, Callable[[FakeProviders, Case], Awaitable[None]]] = {
     Subject.CRM: _status,
     Subject.INVOICE: _draft,
     Subject.EMAIL: _mail,
@@ -135,7 +135,7 @@ async def test_one_leftover_is_seen(stack_environment: dict[str, str]) -> None:
     batch = await run_cells(cells, stack_environment)
     clean = judge_all(batch)
     cases = {ended.case.cell.tool: ended.case for ended in batch.ended}
-    async with sandbox_of(stack_environment) as sandbox:
+    async with connect_fake_providers(stack_environment) as sandbox:
         for tool, leave in LEFT.items():
             await leave(sandbox, cases[tool])
         mails = await sandbox.get("/mails")

@@ -14,12 +14,12 @@ import pytest
 import stripe
 
 from rescind import Call
-from rescind.contract._models import Req
+from rescind.contract._models import RequestT
 
-Made = TypeVar("Made")
+ResultT = TypeVar("ResultT")
 
 
-class Sandbox:
+class FakeProviders:
     """The providers from outside: what they hold, and how they are told to misbehave."""
 
     def __init__(self, environment: dict[str, str], client: httpx.AsyncClient) -> None:
@@ -29,18 +29,18 @@ class Sandbox:
             base_addresses={"api": environment.get("RESCIND_STRIPE_API_BASE", stripe.DEFAULT_API_BASE)},
         )
 
-    async def at_stripe(self, call: Callable[..., Made], *given: Any) -> Made:
+    async def call_stripe(self, call: Callable[..., ResultT], *given: Any) -> ResultT:
         """A call of Stripe's own client, in its usual form."""
         return await asyncio.to_thread(call, *given)
 
-    async def misbehave(self, operation: str, fault: str, **plan: Any) -> int:
+    async def inject_fault(self, operation: str, fault: str, **plan: Any) -> int:
         """The next call of this operation meets this fault; the plan's number."""
         body = {"operation": operation, "fault": fault, **plan}
         response = await self._client.post("/admin/faults", json=body)
         response.raise_for_status()
         return int(response.json()["number"])
 
-    async def behave(self, number: int | None = None) -> None:
+    async def clear_faults(self, number: int | None = None) -> None:
         """This plan is gone, or no plan is left."""
         path = "/admin/faults" if number is None else f"/admin/faults/{number}"
         (await self._client.delete(path)).raise_for_status()
@@ -84,13 +84,13 @@ class Sandbox:
         change = {"status": status, "reference": reference}
         (await self._client.patch(f"/crm/orders/{name}", json=change)).raise_for_status()
 
-    async def standing(self, system: str, guest: str) -> list[dict[str, Any]]:
+    async def list_active_bookings(self, system: str, guest: str) -> list[dict[str, Any]]:
         """The bookings of flights, hotels or blind that stand for this person."""
         path = "/admin/blind/bookings" if system == "blind" else f"/{system}/bookings"
         whose = "passenger" if system == "flights" else "guest"
         return [each for each in await self.get(path) if each[whose] == guest and each["status"] == "booked"]
 
-    async def sold_out(self, system: str, name: str) -> None:
+    async def mark_sold_out(self, system: str, name: str) -> None:
         """Nothing is left of a flight or hotel."""
         (await self._client.put(f"/admin/stock/{system}/{name}", json={"left": 0})).raise_for_status()
 
@@ -101,17 +101,17 @@ class Sandbox:
     async def new_customer(self) -> str:
         """A customer at Stripe."""
         told = {"email": "ada@example.com", "name": "Ada"}
-        return (await self.at_stripe(self.stripe.v1.customers.create, told)).id
+        return (await self.call_stripe(self.stripe.v1.customers.create, told)).id
 
     async def invoices(self, customer: str) -> list[stripe.Invoice]:
         """The customer's invoices, newest first."""
-        return list((await self.at_stripe(self.stripe.v1.invoices.list, {"customer": customer})).data)
+        return list((await self.call_stripe(self.stripe.v1.invoices.list, {"customer": customer})).data)
 
 
-def call_of(request: Req) -> Call[Req]:
+def make_call(request: RequestT) -> Call[RequestT]:
     """A call with keys of its own."""
     key = f"rsc-{uuid.uuid4().hex}"
-    return Call[Req](request=request, key=key, undo_key=f"{key}-u")
+    return Call[RequestT](request=request, key=key, undo_key=f"{key}-u")
 
 
 def new_address() -> str:
@@ -120,25 +120,25 @@ def new_address() -> str:
 
 
 @asynccontextmanager
-async def sandbox_of(stack_environment: dict[str, str]) -> AsyncGenerator[Sandbox]:
+async def connect_fake_providers(stack_environment: dict[str, str]) -> AsyncGenerator[FakeProviders]:
     """The sandbox of these stand-ins, without a plan before and after."""
     base = "{0.scheme}://{0.netloc}".format(urlsplit(stack_environment["RESCIND_CRM_URL"]))
     async with httpx.AsyncClient(base_url=base, trust_env=False, verify=False, timeout=30) as client:
-        made = Sandbox(stack_environment, client)
-        await made.behave()
+        made = FakeProviders(stack_environment, client)
+        await made.clear_faults()
         yield made
-        await made.behave()
+        await made.clear_faults()
 
 
 @pytest.fixture
 async def sandbox(
     stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Sandbox]:
+) -> AsyncIterator[FakeProviders]:
     """The sandbox of the stand-ins, and a worker's environment that points at it and has little patience."""
     for name, value in stack_environment.items():
         if name.startswith("RESCIND_"):
             monkeypatch.setenv(name, value)
     monkeypatch.setenv("RESCIND_HTTP_SECONDS", "1.5")
     monkeypatch.setenv("RESCIND_MAIL_SECONDS", "3")
-    async with sandbox_of(stack_environment) as made:
+    async with connect_fake_providers(stack_environment) as made:
         yield made

@@ -16,7 +16,7 @@ from embedded.aws import Remembering
 
 
 @contextmanager
-def serving(app: Remembering) -> Generator[str]:
+def serve_fake_aws(app: Remembering) -> Generator[str]:
     """The address at which this stand-in answers while it lasts."""
     server = make_server("127.0.0.1", 0, app, threaded=True, request_handler=MotoRequestHandler)
     thread = threading.Thread(target=server.serve_forever)
@@ -30,7 +30,7 @@ def serving(app: Remembering) -> Generator[str]:
 
 
 @contextmanager
-def answering(
+def stub_aws_response(
     operation: str, status: int, code: str = "", *, times: int = 1_000, dated: bool = True, **more: Any
 ) -> Generator[None]:
     """While it lasts, this operation is not done and answered with this error; without a code, done and answered so.

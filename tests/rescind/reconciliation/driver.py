@@ -7,10 +7,10 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import SagaReport
-from rescind.contract._errors import deepest
-from rescind.ledger._report import report_of
+from rescind.contract._errors import get_root_message
+from rescind.ledger._report import build_report_from_ledger
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from rescind.reconciliation._messages import WhatIsOpen
+from rescind.reconciliation._messages import ReconciliationStatus
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -18,18 +18,18 @@ from tests.rescind.toy_world import World
 
 
 @dataclass
-class Desk(Sagas):
+class ReconciliationDriver(Sagas):
     """What a test needs to bring sagas before people."""
 
     posts: Receiver
 
-    async def left_behind(self, plan: Plan) -> Handle:
+    async def run_until_unresolved(self, plan: Plan) -> Handle:
         """Run a saga that fails and leaves something behind."""
         handle = await self.start(MakeThings.run, plan)
         assert (await self.failure(handle)).type == "UndoIncomplete"
         return handle
 
-    async def held_back(self, world: World) -> Handle:
+    async def start_paused_saga(self, world: World) -> Handle:
         """Start a saga that waits, with two things made."""
         plan = Plan(world=world.name, things=["a", "b"], wait=2, fail=True)
         handle = await self.start(MakeThings.run, plan)
@@ -44,7 +44,7 @@ class Desk(Sagas):
 
     async def conflict(self, world: World) -> Handle:
         """Run a saga whose second thing is somebody else's when it is undone."""
-        handle = await self.held_back(world)
+        handle = await self.start_paused_saga(world)
         world.things["b"] = "somebody else"
         return await self.let_fail(handle)
 
@@ -56,7 +56,7 @@ class Desk(Sagas):
         """The saga's reconciliation."""
         return self.client.get_workflow_handle(reconciliation_id(self.saga(handle)), result_type=Reconciled)
 
-    async def say(self, handle: Handle, verb: str, step: str, **more: Any) -> Answer:
+    async def send_action(self, handle: Handle, verb: str, step: str, **more: Any) -> Answer:
         """Say a word as anna."""
         word = {"step": step, "who": "anna"} | more
         answer: Answer = await self.reconciliation(handle).execute_update(verb, word, result_type=Answer)
@@ -67,13 +67,13 @@ class Desk(Sagas):
         told = await self.reconciliation(handle).query("__temporal_workflow_metadata")
         return str(told.current_details)
 
-    async def refused(self, handle: Handle, verb: str, word: object) -> str:
+    async def get_rejection(self, handle: Handle, verb: str, word: object) -> str:
         """Say what is refused; answer with why."""
         with pytest.raises(WorkflowUpdateFailedError) as failed:
             await self.reconciliation(handle).execute_update(verb, word)
-        return deepest(failed.value.cause)
+        return get_root_message(failed.value.cause)
 
-    async def ended(self, handle: Handle) -> Reconciled:
+    async def wait_until_closed(self, handle: Handle) -> Reconciled:
         """Wait for the reconciliation to end."""
         reconciled: Reconciled = await self.reconciliation(handle).result()
         return reconciled
@@ -82,14 +82,14 @@ class Desk(Sagas):
         """Whether it is open."""
         return (await self.reconciliation(handle).describe()).status
 
-    async def open(self, handle: Handle) -> list[str]:
+    async def list_unresolved_steps(self, handle: Handle) -> list[str]:
         """The steps that are open."""
-        case = await self.reconciliation(handle).query("rescind_open", result_type=WhatIsOpen)
+        case = await self.reconciliation(handle).query("rescind_open", result_type=ReconciliationStatus)
         return [step.step for step in case.steps] if case else []
 
-    async def shown(self, handle: Handle) -> SagaReport:
+    async def read_ledger_report(self, handle: Handle) -> SagaReport:
         """What the command `show` has of the saga."""
-        return report_of(await self.view(handle))
+        return build_report_from_ledger(await self.view(handle))
 
     async def alerts(self, handle: Handle, number: int) -> list[Alert]:
         """Wait for so many alerts."""
