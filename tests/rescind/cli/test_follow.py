@@ -69,7 +69,9 @@ async def test_worker_starts_just_now(
     unattended: Program, workflow_id: str, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is there before the server knows it, and is waited for for a moment."""
-    monkeypatch.setattr(_connection, "", 3)  # on a busy machine it takes more than a moment
+    monkeypatch.setattr(
+        _connection, "_POLLER_RECHECK_SECONDS", 3
+    )  # on a busy machine it takes more than a moment
     coming = Program(unattended.environment, f"coming-{workflow_id}")
     asked = asyncio.create_task(confirm_unpolled_task_types(client, coming.task_queue))
     await asyncio.sleep(0.2)  # until the server has said that nobody polls
