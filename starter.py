@@ -141,7 +141,7 @@ def provision(
     )
 
     if file is not None:
-        refuse_beside_file(context, "workflow_id", "task_queue", "pre_approve", "on")
+        refuse_beside_file(context, "workflow_id", "task_queue", "again", "pre_approve", "on")
         environment = read_input(file, Environment)
         if on and (on is Provider.DOCKER) == (environment.container is None):
             raise typer.BadParameter(f"{file} does not deploy on {on.value}; remove --on")
@@ -197,7 +197,7 @@ def fulfil_order(
     from workflows.fulfil_order import CustomerOrder, FulfilOrder  # noqa: PLC0415  (slow import)
 
     if file:
-        refuse_beside_file(context, "workflow_id", "task_queue")
+        refuse_beside_file(context, "workflow_id", "task_queue", "again")
         params = read_input(file, CustomerOrder)
     else:
         options = {
@@ -238,7 +238,7 @@ def book_trip(
     from workflows.book_trip import BookTrip, Trip  # noqa: PLC0415  (slow import)
 
     if file:
-        refuse_beside_file(context, "workflow_id", "task_queue")
+        refuse_beside_file(context, "workflow_id", "task_queue", "again")
     stay = _drop_unset({"guest": traveller, "arrival": day, "nights": nights})
     data: dict[str, JsonValue] = {
         **_drop_unset({"trip": trip, "email": email}),
