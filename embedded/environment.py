@@ -128,7 +128,7 @@ def require_loopback(address: str, *, name: str = "The address") -> None:
 def hosts_of(address: str) -> list[str]:
     """Return the hosts and socket directories in an address. DSNs are parsed by libpq."""
     if "=" in address.partition("://")[0] or address.startswith(("postgresql://", "postgres://")):
-        from psycopg.conninfo import conninfo_to_dict  # noqa: PLC0415 - slow, and every stand-in imports this
+        from psycopg.conninfo import conninfo_to_dict  # noqa: PLC0415 - slow, and every fake service imports this
 
         parameters = conninfo_to_dict(address)
         host_lists = [str(parameters.get(key) or "") for key in ("host", "hostaddr")]

@@ -11,6 +11,6 @@ def require_extra(extra: str) -> None:
     if find_spec("psutil") is None:
         raise ModuleNotFoundError(
             "Cannot start local servers: psutil is not installed. Nothing was started. "
-            f"Install Rescind with its extra `{extra}`.",
+            f"Reinstall Rescind from the same source with an extra: `pip install '.[{extra}]'` in its clone.",
             name="psutil",
         )
