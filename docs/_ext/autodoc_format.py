@@ -63,7 +63,7 @@ def _process_signature(
     if not parameters:
         return None
     parameters = re.sub(r"~(\w+\.)*|\bdatetime\.", "", parameters)
-    parameters = re.sub(r"<(?:[^<>]|<\w+>)+>", "...", parameters)
+    parameters = re.sub(r"<(?:[^<>]|<[^<>]+>)+>", "...", parameters)
     if name in ("rescind.Retries", "rescind.Tool"):
         parameters = re.sub(r"\w+", lambda word: _PREFERRED_KEYWORDS.get(word[0], word[0]), parameters)
     function = _AnnotatedRemover().visit(ast.parse(f"def f{parameters}: ...").body[0])
