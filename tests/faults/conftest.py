@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.faults.worlds import SERVERS, World, world_of
+from tests.faults.provider_fixtures import SERVERS, World, world_of
 from tests.support.private_docker import why_no_engine
 
 NAMES = [pytest.param(name, marks=pytest.mark.docker if name == "docker" else ()) for name in SERVERS]

@@ -12,7 +12,7 @@ import pytest
 from tests.faults import Fault, Seen
 from tests.faults.one_call import CALLS
 from tests.faults.process import Process
-from tests.faults.worlds import World
+from tests.faults.provider_fixtures import World
 
 pytestmark = pytest.mark.slow
 

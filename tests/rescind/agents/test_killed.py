@@ -16,7 +16,7 @@ from tests.rescind.agents.scenarios import make
 from tests.rescind.agents.test_run_agent import FINISH, order
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import WORLDS, Behaviour, World
-from tests.system.model.far_worlds import served
+from tests.system.model.remote_state import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 

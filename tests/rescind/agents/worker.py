@@ -12,7 +12,7 @@ from rescind.agents import RunAgent
 from rescind.planner import planner_activities
 from tests.rescind import toy_world
 from tests.rescind.toy_world import TOOLS
-from tests.system.model.far_worlds import FarWorlds
+from tests.system.model.remote_state import FarWorlds
 
 
 async def work(queue: str) -> None:

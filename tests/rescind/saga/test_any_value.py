@@ -212,7 +212,7 @@ async def client(
 ) -> AsyncIterator[Client]:
     """A client whose worker knows the tool, and replays most tasks.
 
-    With no cache at all the SDK drops local activities under load, as it warns itself (docs/concepts/limits.md).
+    With no cache at all the SDK drops local activities under load, as it warns itself (docs/guarantees.md).
     """
     plugin = RescindPlugin([KEEP], ledger=ledger_dsn, sweeping=None)
     opened = await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=[plugin])

@@ -1,1 +1,1 @@
-"""The certificates of this application's tools: made on the stand-ins, kept in reports/conformance."""
+"""Conformance reports of the example tools, generated against local services and stored in reports/conformance."""

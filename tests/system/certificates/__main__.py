@@ -1,4 +1,4 @@
-"""Makes the certificates anew: `python -m tests.system.certificates [folder]`."""
+"""Regenerates the conformance reports: `python -m tests.system.certificates [folder]`."""
 
 import asyncio
 import sys
@@ -7,18 +7,18 @@ import time
 from pathlib import Path
 
 from embedded import Stack, environment
+from tests.system.certificates.generate import FOLDER, make
 from tests.system.certificates.index import index
-from tests.system.certificates.making import FOLDER, make
 
 
 def say(*words: str) -> None:
-    """Say it to whoever started this."""
+    """Print a line."""
     sys.stdout.write(" ".join(words) + "\n")
     sys.stdout.flush()
 
 
 def main(folder: Path) -> int:
-    """Check every tool on stand-ins of its own and write what was seen; 1 if a law is broken."""
+    """Check every tool against local services and write the reports. Return 1 if a check fails."""
     folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="rescind-") as directory, Stack(directory, ui_port=0) as stack:
         settings = environment(stack.description)
@@ -28,7 +28,7 @@ def main(folder: Path) -> int:
         each.write(folder)
         say(f"{each.file_name}: {each.grade.value}", *(f"\n  {law.law}: {law.why}" for law in each.failed))
     (folder / "README.md").write_text(index(folder), encoding="utf-8")
-    say(f"{len(made)} certificates in {time.monotonic() - began:.0f} s")
+    say(f"{len(made)} conformance reports in {time.monotonic() - began:.0f} s")
     return int(any(each.failed for each in made))
 
 

@@ -1,6 +1,6 @@
-"""Certifies tools on an account of one's own: `python -m tests.system.certificates.account aws`.
+"""Runs the conformance checks against your own test account: `python -m tests.system.certificates.account aws`.
 
-It runs in the environment of a worker and uses what that names: RESCIND_..., AWS_... and git's own settings.
+The account comes from a worker's environment: RESCIND_..., AWS_... and git's own settings.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from activities.settings import settings
 from rescind.evidence import Refused
 from rescind.testing import Certificate, check_tool
 from tests.activities.fake_providers import FakeProviders
-from tests.system.certificates import business, cloud, places
+from tests.system.certificates import business, cloud, local_systems
 from tests.system.certificates.cases import Case
 
 _IMAP, _ADDRESS = "CERTIFY_IMAP", "CERTIFY_ADDRESS"
@@ -101,9 +101,7 @@ def _ecs(_: Path) -> Trial:
     default = {"Name": "default-for-az", "Values": ["true"]}
     subnets = [each.get("SubnetId", "") for each in network.describe_subnets(Filters=[default])["Subnets"]]
     if not subnets:
-        raise Refused(
-            "this region has no default subnets, in which the tasks would run. Choose another region"
-        )
+        raise Refused("this region has no default subnets to run the tasks in. Choose another region")
     images = [f"{_NGINX}:{version}" for version in ("1.26", "1.27", "1.28")]
     services = cloud.Services(client, images=images, subnets=subnets)
     cases = [Case("ecs.deploy", services.request, services, "over another revision")]
@@ -122,7 +120,7 @@ def _stripe(_: Path) -> Trial:
     key = known.required("stripe_api_key")
     if "_test_" not in key:
         raise Refused(
-            "RESCIND_STRIPE_API_KEY is no key of Stripe's test mode (sk_test_...): real customers would be billed"
+            "RESCIND_STRIPE_API_KEY is not a test-mode key (sk_test_...): real customers would be billed"
         )
     environment = {"RESCIND_STRIPE_API_KEY": key}
     if known.stripe_api_base:
@@ -140,7 +138,7 @@ def _mail(_: Path) -> Trial:
     server = settings().required("smtp")
     known = {name: os.environ.get(name, "") for name in (_IMAP, _ADDRESS, _PASSWORD)}
     if missing := [name for name, value in known.items() if not value]:
-        raise Refused(f"{', '.join(missing)} must say in which mailbox the mails are looked for, by IMAP")
+        raise Refused(f"set {', '.join(missing)} so that delivery can be checked over IMAP")
     host, _, port = known[_IMAP].rpartition(":")
 
     def log_in() -> imaplib.IMAP4:
@@ -160,43 +158,43 @@ def _git(place: Path) -> Trial:
     remotes = settings().git_remotes
     if len(remotes) != 1:
         raise Refused(
-            f"RESCIND_GIT_REMOTES names {len(remotes)} repositories. Name one, of whose branches nobody has need"
+            f"RESCIND_GIT_REMOTES names {len(remotes)} repositories. Name exactly one, with disposable branches"
         )
     ((alias, url),) = remotes.items()
-    remote = places.Remote(alias, url, place / "git")
+    remote = local_systems.Remote(alias, url, place / "git")
     return Trial([Case("git.create_branch", remote.request, remote)], f"the git remote {alias}", remote.clear)
 
 
 OFFERS = (
     Offer(
         ("aws", "s3", "s3.create_bucket", "s3.put_object"),
-        "some 60 buckets with a small object each, and deletes them: a few cents for requests",
+        "about 60 buckets with one small object each (deleted afterwards). Cost: a few cents",
         _s3,
     ),
     Offer(
         ("aws", "ecs", "ecs.deploy"),
-        "a cluster, and a dozen services of one Fargate task (0.25 vCPU) in the default subnets, and deletes the "
-        "services: less than a euro. The empty cluster and the retired revisions stay listed",
+        "a cluster and a dozen services of one Fargate task (0.25 vCPU) in the default subnets. The services are "
+        "deleted afterwards; the empty cluster and the inactive revisions remain. Cost: less than a euro",
         _ecs,
     ),
     Offer(
         ("aws", "ec2", "vm.launch"),
-        "some 20 machines of type t3.micro with their disks, and terminates them: less than a euro",
+        "about 20 t3.micro instances with their volumes (terminated afterwards). Cost: less than a euro",
         _ec2,
     ),
     Offer(
         ("stripe", "billing.create_invoice"),
-        "a dozen customers, which it deletes, and 20 invoices, which stay void: free",
+        "a dozen customers (deleted afterwards) and 20 invoices (left void). Cost: free",
         _stripe,
     ),
     Offer(
         ("mail", "email.send"),
-        "some 20 mails to CERTIFY_ADDRESS, which stay there: free with most servers",
+        "about 20 emails to CERTIFY_ADDRESS (not deleted). Cost: free with most servers",
         _mail,
     ),
     Offer(
         ("git", "git.create_branch"),
-        f"the branch {places.BRANCH} and markers below refs/rescind/, and deletes them: nothing",
+        f"the branch {local_systems.BRANCH} and markers under refs/rescind/ (deleted afterwards). Cost: free",
         _git,
     ),
 )
@@ -210,17 +208,17 @@ def certify(
     what: Annotated[
         list[str], typer.Argument(help="Tools, or systems: aws, s3, ecs, ec2, stripe, mail, git.")
     ],
-    folder: Annotated[Path, typer.Option(help="Where the certificates are put.")] = Path("certificates"),
+    folder: Annotated[Path, typer.Option(help="Output folder for the reports.")] = Path("certificates"),
     *,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before something is created.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Certify tools on the account that the environment names, and delete what that has created."""
+    """Run the conformance checks against the account configured in the environment, then clean up."""
     os.environ.setdefault("RESCIND_AWS_SHOWN_WITHIN", _SHOWN_WITHIN)
     offers = [offer for offer in OFFERS if {*offer.names} & {*what}]
     known = {name for offer in OFFERS for name in offer.names}
     if unknown := {*what} - known:
         raise typer.BadParameter(
-            f"{', '.join(sorted(unknown))}: no such thing. Known: {', '.join(sorted(known))}"
+            f"{', '.join(sorted(unknown))}: unknown tool or system. Known: {', '.join(sorted(known))}"
         )
     with TemporaryDirectory(prefix="rescind-") as place:
         try:
@@ -230,12 +228,12 @@ def certify(
         for offer, trial in zip(offers, trials, strict=True):
             typer.echo(f"{trial.made_on}: creates {offer.creates}.")
         if not yes:
-            typer.confirm("Is this a test account, and is it to begin?", abort=True)
+            typer.confirm("Confirm that this is a test account. Continue?", abort=True)
         folder.mkdir(parents=True, exist_ok=True)
         made = [each for trial in trials for each in asyncio.run(_certified(trial, {*what}))]
     for each in made:
         each.write(folder)
-        typer.echo(f"{each.file_name}: {each.grade.value}, made on {each.made_on}")
+        typer.echo(f"{each.file_name}: {each.grade.value}, tested against {each.made_on}")
         for law in each.failed:
             typer.echo(f"  {law.law}: {law.why}")
     raise typer.Exit(int(any(each.failed for each in made)))

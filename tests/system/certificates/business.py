@@ -35,9 +35,7 @@ _numbers = count(1)
 class Orders:
     """One order of the CRM with its status and reference; not its version, which counts changes."""
 
-    compares = (
-        "the order in the CRM with its status and reference, but for its version, which counts its changes"
-    )
+    compares = "the order in the CRM with its status and reference, excluding its version counter"
 
     def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.order = sandbox, ""
@@ -69,7 +67,7 @@ class Orders:
 class Bookings:
     """The bookings of one person with one supplier, cancelled ones and their fees too."""
 
-    compares = "every booking of the person, cancelled ones and their fees too; what means the same: those that stand"
+    compares = "the traveller's bookings and cancellation fees; equivalence ignores cancelled bookings"
 
     def __init__(self, sandbox: FakeProviders, system: str, rate: Any, *, seen: bool = True) -> None:
         self.sandbox, self.system, self.rate = sandbox, system, rate
@@ -120,9 +118,7 @@ class ChangeableBookings(Bookings):
 class Invoices:
     """The customer's invoices at Stripe, void ones too."""
 
-    compares = (
-        "every invoice of the customer at Stripe, void ones too; what means the same: those that are not void"
-    )
+    compares = "all of the customer's invoices; equivalence ignores void invoices"
 
     def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.customer = sandbox, ""
@@ -166,7 +162,7 @@ class Invoices:
 class Mails:
     """The mails to one address by their Message-ID, by which a mail program knows a mail again."""
 
-    compares = "every mail to the address by its Message-ID, with its subject and text"
+    compares = "every email to the address by its Message-ID, with its subject and text"
 
     def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox, self.address = sandbox, ""
@@ -223,7 +219,7 @@ def _text_of(mail: EmailMessage) -> str:
 class Messages:
     """The messages of one chat hook."""
 
-    compares = "every message of the chat"
+    compares = "every chat message"
 
     def __init__(self, sandbox: FakeProviders) -> None:
         self.sandbox = sandbox

@@ -19,7 +19,7 @@ from rescind.testing import World
 from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.one_call import AWS
 from tests.support.containers import engine_alone
-from tests.system.certificates import business, cloud, places
+from tests.system.certificates import business, cloud, local_systems
 
 CONTAINER = "container.deploy"
 ENGINE = "RESCIND_DOCKER_SOCKET"
@@ -35,7 +35,7 @@ _THE_SYSTEM_ITSELF = {
 
 def made_on(tool: str) -> str:
     """What these checks of a tool are made on."""
-    return _THE_SYSTEM_ITSELF.get(tool.partition(".")[0], "a stand-in")
+    return _THE_SYSTEM_ITSELF.get(tool.partition(".")[0], "a local fake service")
 
 
 @dataclass(frozen=True)
@@ -116,25 +116,25 @@ def _cloud(environment: Mapping[str, str]) -> Iterator[Case]:
 
 def _places(outside: Outside) -> Iterator[Case]:
     template = Path(json.loads(outside.environment["RESCIND_GIT_REMOTES"])["app"])
-    repository = places.Repository(outside.repository, template, outside.environment)
+    repository = local_systems.Repository(outside.repository, template, outside.environment)
     yield Case("git.create_branch", repository.request, repository)
-    looked_at = places.Repository(
-        outside.repository.with_name(f"{places.LOOKED_AT}.git"), template, outside.environment
+    looked_at = local_systems.Repository(
+        outside.repository.with_name(f"{local_systems.LOOKED_AT}.git"), template, outside.environment
     )
     yield Case("git.find_branch", looked_at.find, looked_at)
-    over = places.Folder(outside.repository.with_name("over"), "notes/kept.txt")
+    over = local_systems.Folder(outside.repository.with_name("over"), "notes/kept.txt")
     yield Case("files.write", over.request, over, "over another file")
-    made = places.NewFile(outside.repository.with_name("made"), "notes/new.txt")
+    made = local_systems.NewFile(outside.repository.with_name("made"), "notes/new.txt")
     yield Case("files.write", made.request, made, "a new file")
     databases: dict[str, Callable[[str], tuple[Any, World]]] = {
-        "postgres.rename_table": places.renamed,
-        "postgres.add_column": places.widened,
-        "postgres.migrate": places.migrated,
+        "postgres.rename_table": local_systems.renamed,
+        "postgres.add_column": local_systems.widened,
+        "postgres.migrate": local_systems.migrated,
     }
     for tool, make in databases.items():
         request, world = make(outside.dsns[tool])
         yield Case(tool, request, world)
-    request, lossy = places.emptied(outside.dsns[places.EMPTIED])
+    request, lossy = local_systems.emptied(outside.dsns[local_systems.EMPTIED])
     yield Case("postgres.migrate", request, lossy, "that loses data")
 
 
@@ -146,7 +146,7 @@ def engine_case(environment: Mapping[str, str]) -> Generator[Case | None]:
         yield None
         return
     with engine_alone(), closing(docker.DockerClient(base_url=f"unix://{socket}", timeout=30)) as client:
-        world = places.Containers(client)
+        world = local_systems.Containers(client)
         try:
             yield Case(CONTAINER, world.request, world, "over another revision")
         finally:
@@ -157,7 +157,9 @@ def engine_case(environment: Mapping[str, str]) -> Generator[Case | None]:
 async def outside_of(environment: Mapping[str, str], folder: Path) -> AsyncGenerator[Outside]:
     """Places of the checks' own in running stand-ins; their databases are gone after the block."""
     with ExitStack() as databases:
-        names = [tool.name for tool in CATALOGUE if tool.name.startswith("postgres.")] + [places.EMPTIED]
+        names = [tool.name for tool in CATALOGUE if tool.name.startswith("postgres.")] + [
+            local_systems.EMPTIED
+        ]
         dsns = {name: databases.enter_context(_database(environment, name, "app")) for name in names}
         ledger = databases.enter_context(_database(environment, "laws", None))
         async with connect_fake_providers(dict(environment)) as sandbox:
@@ -175,8 +177,8 @@ def settings_of(outside: Outside) -> dict[str, str]:
         },
         "RESCIND_GIT_REMOTES": json.dumps(
             {
-                places.ALIAS: str(outside.repository),
-                places.LOOKED_AT: str(outside.repository.with_name(f"{places.LOOKED_AT}.git")),
+                local_systems.ALIAS: str(outside.repository),
+                local_systems.LOOKED_AT: str(outside.repository.with_name(f"{local_systems.LOOKED_AT}.git")),
             }
         ),
         "RESCIND_FILE_ROOTS": json.dumps(

@@ -143,7 +143,7 @@ class Services:
 
     compares = (
         "the service with its task definition, status, number of tasks and tags, and every revision of its family; "
-        "what means the same: without the revisions that are INACTIVE"
+        "equivalence ignores INACTIVE revisions"
     )
 
     def __init__(
@@ -244,8 +244,8 @@ class Machines:
     """
 
     compares = (
-        "every virtual machine of the name by its id, with image, type, state and tags, and their disks; what "
-        "means the same: without the machines that have ended"
+        "the ID, image, type, state, tags and volumes of every instance with the name; "
+        "equivalence ignores terminated instances"
     )
 
     def __init__(self, ec2: EC2Client) -> None:

@@ -1,43 +1,48 @@
-"""The page that lists the certificates."""
+"""Generates the index page of the conformance reports."""
 
 from pathlib import Path
 
 from rescind.protocol._formatting import escape_markdown
 from rescind.testing import Certificate, CertifiedGrade, read_certificates
 
-_BEGINNING = """# Certificates
+_INTRODUCTION = """# Conformance reports
 
-Every tool of this application is tried against the [laws](../testing-your-tools.md) on the stand-ins, in the way in
-which a worker runs it: with its real wrappers, a real ledger, and crashes between every two steps. These pages say what
-was seen. `python -m tests.system.certificates` makes them anew, and a test compares them with what is seen now.
+Each example tool runs through the [conformance checks](../../docs/testing.md) with the worker's activity wrappers, a
+PostgreSQL ledger and injected crashes. Everything runs locally: most tools are tested against
+[fake services](../../docs/test-infrastructure.md), and none against a hosted provider.
+`python -m tests.system.certificates` regenerates these reports, and a test compares them with a fresh run.
 
 """
 
 _ACCOUNT = """
-## On an account of your own
+## Testing against your own account
 
-A stand-in does what is known of its provider. What yours does is shown by an account for tests:
+A fake service implements only the known behaviour of its provider. To check the provider itself, use a test account:
 
 ```console
 $ python -m tests.system.certificates.account stripe
-Stripe's test mode: creates a dozen customers, which it deletes, and 20 invoices, which stay void: free.
-Is this a test account, and is it to begin? [y/N]:
+Stripe's test mode: creates a dozen customers (deleted afterwards) and 20 invoices (left void). Cost: free.
+Confirm that this is a test account. Continue? [y/N]:
 ```
 
-It takes tools or systems (`aws`, `s3`, `ecs`, `ec2`, `stripe`, `mail`, `git`), and runs in the environment of a worker,
-whose settings name the account. It says first what it creates and what that may cost, and deletes it at the end. The
-certificates are put into `certificates/` and say on what they were made. At AWS it reckons with writes that are shown
-within 5 seconds (`RESCIND_AWS_SHOWN_WITHIN`), the tools themselves with minutes. A key for real customers of Stripe is
-refused. Mails are looked for by IMAP: `CERTIFY_IMAP` is its `host:port`, `CERTIFY_ADDRESS` the mailbox,
-`CERTIFY_IMAP_PASSWORD` its password, and `CERTIFY_IMAP_USER` the login where that is not the address.
+The command takes tool names or systems (`aws`, `s3`, `ecs`, `ec2`, `stripe`, `mail`, `git`) and reads the account from
+the same environment variables as a worker. It first lists what it will create and the estimated cost, and cleans up at
+the end. The reports are written to `certificates/` and name the system tested.
+
+- AWS: the checks assume that writes become visible within 5 seconds (`RESCIND_AWS_SHOWN_WITHIN`). By default the tools
+  allow minutes.
+- Stripe: live-mode keys are rejected.
+- Email: delivery is checked over IMAP. Set `CERTIFY_IMAP` (`host:port`), `CERTIFY_ADDRESS`, `CERTIFY_IMAP_PASSWORD`
+  and, if the login differs from the address, `CERTIFY_IMAP_USER`.
 """
 
 
 def index(folder: Path) -> str:
-    """The page for the certificates of a folder."""
+    """Return the index page for the reports in a folder."""
     grades = "".join(f"- **{grade.value}**: {grade.sentence}\n" for grade in CertifiedGrade)
     rows = "".join(_row(each) for each in read_certificates(folder))
-    return f"{_BEGINNING}{grades}\n| tool | case | grade | left | made on |\n|---|---|---|---|---|\n{rows}{_ACCOUNT}"
+    header = "| tool | case | grade | left after the undo | tested against |\n|---|---|---|---|---|\n"
+    return f"{_INTRODUCTION}{grades}\n{header}{rows}{_ACCOUNT}"
 
 
 def _row(each: Certificate) -> str:

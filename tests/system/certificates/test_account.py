@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from embedded.world._aws import ec2_client
 from rescind.testing import Certificate, read_certificates
 from tests.system.certificates.account import app
-from tests.system.certificates.making import FOLDER
+from tests.system.certificates.generate import FOLDER
 
 ADDRESS = "certified-by-imap@example.com"
 KEPT = {each.file_name: each for each in read_certificates(FOLDER)}

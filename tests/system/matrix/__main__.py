@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from embedded import Stack, environment
-from tests.system.matrix.bench import ROOT, Ended
 from tests.system.matrix.cells import every, soak
 from tests.system.matrix.engine import an_engine
+from tests.system.matrix.harness import ROOT, Ended
 from tests.system.matrix.run import Outcome, run_matrix
 from tests.system.matrix.table import page, summary
 
@@ -56,7 +56,7 @@ def _lines(outcome: Outcome) -> Iterator[str]:
     for verdict in outcome.verdicts:
         for problem in verdict.problems:
             yield f"{verdict.cell.title} [{verdict.cell.name}]: {problem}"
-    yield from (f"of no saga: {stray}" for stray in outcome.strays)
+    yield from (f"unattributed change: {stray}" for stray in outcome.strays)
 
 
 if __name__ == "__main__":

@@ -26,17 +26,17 @@ class Step(StrEnum):
 class Trouble(StrEnum):
     """What a step meets."""
 
-    NONE = "nothing"
-    REFUSED = "refused before the effect"
-    REFUSED_SECOND = "reply lost, then refused"
+    NONE = "no fault"
+    REFUSED = "rejected before the effect"
+    REFUSED_SECOND = "response lost, then rejected"
     DROPPED = "connection dropped after the effect"
-    TIMED_OUT = "time-out after the effect"
+    TIMED_OUT = "timeout after the effect"
     KILLED_BEFORE = "SIGKILL before the call"
     KILLED_DURING = "SIGKILL during the call"
     KILLED_AFTER = "SIGKILL after the call"
-    STOPPED = "SIGSTOP longer than the step, then woken"
+    STOPPED = "SIGSTOP past the step's timeout, then SIGCONT"
     CANCELLED = "cancelled during the call"
-    LATE = "acts late, its client has gone"
+    LATE = "takes effect after the client disconnects"
 
     @property
     def strikes_the_worker(self) -> bool:

@@ -13,9 +13,9 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 
 from embedded.world import World, difference, snapshot
 from rescind.ledger import Ledger, SagaView, install
-from tests.system.matrix.bench import Ended, run_bench
 from tests.system.matrix.cells import Cell, Step, Trouble
-from tests.system.matrix.places import Places, places_of
+from tests.system.matrix.harness import Ended, run_bench
+from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.verdict import Verdict, judge, normalised
 
 AT_A_TIME = 36

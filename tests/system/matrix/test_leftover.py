@@ -13,9 +13,9 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from embedded.world import snapshot
 from rescind.ledger import install
 from tests.faults.one_call import AWS
-from tests.system.matrix.bench import run_bench
 from tests.system.matrix.cells import Cell, Step, Trouble
-from tests.system.matrix.places import Places, places_of
+from tests.system.matrix.harness import run_bench
+from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

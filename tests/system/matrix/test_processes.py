@@ -15,10 +15,10 @@ from embedded.world import World, difference, snapshot
 from rescind import SagaState
 from rescind.ledger import Ledger, SagaView, install
 from tests.faults import Fault
-from tests.system.matrix.bench import SAGA_SECONDS, closed, run_bench, start, worker
 from tests.system.matrix.cells import Cell, Step, Trouble
-from tests.system.matrix.places import Places, places_of
-from tests.system.matrix.points import Point, points_of
+from tests.system.matrix.fault_points import Point, points_of
+from tests.system.matrix.harness import SAGA_SECONDS, closed, run_bench, start, worker
+from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all, saga_view
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * SAGA_SECONDS)]

@@ -7,10 +7,10 @@ import pytest
 
 from rescind import RecordState, SagaState
 from rescind.ledger import SagaView
-from tests.system.matrix.bench import Ended
 from tests.system.matrix.cells import Cell, Step, Trouble
+from tests.system.matrix.harness import Ended
 from tests.system.matrix.verdict import judge
-from tests.system.model.test_world import row
+from tests.system.model.test_reference_model import row
 
 WOKEN = Cell(Step.BUCKET, Trouble.STOPPED, doomed=True)
 BUCKET, BRANCH = "new: buckets / CELL / tags", "new: git / CELL / refs"

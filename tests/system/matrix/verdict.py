@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from rescind import RecordState, SagaState
 from rescind.ledger import SagaView
-from tests.system.matrix.bench import Ended
 from tests.system.matrix.cells import Cell, Step, Trouble
+from tests.system.matrix.harness import Ended
 
 PLACES = {
     Step.BRANCH: ("git",),
@@ -95,7 +95,7 @@ def judge(ended: Ended, changes: Sequence[str], whole: Sequence[str], view: Saga
 
 
 def unused_revision(cell: Cell) -> bool:
-    """Whether a second revision that nothing runs may be left: ECS has no key for it (docs/concepts/limits.md)."""
+    """Whether a second revision that nothing runs may be left: ECS has no key for it (docs/example-tools.md)."""
     return (cell.step, cell.trouble, cell.operation) == (Step.SERVICE, Trouble.STOPPED, "register")
 
 

@@ -21,8 +21,8 @@ from tests.rescind.sagas import Handle, Sagas, event_name
 from tests.rescind.toy_world import WORLDS
 from tests.system.model.history import histories
 from tests.system.model.programs import RunProgram
+from tests.system.model.reference_model import ModelWorld
 from tests.system.model.strategies import Scenario
-from tests.system.model.world import ModelWorld
 
 PATIENCE = 120.0
 """Seconds without a further event after which a saga counts as hanging."""

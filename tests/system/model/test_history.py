@@ -8,7 +8,7 @@ from pydantic import JsonValue
 
 from rescind import RecordState
 from tests.system.model.history import Histories
-from tests.system.model.test_world import row
+from tests.system.model.test_reference_model import row
 
 Told: TypeAlias = tuple[str, dict[str, Any], Any]
 

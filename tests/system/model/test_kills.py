@@ -17,8 +17,8 @@ from rescind.ledger import Ledger, install
 from tests.faults.workers import Workers
 from tests.rescind.sagas import Sagas
 from tests.support.stack_fixture import fresh_stack
-from tests.system.model.far_worlds import served
 from tests.system.model.programs import TOOLS, RunProgram
+from tests.system.model.remote_state import served
 from tests.system.model.run import Counts, Run
 from tests.system.model.strategies import Scenario, each
 from tests.system.model.sweeper import sweeping

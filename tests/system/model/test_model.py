@@ -55,7 +55,7 @@ async def model_sagas(model_clients: list[Client], ledger: Ledger) -> AsyncItera
 async def work(client: Client, queue: str, dice: random.Random) -> None:
     """Work on the sagas; the worker stops and starts again a few times, and its cache is too small to hide anything.
 
-    With no cache at all the SDK drops local activities under load, as it warns itself (docs/concepts/limits.md).
+    With no cache at all the SDK drops local activities under load, as it warns itself (docs/guarantees.md).
     """
     for left in range(RESTARTS, -1, -1):
         async with Worker(client, task_queue=queue, workflows=[RunProgram], max_cached_workflows=2):

@@ -9,8 +9,8 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from tests.rescind import toy_world
-from tests.system.model.far_worlds import FarWorlds
 from tests.system.model.programs import TOOLS, RunProgram
+from tests.system.model.remote_state import FarWorlds
 
 
 async def work(queue: str) -> None:

@@ -20,7 +20,7 @@ from rescind.ledger import Ledger, Verified, install
 from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.workers import PLACES, Workers
 from tests.forked import ROOT
-from tests.system.storm.weather import PLANS, break_out
+from tests.system.storm.random_faults import PLANS, break_out
 from workflows.fulfil_order import CustomerOrder, FulfilOrder
 
 BEFORE = "on_hold"

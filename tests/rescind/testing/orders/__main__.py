@@ -1,4 +1,4 @@
-"""Try the four sagas and print the table of docs/testing-your-saga.md: `python -m tests.rescind.testing.orders`."""
+"""Try the four sagas and print the table of docs/testing.md: `python -m tests.rescind.testing.orders`."""
 
 import asyncio
 import logging

@@ -14,8 +14,8 @@ from pathlib import Path
 from embedded import Stack, environment
 from tests.forked import ROOT
 from tests.system.matrix.engine import an_engine
-from tests.system.matrix.tools.bench import run_cells
 from tests.system.matrix.tools.cells import documented, soak
+from tests.system.matrix.tools.harness import run_cells
 from tests.system.matrix.tools.table import page, summary
 from tests.system.matrix.tools.verdict import judge_all
 
@@ -31,7 +31,7 @@ def main(words: list[str]) -> int:
         Stack(Path(folder) / "stack", ui_port=0) as stack,
     ):
         if why_none:
-            sys.stderr.write(f"Without the cells of containers: {why_none}\n")
+            sys.stderr.write(f"Skipping the Docker container cases: {why_none}\n")
         cells = (soak if os.environ.get("RESCIND_SOAK") else documented)(engine=engine is not None)
         cells = [cell for cell in cells if not words or any(word in cell.name for word in words)]
         judged = judge_all(asyncio.run(run_cells(cells, environment(stack.description), engine)))

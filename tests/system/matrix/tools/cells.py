@@ -33,7 +33,7 @@ class Trouble:
     @property
     def words(self) -> str:
         """The trouble as a row of the table has it."""
-        fault = self.fault.value.replace("_", " ") if self.fault else "nothing"
+        fault = self.fault.value.replace("_", " ") if self.fault else "no fault"
         return f"{fault}{f' at {MAIL_WORDS[self.at]}' if self.at else ''}{', every time' if self.lasting else ''}"
 
     @property
@@ -67,7 +67,7 @@ class Cell:
     @property
     def title(self) -> str:
         """The cell in words."""
-        return f"{self.tool.value}: the call meets {self.call.words}, the undo meets {self.undo.words}"
+        return f"{self.tool.value}: {self.call.words} in the call, {self.undo.words} in the undo"
 
     @property
     def alone(self) -> bool:

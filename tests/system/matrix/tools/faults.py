@@ -9,8 +9,8 @@ from embedded.sandbox.faults import Fault
 from tests import faults
 from tests.activities.fake_providers import FakeProviders
 from tests.system.matrix.tools.cells import Cell
-from tests.system.matrix.tools.places import Places, Scripted, statement
 from tests.system.matrix.tools.providers import Case, Keys, plan
+from tests.system.matrix.tools.resources import Places, Scripted, statement
 from tests.system.matrix.tools.subjects import Side, Subject
 
 Over: TypeAlias = Callable[[], Awaitable[bool]]

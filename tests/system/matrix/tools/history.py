@@ -9,8 +9,8 @@ from typing import Any
 
 from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
-from tests.system.matrix.tools.places import Places
 from tests.system.matrix.tools.providers import Case, Keys
+from tests.system.matrix.tools.resources import Places
 from tests.system.matrix.tools.subjects import Side, Subject
 
 

@@ -16,9 +16,9 @@ from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
 from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
 from tests.support.machines import an_image
-from tests.system.matrix.places import CLUSTER, IMAGE
+from tests.system.matrix.resources import CLUSTER, IMAGE
 from tests.system.matrix.tools.cells import Cell
-from tests.system.matrix.tools.places import ALIAS, OBJECTS, Places
+from tests.system.matrix.tools.resources import ALIAS, OBJECTS, Places
 from tests.system.matrix.tools.subjects import Side, Subject
 
 if TYPE_CHECKING:

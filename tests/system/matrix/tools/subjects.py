@@ -44,9 +44,7 @@ GROUPS = {
     "Business systems": (
         *(Subject.CRM, Subject.INVOICE, Subject.EMAIL, Subject.FLIGHT, Subject.ROOM, Subject.BLIND),
     ),
-    "What can't be taken back, approved beforehand": (
-        *(Subject.SMS, Subject.TRANSFER, Subject.EVENT, Subject.NOTICE),
-    ),
+    "Irreversible tools (pre-approved)": (*(Subject.SMS, Subject.TRANSFER, Subject.EVENT, Subject.NOTICE),),
     "Machines, objects, tables and files": (
         *(Subject.MACHINE, Subject.OBJECT, Subject.TABLE, Subject.COLUMN, Subject.FILE),
     ),
@@ -55,7 +53,7 @@ GROUPS = {
     ),
     "Reads": (Subject.ORDER, Subject.BUCKET, Subject.READ_BRANCH),
 }
-FOR_GOOD = GROUPS["What can't be taken back, approved beforehand"]
+FOR_GOOD = GROUPS["Irreversible tools (pre-approved)"]
 READS = GROUPS["Reads"]
 DATABASE = (Subject.TABLE, Subject.COLUMN, Subject.SCHEMA)
 GIT = (Subject.BRANCH, Subject.READ_BRANCH)

@@ -15,11 +15,11 @@ from embedded.sandbox.faults import Fault
 from embedded.world import snapshot
 from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults.one_call import AWS
-from tests.system.matrix.places import IMAGE
-from tests.system.matrix.tools.bench import run_cells
+from tests.system.matrix.resources import IMAGE
 from tests.system.matrix.tools.cells import NOTHING, Cell, Trouble
-from tests.system.matrix.tools.places import OBJECTS
+from tests.system.matrix.tools.harness import run_cells
 from tests.system.matrix.tools.providers import Case
+from tests.system.matrix.tools.resources import OBJECTS
 from tests.system.matrix.tools.subjects import Subject
 from tests.system.matrix.tools.verdict import judge_all
 
@@ -144,7 +144,7 @@ async def test_one_leftover_is_seen(stack_environment: dict[str, str]) -> None:
     after = now.model_copy(update=gone)
     spoilt = judge_all(replace(batch, after=after, history=replace(batch.history, mails=mails)))
     assert (clean.problems, clean.false_clean) == ([], 0)
-    assert [verdict.end for verdict in clean.verdicts] == ["not done"] * len(LEFT)
+    assert [verdict.end for verdict in clean.verdicts] == ["no effect"] * len(LEFT)
     assert spoilt.false_clean == len(LEFT)
     assert all(verdict.problems for verdict in spoilt.verdicts)
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.matrix.tools.bench import run_cells
 from tests.system.matrix.tools.cells import Cell, Trouble, ordinary, soak, troubles
+from tests.system.matrix.tools.harness import run_cells
 from tests.system.matrix.tools.subjects import Side, Subject
 from tests.system.matrix.tools.table import summary, tables
 from tests.system.matrix.tools.verdict import Judgement, judge_all

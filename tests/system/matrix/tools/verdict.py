@@ -6,14 +6,14 @@ from dataclasses import dataclass
 
 from embedded.world import World, difference
 from rescind import RecordState, SagaState
-from tests.system.matrix.tools.bench import Batch, Ended
+from tests.system.matrix.tools.harness import Batch, Ended
 from tests.system.matrix.tools.history import History
 from tests.system.matrix.tools.providers import Case
 from tests.system.matrix.tools.subjects import FOR_GOOD, READS, Subject
 
 CLEAN = frozenset({RecordState.ABSENT, RecordState.UNDONE})
-_ENDS = {RecordState.ABSENT: "not done"}
-_FOR_GOOD_ENDS = _ENDS | {RecordState.STUCK: "stands"}
+_ENDS = {RecordState.ABSENT: "no effect"}
+_FOR_GOOD_ENDS = _ENDS | {RecordState.STUCK: "still applied"}
 _KEY = re.compile(r"rsc-[0-9a-f]{32}")
 
 
@@ -65,7 +65,7 @@ class Judgement:
             f"{verdict.ended.case.cell.title}: {problem}"
             for verdict in self.verdicts
             for problem in verdict.problems
-        ] + [f"of no saga: {stray}" for stray in self.strays]
+        ] + [f"unattributed change: {stray}" for stray in self.strays]
 
 
 def judge_all(batch: Batch) -> Judgement:

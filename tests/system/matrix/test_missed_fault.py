@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from tests.system.matrix.bench import Ended
 from tests.system.matrix.cells import Cell, Step, Trouble
+from tests.system.matrix.harness import Ended
 from tests.system.matrix.run import Outcome, benches, with_second
 from tests.system.matrix.verdict import Verdict
 

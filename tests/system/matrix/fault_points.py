@@ -12,7 +12,7 @@ from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.postgres import PostgresFaults
 from tests.faults.providers import CHAT, DOCKER, ECS, S3
 from tests.system.matrix.cells import FAULTS, LATE_SECONDS, Cell, Step
-from tests.system.matrix.places import Places
+from tests.system.matrix.resources import Places
 
 _S3 = {
     "create bucket": r"^PUT /{name}/?$",

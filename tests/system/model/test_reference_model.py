@@ -5,7 +5,7 @@ import pytest
 from rescind import RecordState
 from rescind.ledger import EffectView
 from tests.system.model.programs import Make
-from tests.system.model.world import ModelWorld
+from tests.system.model.reference_model import ModelWorld
 
 
 def row(state: RecordState) -> EffectView:

@@ -7,8 +7,8 @@ import pytest
 from activities.catalogue import CATALOGUE
 from rescind.testing import Certificate, CertifiedGrade, certified_grades, read_certificates
 from tests.system.certificates.cases import CONTAINER, ENGINE
+from tests.system.certificates.generate import FOLDER, make
 from tests.system.certificates.index import index
-from tests.system.certificates.making import FOLDER, make
 
 pytestmark = pytest.mark.timeout(900)  # all checks are made before the first test
 

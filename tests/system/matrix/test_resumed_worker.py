@@ -19,10 +19,10 @@ from tests.activities.fake_providers import connect_fake_providers
 from tests.faults import Fault
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.http_wire import Answer
-from tests.system.matrix.bench import closed, start, start_together, strike, wake, worker
 from tests.system.matrix.cells import Cell, Step, Trouble
-from tests.system.matrix.places import Places, places_of
-from tests.system.matrix.points import Point, points_of
+from tests.system.matrix.fault_points import Point, points_of
+from tests.system.matrix.harness import closed, start, start_together, strike, wake, worker
+from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import saga_view
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

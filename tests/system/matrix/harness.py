@@ -13,8 +13,8 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from tests.faults import Seen
 from tests.faults.process import Process
 from tests.system.matrix.cells import Cell, Trouble
-from tests.system.matrix.places import Places, request_of
-from tests.system.matrix.points import Point, points_of
+from tests.system.matrix.fault_points import Point, points_of
+from tests.system.matrix.resources import Places, request_of
 
 ROOT = Path(__file__).parents[3]
 WORKFLOW = "ProvisionEnvironment"

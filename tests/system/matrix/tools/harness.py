@@ -22,8 +22,8 @@ from tests.system.matrix.run import saga_view
 from tests.system.matrix.tools.cells import Cell
 from tests.system.matrix.tools.faults import Faults, Over
 from tests.system.matrix.tools.history import History, history
-from tests.system.matrix.tools.places import Places, places_of
 from tests.system.matrix.tools.providers import Case, Keys, keys_of, prepared
+from tests.system.matrix.tools.resources import Places, places_of
 from tests.system.matrix.tools.saga import TOOLS, OneStep, TakeAndGiveBack
 from tests.system.matrix.tools.subjects import Side, Subject
 

@@ -83,7 +83,7 @@ class Repository:
 class Remote:
     """A repository on a git host, as far as git shows it."""
 
-    compares = "every ref that the host shows with its object, markers included"
+    compares = "every ref that the remote advertises with its object, markers included"
 
     def __init__(self, alias: str, url: str, place: Path) -> None:
         self.alias, self.url, self.place = alias, url, place
@@ -139,7 +139,9 @@ class Remote:
 class Folder:
     """A folder with one file, written over or made."""
 
-    compares = "every file of the folder, hidden ones too, with its content, permissions, time of change and attributes"
+    compares = (
+        "the content, permissions, modification time and attributes of every file, including hidden files"
+    )
 
     def __init__(self, place: Path, path: str) -> None:
         self.place, self.path = place, path

@@ -20,7 +20,7 @@ from tests.faults.files import FileFaults
 from tests.faults.git import GitFaults
 from tests.faults.postgres import PostgresFaults
 from tests.system.matrix.tools.cells import Cell
-from tests.system.matrix.tools.fronts import fronts
+from tests.system.matrix.tools.proxies import fronts
 from tests.system.matrix.tools.subjects import DATABASE, GIT, Side, Subject
 
 ALIAS = "steps"
