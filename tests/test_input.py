@@ -58,7 +58,7 @@ def test_an_amount_that_could_be_meant_in_two_ways(written: str) -> None:
     Path("order.yaml").write_text(f"amount: {written}\n{order}")
     said = refused("order", "--file", "order.yaml")
     shown = written.strip('"')
-    assert f"amount: {shown} leaves open what is meant" in said
+    assert f"amount: {shown} is ambiguous" in said
     assert "such as 4200 for 42.00 EUR (line 1)" in said
 
 
@@ -90,7 +90,7 @@ def test_an_amount_with_its_currency(words: str, amount: int, currency: str) -> 
 
 def test_two_currencies() -> None:
     """An amount in one currency for an order in another is refused."""
-    with pytest.raises(ValueError, match="another currency than usd"):
+    with pytest.raises(ValueError, match="does not match the currency usd"):
         with_currency({"amount": "42.00 EUR", "currency": "usd"})
 
 
@@ -108,28 +108,32 @@ def test_two_currencies() -> None:
             "arrival: there is no day 2026-02-31",
         ),
         ("trip", {**TRIP, "flight": {**FLIGHT, "day": "\u0662\u0660\u0662\u0666-11-30"}}, "flight.day: "),
-        ("trip", {**TRIP, "flight": {**FLIGHT, "flight": "lh 123"}}, "Write it like LH123"),
-        ("trip", {**TRIP, "flight": {**FLIGHT, "day": "30.11.2026"}}, "Write it like 2026-11-30"),
+        ("trip", {**TRIP, "flight": {**FLIGHT, "flight": "lh 123"}}, "Example: LH123"),
+        ("trip", {**TRIP, "flight": {**FLIGHT, "day": "30.11.2026"}}, "Example: 2026-11-30"),
         (
             "trip",
             {**TRIP, "hotel": []},
-            "Leave it out, or mend its name. Nearest: hotels",
+            "Remove it, or correct its name. Nearest: hotels",
         ),
         ("order", {**ORDER, "email": "Ada <ada@example.com>"}, "email: "),
         (
             "order",
             {**ORDER, "email": "Ada"},
-            'email: another form is needed, and it is "Ada" (line 1). Write it like ada@example.com',
+            'email: invalid format, got "Ada" (line 1). Example: ada@example.com',
         ),
         ("order", {**ORDER, "email": "ada..b@example.com"}, "email: "),
         ("order", {**ORDER, "order": ""}, "order is empty"),
-        ("order", {**ORDER, "order": 17}, 'order: a text is needed, and it is 17 (line 1). Quote it: "17"'),
-        ("order", {**ORDER, "currency": "EUR"}, "Write it like eur"),
-        ("order", {**ORDER, "currency": "eru"}, "eru is no currency that ISO 4217 has. Nearest: "),
-        ("order", {**ORDER, "amount": "42.00 ERU", "currency": "eru"}, "eru is no currency"),
-        ("order", {**ORDER, "description": "Book \ud83d"}, r"description has half a character, \ud83d"),
+        ("order", {**ORDER, "order": 17}, 'order: expected a string, got 17 (line 1). Quote it: "17"'),
+        ("order", {**ORDER, "currency": "EUR"}, "Example: eur"),
+        ("order", {**ORDER, "currency": "eru"}, "eru is not an ISO 4217 currency code. Nearest: "),
+        (
+            "order",
+            {**ORDER, "amount": "42.00 ERU", "currency": "eru"},
+            "eru is not an ISO 4217 currency code",
+        ),
+        ("order", {**ORDER, "description": "Book \ud83d"}, r"description contains the lone surrogate \ud83d"),
         ("order", {**ORDER, "amuont": 1}, "Nearest: amount"),
-        ("order", [ORDER], "an object is needed, and it is a list"),
+        ("order", [ORDER], "expected an object, got a list"),
     ],
 )
 def test_what_can_not_be(command: str, plain: Any, said: str) -> None:
@@ -149,9 +153,12 @@ def test_what_can_not_be(command: str, plain: Any, said: str) -> None:
         (("provision", "--file", "it.json", "--name", "blue"), "--name cannot be combined with --file"),
         (("provision", "--name", "a..b"), "env-a..b has two dots"),
         (("provision", "--name", "b", "--bucket", "192.168.5.4"), "192.168.5.4 looks like an IP address"),
-        (("provision", "--name", "b", "--bucket", "xn--b"), "S3 keeps names with xn--"),
+        (("provision", "--name", "b", "--bucket", "xn--b"), "S3 reserves bucket names with xn--"),
         (("provision", "--name", "b", "--pre-approve", "chat.notfy"), "Nearest: chat.notify"),
-        (("order", *OPTIONS, "--amount", "1", "--description", "caf\udce9"), "description has the byte 0xe9"),
+        (
+            ("order", *OPTIONS, "--amount", "1", "--description", "caf\udce9"),
+            "description contains the invalid UTF-8 byte 0xe9",
+        ),
     ],
 )
 def test_options(words: tuple[str, ...], said: str) -> None:
@@ -169,8 +176,8 @@ def test_a_name_in_capitals(where: str) -> None:
 @pytest.mark.parametrize(
     ("plan", "said"),
     [
-        ({"Steps": []}, "Steps: there is no such field. Leave it out, or mend its name. Nearest: steps"),
-        ({"steps": {"id": "a"}}, "steps is an object. Write a list: in YAML each step begins with '- '"),
+        ({"Steps": []}, "Steps: unknown field. Remove it, or correct its name. Nearest: steps"),
+        ({"steps": {"id": "a"}}, "steps is an object. Use a list: start each step with '- '"),
     ],
 )
 def test_a_plan_without_a_list_of_steps(plan: Any, said: str) -> None:
@@ -183,7 +190,7 @@ def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
     """`-` reads what is piped in, and is named so."""
     monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(json.dumps({**ORDER, "amount": 1.5}).encode())))
     ran = CliRunner().invoke(app, ["order", "--file", "-"], input=json.dumps({**ORDER, "amount": 1.5}))
-    assert "Standard input is invalid:\n  - amount: 1.5 leaves open" in str(ran.exception)
+    assert "Standard input is invalid:\n  - amount: 1.5 is ambiguous" in str(ran.exception)
 
 
 def test_an_unfilled_text() -> None:
@@ -196,9 +203,9 @@ def test_an_unfilled_text() -> None:
 @pytest.mark.parametrize(
     ("result", "said"),
     [
-        ('{"room": 1, "room": 2}', "'room' is there twice"),
-        ('{"room": "\\ud83d"}', "room has half a character"),
-        ("{room: 1}", "it is not JSON: line 1"),
+        ('{"room": 1, "room": 2}', "duplicate key 'room'"),
+        ('{"room": "\\ud83d"}', "room contains the lone surrogate"),
+        ("{room: 1}", "invalid JSON: line 1"),
     ],
 )
 def test_a_result_by_a_person(result: str, said: str) -> None:

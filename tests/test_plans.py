@@ -162,7 +162,7 @@ async def test_emptied_while_people_thought(client: Client, application: Applica
     assert isinstance(failed.value.cause, ApplicationError)
     report = SagaReport.model_validate(failed.value.cause.details[0])
     assert report.failed_at == "rent#1"
-    assert f"{source} has less than 42.00 EUR by now (asked before the call" in str(report.error)
+    assert f"{source} now has less than 42.00 EUR (from the precondition check" in str(report.error)
     assert difference(before, application.world()) == []
 
 

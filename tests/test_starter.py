@@ -93,7 +93,7 @@ def test_not_clean(application: Application, name: str) -> None:
     ("words", "said"),
     [
         (("--name", "Not a name"), ["branch.branch", "bucket.bucket"]),
-        (("--file", "/no/such/file.yaml"), ["can't be read"]),
+        (("--file", "/no/such/file.yaml"), ["cannot read the input"]),
         ((), ["--name"]),
     ],
     ids=["name", "file", "nothing"],
@@ -111,7 +111,7 @@ def test_bad_file(application: Application, name: str, tmp_path: Path) -> None:
     file.write_text(yaml.safe_dump({**wanted(name), "bucket": {"bucket": "A B", "size": 3}, "branch": None}))
     ran = application.provision("--file", str(file))
     assert ran.code == 2, ran
-    for said in ("bucket.size: there is no such field", "bucket.bucket: ", "branch: ", "Nothing was started"):
+    for said in ("bucket.size: unknown field", "bucket.bucket: ", "branch: ", "Nothing was started"):
         assert said in ran.err
 
 

@@ -147,7 +147,7 @@ async def test_a_trip_whose_hotel_is_in_doubt(
             ("order", "--order", "A B", "--amount", "0"),
             ["order: ", "amount: ", "customer is missing", "email is missing"],
         ),
-        (("order", "--file", "/no/such/file.yaml"), ["can't be read"]),
+        (("order", "--file", "/no/such/file.yaml"), ["cannot read the input"]),
         (
             ("trip", "--trip", "t", "--day", "tomorrow"),
             ["email is missing", "flight.flight is missing", "flight.day: "],

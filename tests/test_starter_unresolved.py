@@ -41,7 +41,7 @@ def test_a_file_in_the_bucket(application: Application) -> None:
     world = application.world()
     assert bucket not in world.buckets
     told = [str(message.body.get("text")) for message in world.messages]
-    alerts = [text for text in told if f"{saga} needs a person" in text]
+    alerts = [text for text in told if f"{saga} needs an operator" in text]
     assert len(alerts) == 1
     assert "notes.txt" in alerts[0]
 

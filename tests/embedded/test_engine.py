@@ -21,7 +21,7 @@ def test_no_engine_on_a_socket(tmp_path: Path) -> None:
     """ECS is used; DOCKER_HOST and contexts are not looked at."""
     settings = {"HOME": str(tmp_path), "DOCKER_HOST": "tcp://127.0.0.1:1", "DOCKER_CONTEXT": "real"}
     found = choose_provider(settings, system=tmp_path / "docker.sock")
-    assert (found.name, found.why) == ("ecs", "no Docker engine has a socket here")
+    assert (found.name, found.why) == ("ecs", "no local Docker socket found")
 
 
 def test_a_socket_where_nothing_answers(tmp_path: Path) -> None:
@@ -43,11 +43,11 @@ def test_programs_that_do_not_fit(tmp_path: Path) -> None:
     """Only a static program of the engine's own machine can be an image's only file; the reason is told."""
     script = tmp_path / "busybox"
     script.write_text("#!/bin/sh\n")
-    assert unfit(script, "amd64") == "is no 64-bit little-endian ELF program"
+    assert unfit(script, "amd64") == "is not a 64-bit little-endian ELF program"
     if sys.platform == "linux":
         shell = Path("/bin/sh").resolve()
         assert unfit(shell, platform.machine()) == "is linked dynamically"
-        assert unfit(shell, "riscv64") == "is for another machine than the engine's (riscv64)"
+        assert unfit(shell, "riscv64") == "does not match the engine's architecture (riscv64)"
 
 
 @pytest.mark.docker

@@ -79,7 +79,7 @@ def test_stopped_by_a_signal(tmp_path: Path, number: signal.Signals) -> None:
     with up(tmp_path / "data") as started:
         found = started.ready()
         assert started.end(number) == 0
-        assert "All stand-ins are stopped; their data is kept." in started.said()
+        assert "All fake services are stopped; their data is kept." in started.said()
     assert processes_of(found) == []
     assert running(tmp_path / "data") is None
     assert recorded(tmp_path / "data") is None

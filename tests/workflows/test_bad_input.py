@@ -50,7 +50,9 @@ async def test_the_message(name: str, client: Client, application: Application) 
     """It says what was given, what is taken, that nothing was done, and what to do."""
     said = (await failure(client, application, name, [])).message
     assert said.startswith(f"{name} was given 0 arguments, and takes 1: `")
-    assert said.endswith("Nothing was started and nothing has changed. Start it anew with the right input.")
+    assert said.endswith(
+        "Nothing was started and nothing has changed. Start the workflow again with valid input."
+    )
     assert f"{name} was given null for `" in (await failure(client, application, name, [None])).message
 
 

@@ -77,7 +77,7 @@ async def test_the_hotel_timed_out_and_did_not_book(business: Business) -> None:
     assert failure.type == "SagaUndone"
     report = report_of(failure)
     assert states(report) == {"book_flight#1": "undone", "book_room#1": "absent"}
-    assert str(report.error).startswith("the hotel supplier did not answer within ")
+    assert str(report.error).startswith("the hotel supplier did not respond within ")
     assert await standing(business, wanted) == {"flights": 0, "hotels": 0, "blind": 0}
     assert await business.sandbox.mails(wanted.email) == []
     assert len((await business.notices(wanted.trip))[0]) == 1
@@ -151,4 +151,4 @@ async def test_only_the_mail_is_in_doubt(business: Business) -> None:
     assert await standing(business, wanted) == {"flights": 0, "hotels": 0, "blind": 0}
     chat, mails = await business.notices(wanted.trip)
     assert (len(chat), len(mails)) == (1, 1)
-    assert "a person is needed" in chat[0]
+    assert "operator action required" in chat[0]

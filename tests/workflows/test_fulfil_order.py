@@ -119,7 +119,7 @@ async def test_the_order_was_shipped_meanwhile(business: Business) -> None:
     assert (await sandbox.order(order.order))["status"] == "shipped"
     assert [each.status for each in await sandbox.invoices(order.customer)] == ["void"]
     chat, _ = await business.notices(order.order)
-    assert "a person is needed" in chat[0]
+    assert "operator action required" in chat[0]
 
 
 async def test_bad_input(business: Business) -> None:
@@ -157,7 +157,7 @@ async def test_an_amount_from_the_web_ui_that_could_be_meant_in_two_ways(
     given = order.model_dump(mode="json") | {"amount": amount}
     failure = await business.failure(FulfilOrder.run, given)
     assert failure.type == "ValidationError"
-    assert "leaves open what is meant" in failure.message
+    assert "is ambiguous" in failure.message
     assert await business.sandbox.invoices(order.customer) == []
     assert (await business.sandbox.order(order.order))["status"] == "pending"
 

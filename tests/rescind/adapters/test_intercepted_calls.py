@@ -100,7 +100,7 @@ async def test_a_call_whose_reply_is_lost_each_time(
         each.step: each
         for each in build_report_from_ledger(await Sagas(congress, ledger, "congress").view(handle)).steps
     }
-    assert "nobody can tell whether charge#1 took effect" in str(steps["charge#1"].error)
+    assert "the outcome of charge#1 is unknown" in str(steps["charge#1"].error)
 
 
 async def test_the_report_of_an_undo(congress: Client, ledger: Ledger, new_guest: Callable[[], str]) -> None:

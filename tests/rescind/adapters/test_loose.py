@@ -59,7 +59,7 @@ async def test_a_call_that_does_more_each_time(leave: Callable[..., object]) -> 
 async def test_an_activity_that_is_completed_from_outside(leave: Callable[..., object]) -> None:
     """No step can wait for that: it fails with words that say so, is not made again, and is undone."""
     handle = await leave("post_luggage")
-    assert "completed from outside (`raise_complete_async`)" in await handle.result()
+    assert "do not support asynchronous completion (`raise_complete_async`)" in await handle.result()
     assert (providers.calls(handle.id, "parcel"), providers.stands(handle.id)) == (1, [])
 
 

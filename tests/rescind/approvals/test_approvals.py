@@ -158,7 +158,7 @@ async def test_nobody_approves_in_time(sagas: Sagas, world: World) -> None:
     report = await sagas.report(handle)
     assert (report.failed_at, report.error) == (
         "tell_world#1",
-        "nobody approved it in time; its approval has expired",
+        "the approval request has expired",
     )
     assert world.things == NOTHING_LEFT
     assert await lines(sagas, handle) == ["ask", "expire"]
@@ -237,7 +237,9 @@ async def test_a_critical_tool(sagas: Sagas, world: World) -> None:
     assert (await people.asked("shout#1")).people == 2
     answer = await people.say("approve", step="shout#1", who="anna")
     assert answer == "shout#1 is approved by anna; it needs 1 more of 2 approvals"
-    assert "another one is needed" in await people.refused("approve", {"step": "shout#1", "who": " Anna"})
+    assert "a different approver is needed" in await people.refused(
+        "approve", {"step": "shout#1", "who": " Anna"}
+    )
     assert (await people.asked("shout#1")).given == ["anna"]
     assert world.log == []
     await people.say("approve", step="shout#1", who="ben")

@@ -36,7 +36,7 @@ async def test_the_world_has_changed_while_people_thought(sagas: Sagas, world: W
     report = await sagas.report(handle)
     assert (report.failed_at, report.error) == (
         "tell_world#1",
-        "nobody wants hello any more (asked before the call, which was not made)",
+        "nobody wants hello any more (from the precondition check; the call was not made)",
     )
     assert world.log == ["make a", "check hello", "unmake a"]
     assert await sagas.states(handle) == ["undone", "absent"]

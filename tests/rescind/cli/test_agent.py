@@ -67,7 +67,7 @@ def stopped(ran: Result, code: ExitCode) -> str:
         ),
         (["--yes"], {"OPENAI_BASE_URL": "", "OPENAI_API_KEY": ""}, "Missing credentials"),
         (["--yes", "--model", "nobody:x"], {}, "Unknown model: nobody:x"),
-        (["--yes", "--model", "test"], {}, "'test' names no model"),
+        (["--yes", "--model", "test"], {}, "Invalid model name 'test'"),
         (["--yes", "--model", "anthropic:x"], {}, "pydantic-ai-slim[anthropic]"),
         (["--yes", "--tools", "toy.make_thin"], {}, "Nearest: toy.make_thing"),
         (["--yes", "--pre-approve", "toy.tell"], {}, "Nearest: toy.tell_world"),
@@ -121,8 +121,8 @@ def test_a_dry_run(unattended: Program, model: Scripted, tmp_path: Path) -> None
 NO_PLAN: list[tuple[list[Any], ExitCode, str]] = [
     ([{"steps": [make("a", "nobody")]}] * 4, ExitCode.BAD_INPUT, "no valid plan in 4 attempts"),
     ([{"steps": [], "declined": "No\x1b[2K way."}], ExitCode.BAD_INPUT, r"plan this goal: No\u001b[2K way."),
-    ([Http(401, KEY)], ExitCode.BAD_INPUT, "the key is not taken"),
-    ([Http(400)], ExitCode.UNREACHABLE, "answered with HTTP 400"),
+    ([Http(401, KEY)], ExitCode.BAD_INPUT, "the API key was rejected"),
+    ([Http(400)], ExitCode.UNREACHABLE, "returned HTTP 400"),
 ]  # fmt: skip
 
 

@@ -67,7 +67,7 @@ def test_it_never_goes_on(program: Program, model: Scripted, workflow_id: str) -
     undone = program.run(*words(program, workflow_id, "--yes"), **model.environment())
     assert (undone.code, len(model.asked)) == (1, 5), undone
     assert "refused#1 failed: refused is not allowed" in undone.out
-    assert "the model gave nothing sound to go on with in 4 answers" in " ".join(undone.out.split())
+    assert "the model produced no valid plan in 4 attempts" in " ".join(undone.out.split())
 
 
 def test_a_person_is_asked(program: Program, model: Scripted, workflow_id: str) -> None:
@@ -122,4 +122,4 @@ def test_the_command_dies_while_the_model_is_asked(
     undone = program.run("watch", workflow_id)
     assert undone.code == 1, undone
     assert "refused#1 failed: refused is not allowed" in undone.out
-    assert "nobody was there to ask the model within 20 seconds" in " ".join(undone.out.split())
+    assert "no worker picked up the model request within 20 seconds" in " ".join(undone.out.split())

@@ -84,12 +84,12 @@ def test_a_dry_run(tmp_path: Path) -> None:
     lines = [line.strip() for line in ran.stdout.splitlines()]
     assert lines.index("Stage 1") < lines.index("a: toy.make_thing world=toy, name=a")
     assert "undo: unmake_thing (unverified)" in lines
-    assert "undo: not needed, it only reads" in lines
-    assert "approval: a person has to be asked" in lines
+    assert "undo: not needed (read-only)" in lines
+    assert "approval: required" in lines
     last = lines[lines.index("b: toy.make_thing world=toy, name=b") :]
-    assert "if it fails: undone are a" in last
-    assert "and tell is left: toy.tell_world can't be undone; a person has to deal with it" in last
-    assert any(line.startswith("Note: /steps/0: tell can't be undone and comes before b") for line in last)
+    assert "if it fails: undo a" in last
+    assert "and tell remains: toy.tell_world cannot be undone; an operator must resolve it" in last
+    assert any(line.startswith("Note: /steps/0: tell cannot be undone and runs before b") for line in last)
     assert last[-1] == "Dry run: nothing was started."
 
 
@@ -107,9 +107,9 @@ def test_a_dry_run_as_json(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "content", "words"),
     [
-        ("plan.json", "{", "is not JSON"),
-        ("plan.yaml", "steps: [", "is not YAML"),
-        ("plan.json", "[" * 100_000, "is nested too deep"),
+        ("plan.json", "{", "invalid JSON"),
+        ("plan.yaml", "steps: [", "invalid YAML"),
+        ("plan.json", "[" * 100_000, "is nested too deeply"),
         ("plan.json", " " * 4_000_001, "more than 4000000 bytes"),
         ("plan.yaml", "a: &a [x, *a]\nsteps: []", "line 1: *a stands for nothing"),
         (
@@ -119,7 +119,7 @@ def test_a_dry_run_as_json(tmp_path: Path) -> None:
                 f"{b}: &{b} [{','.join([f'*{a}'] * 9)}]\n"
                 for a, b in zip("abcdefgh", "bcdefghi", strict=True)
             ),
-            "its aliases stand for too much",
+            "the aliases expand beyond the size limit",
         ),
     ],
     ids=["json", "yaml", "deep", "long", "circular", "aliases"],

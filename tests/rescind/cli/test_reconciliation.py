@@ -71,7 +71,7 @@ def test_retry_and_resolve(program: Program, conflict: str) -> None:
     assert f"somebody else's now; retry by {getpass.getuser()}" in retried.out
     resolved = program.run("resolve", conflict, "make_thing#1", "--note", "deleted")
     assert resolved.code == 3, resolved
-    assert "Accepted, but its lookup still finds it" in resolved.out
+    assert "Accepted, but the lookup still finds the effect" in resolved.out
     assert "NOT FULLY UNDONE" in program.run("show", conflict).out
 
 
@@ -79,10 +79,10 @@ def test_confirm(program: Program, doubt: str) -> None:
     """A result that is none is refused with 2; with a right one the step is undone, and the saga is clean."""
     none = program.run("confirm", doubt, "make_blind#1", "--result", "{nonsense")
     assert none.code == 2, none
-    assert "it is not JSON" in none.err
+    assert "invalid JSON" in none.err
     wrong = program.run("confirm", doubt, "make_blind#1", "--result", '{"nonsense": 1}')
     assert wrong.code == 2, wrong
-    assert "the result is no Thing" in wrong.err
+    assert "the result is not a valid Thing" in wrong.err
     right = program.run("confirm", doubt, "make_blind#1", "--result", '{"name": "doubtful"}')
     assert right.code == 0, right
     assert "undone: " in right.out

@@ -29,7 +29,10 @@ def test_the_table() -> None:
     assert lines[at].split(maxsplit=3)[1:] == ["irreversible", "high", "none; needs approval"]
     assert lines[at + 1].strip() == "Say something; it can't be unsaid. Checked before the call."
     at = next(number for number, line in enumerate(lines) if line.startswith("toy.make_blind"))
-    assert lines[at + 2].strip() == "It has no lookup: a call whose reply is lost is for a person to settle."
+    assert (
+        lines[at + 2].strip()
+        == "It has no lookup: a call whose response is lost must be resolved by an operator."
+    )
     assert next(line for line in lines if line.startswith("toy.count_things")).endswith("not needed")
 
 

@@ -92,7 +92,7 @@ def test_dry_run(program: Program, workflow_id: str) -> None:
         "medium",
         "at any time",
         "Make a thing; it is taken away again",
-        "now: it is there",
+        "now: exists",
         "Nothing was changed.",
     ):
         assert words in ran.out
@@ -136,7 +136,7 @@ async def test_running(program: Program, workflow_id: str, client: Client) -> No
     await until(begun)
     ran = await asyncio.to_thread(program.run, "undo", workflow_id)
     assert ran.code == 2, ran
-    assert "Not undone: its workflow is running; cancel that, and it undoes its steps itself." in ran.err
+    assert "Not undone: the workflow is running; cancel it to undo its steps." in ran.err
     await handle.signal(MakeThings.go)
     assert await handle.result() == [f"eta-{workflow_id}"]
 

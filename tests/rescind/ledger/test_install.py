@@ -44,18 +44,18 @@ def test_ledger_of_a_newer_version(empty_dsn: str) -> None:
 
 @pytest.mark.slow
 def test_command(empty_dsn: str) -> None:
-    """An operator installs with one command, and a wrong address is a message with exit code 1."""
+    """An operator installs with one command, and a wrong address is a message with exit code 4."""
     command = [sys.executable, "-m", "rescind.ledger", "install", "--dsn"]
     worker = ["--worker", "orders_worker"]
     done = subprocess.run([*command, empty_dsn, *worker], check=True, capture_output=True, text=True)
     assert done.stdout == (
         f"The ledger is installed, version {VERSION}.\n"
-        "orders_worker may use it. Where that login is new, it has no password yet: ALTER ROLE sets one.\n"
+        "Granted access to orders_worker. If the role is new, set its password with ALTER ROLE.\n"
     )
     failed = subprocess.run(
         [*command, "postgresql://127.0.0.1:1/x"], check=False, capture_output=True, text=True
     )
-    assert failed.returncode == 1
+    assert failed.returncode == 4
     assert "cannot be reached" in failed.stderr
     assert "Traceback" not in failed.stderr
 

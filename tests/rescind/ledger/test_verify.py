@@ -160,13 +160,13 @@ def run(dsn: str) -> "subprocess.CompletedProcess[str]":
 
 @pytest.mark.slow
 async def test_command(own: tuple[str, str], address: At) -> None:
-    """It ends with 0 and the counts, or with 3 and each difference; with 1 where nobody answers."""
+    """It ends with 0 and the counts, or with 3 and each difference; with 4 if the database is unreachable."""
     admin, worker = own
     async with Ledger(worker, connections=1) as ledger:
         await begin_admitted_attempt(ledger, address())
     whole = run(worker)
-    counts = "1 sagas, 1 effects, 1 lines of the journal"
-    assert whole.stdout == f"{counts}: every chain is whole, and every row is as its journal says.\n"
+    counts = "1 sagas, 1 effects, 1 journal entries"
+    assert whole.stdout == f"{counts}: all hash chains are intact and all rows match the journal.\n"
     assert whole.returncode == 0
     forge(admin, "update rescind.effect set attempt = 9 where saga = %s", address().saga)
     forged = run(worker)
@@ -174,4 +174,4 @@ async def test_command(own: tuple[str, str], address: At) -> None:
     assert forged.stdout.endswith("attempt is 9, but the journal has 1\n")
     assert "stop the workers" in forged.stderr
     away = run("postgresql://127.0.0.1:1/x")
-    assert (away.returncode, "was not compared" in away.stderr) == (1, True)
+    assert (away.returncode, "Cannot use the database" in away.stderr) == (4, True)

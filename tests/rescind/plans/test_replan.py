@@ -332,7 +332,7 @@ async def test_nobody_approves_in_time(agent: Agent, plans: Plans, model: Script
     model.answers = [{"steps": [plans.make("d")]}]
     report = await agent.report(*await failing(plans), approved=False, within=1)
     assert (report.outcome, report.error) == (Outcome.UNDONE, "b is not allowed")
-    assert "nobody approved it in time" in going(report)[0][1]
+    assert "the approval request has expired" in going(report)[0][1]
     assert plans.world.things == {}
 
 

@@ -348,8 +348,8 @@ async def test_a_worker_whose_ledger_is_not_there(
     with pytest.raises(LedgerError) as refused:
         await asyncio.wait_for(worker.run(), 30)
     assert str(refused.value) == (
-        "the worker was not started: its ledger does not answer at 127.0.0.1:1, database ledger. No activity was "
-        "started, and what is on record is as it was. Look at that server and at the plugin's ledger=..."
+        "Cannot start the worker: the ledger is unreachable at 127.0.0.1:1, database ledger. No activity was "
+        "started and nothing was changed. Check the database server and RescindPlugin(ledger=...)"
     )
     assert [event.event_type async for event in handle.fetch_history_events()] == [1, 5]
     assert world.log == []
@@ -373,7 +373,7 @@ async def test_the_block_of_a_worker_whose_ledger_is_not_there(
                     await asyncio.sleep(seconds)
         except LedgerError as error:
             said = str(error)
-    words = "the worker was not started: its ledger does not answer at 127.0.0.1:1, database ledger"
+    words = "Cannot start the worker: the ledger is unreachable at 127.0.0.1:1, database ledger"
     assert words in (said or "" if seconds else caplog.text)
 
 

@@ -60,7 +60,7 @@ async def test_the_details_in_the_web_ui(desk: ReconciliationDriver, world: Worl
     handle = await desk.run_until_unresolved(stuck(world))
     await desk.alerts(handle, 1)
     described = await desk.reconciliation(handle).describe()
-    assert await described.static_summary() == f"{handle.id} needs a person"
+    assert await described.static_summary() == f"{handle.id} needs an operator"
     details = await desk.details(handle)
     assert "| step | summary | state | since (UTC) | details | action |" in details
     assert "the provider is away" in details

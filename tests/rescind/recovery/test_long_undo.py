@@ -82,7 +82,7 @@ async def test_the_last_of_many_steps_fails(paging: Sagas, world: World, page: i
     assert get_undone_things(world) == [f"t{number}" for number in range(STEPS - 1, 0, -1)]
     assert (await paging.view(handle)).state is SagaState.CLOSED
     assert cause.type == "SagaUndone"
-    assert cause.message.endswith(f"{STEPS - 1} steps had taken effect and are undone")
+    assert cause.message.endswith(f"{STEPS - 1} steps took effect and were undone")
     assert report.failed_at == f"make_thing#{STEPS}"
     assert [step.step for step in report.steps] == [f"make_thing#{n}" for n in range(STEPS - 29, STEPS + 1)]
     assert report.counts is not None

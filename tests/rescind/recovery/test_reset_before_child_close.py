@@ -46,5 +46,5 @@ async def test_a_child_saga(
         again = await sagas.reset_to_last(handle)
         cause = await sagas.failure(again)
     assert cause.type == ("SagaTakenOver" if swept else "SagaUndone")
-    assert ("start a new workflow" if swept else "has not told this run") in cause.message
+    assert ("start a new workflow" if swept else "this run received no close event") in cause.message
     assert (get_undone_things(world), world.things) == (["b", "a", "x"], {})

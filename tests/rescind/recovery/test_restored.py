@@ -131,7 +131,7 @@ async def test_older_backup(
     await resync_ledger(connected, ledgers.dsn, "anna")
     said = capsys.readouterr().out
     assert "make_thing#2: in doubt; it may have been called" in said
-    assert "in step again, with 1 steps in doubt" in said
+    assert "in sync again, with 1 steps in doubt" in said
     async with worker(), Ledger(ledgers.dsn, connections=1) as ledger:
         sagas = Sagas(own, ledger, task_queue)
         report = await sagas.report(handle)
@@ -145,7 +145,7 @@ async def test_older_backup(
     assert world.makes == {"a": 1, "b": 1}
     assert list(world.things) == ["b"]
     await resync_ledger(connected, ledgers.dsn, "anna")
-    assert "is in step with Temporal; nothing was changed" in capsys.readouterr().out
+    assert "is in sync with Temporal; nothing was changed" in capsys.readouterr().out
 
 
 @dataclass
@@ -213,7 +213,7 @@ async def test_lost_attempt_of_a_step_that_was_refused_for_now(
     """It is not made again unseen: its lookup is asked as if its reply was lost, and the saga goes on."""
     saga = await lost(own, ledgers, world, task_queue, b="hang")
     await saga.in_step()
-    assert "make_thing#2: it may have been called; it is settled like" in capsys.readouterr().out
+    assert "make_thing#2: it may have been called; it will be settled like" in capsys.readouterr().out
     async with saga.working() as sagas:
         await saga.handle.signal(MakeThings.go)
         assert await saga.handle.result() == ["a", "b"]

@@ -141,7 +141,7 @@ async def test_another_request_at_the_second_try(sagas: Sagas, world: World) -> 
     handle = await sagas.start(MakeTwice.run, Plan(world=world.name, things=["a"], details="dated"))
     failure = await sagas.failure(handle)
     assert failure.type == "SagaUndone"
-    assert "the key was used before, with another tool or request" in failure.message
+    assert "the key was used before with another tool or request" in failure.message
     assert world.log == ["make a", "unmake a"]
 
 

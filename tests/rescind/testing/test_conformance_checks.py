@@ -85,7 +85,7 @@ async def test_a_lookup_that_finds_what_was_undone(tmp_path: Path, test_ledger: 
     """As at a provider that keeps what was cancelled: the check ends, and says what is to be mended."""
     certificate = await check(PUT_NOTE, tmp_path, test_ledger, "still found")
     assert "the lookup still finds the call after its undo" in said(certificate, Law.FOUND)
-    assert "the lookup still finds it after its undo" in said(certificate, Law.CRASH_AFTER)
+    assert "the lookup still finds the effect after the compensation" in said(certificate, Law.CRASH_AFTER)
 
 
 async def test_a_disturbance_that_is_none(tmp_path: Path, test_ledger: str) -> None:
