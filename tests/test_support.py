@@ -1,4 +1,4 @@
-"""What the README calls supported is what the package asks for, and what is tried."""
+"""The supported versions in the README match the package metadata, the code and the manual."""
 
 import re
 import tomllib
@@ -6,48 +6,67 @@ from pathlib import Path
 
 import pytest
 
+from rescind._temporal_compat import TESTED_VERSIONS
 from rescind.testing import own_database
 from tests.docs.pages import run_pytest, text, write_files
 
 DEBIAN = Path("/usr/lib/postgresql")
+PROJECT = tomllib.loads(text("pyproject.toml"))["project"]
 
 
-def supported(what: str) -> str:
-    """A row of the README's table."""
-    return text("README.md").partition(f"| {what} | ")[2].partition(" |")[0]
+def read_supported(component: str, page: str = "README.md") -> str:
+    """Return a component's entry in the table of supported versions."""
+    (versions,) = re.findall(rf"^\| {component} \| (.+?) \|", text(page), re.MULTILINE)
+    return versions
 
 
-def test_the_package_asks_for_what_is_supported() -> None:
-    """Python's versions, and the oldest and newest temporalio: the tests run with the newest."""
-    project = tomllib.loads(text("pyproject.toml"))["project"]
-    pythons = [each.rpartition(" ")[2] for each in project["classifiers"] if "Python :: 3." in each]
-    assert supported("Python") == ", ".join(pythons)
-    assert project["requires-python"] == f">={pythons[0]}"
-    (sdk,) = (each for each in project["dependencies"] if each.startswith("temporalio"))
-    oldest, newest = supported("`temporalio`").split(" to ")
-    assert sdk == f"temporalio>={oldest},<{int(newest.partition('.')[0]) + 1}"
-    assert re.search(rf"^temporalio=={re.escape(newest)}\.", text("constraints.txt"), re.MULTILINE)
+def test_package_requirements() -> None:
+    """The package accepts the supported versions, and the tests pin the newest temporalio."""
+    pythons = [name.rpartition(" ")[2] for name in PROJECT["classifiers"] if "Python :: 3." in name]
+    assert read_supported("Python") == ", ".join(pythons)
+    assert PROJECT["requires-python"] == f">={pythons[0]}"
+    oldest, newest = read_supported("`temporalio`").split(" to ")
+    assert f"temporalio>={oldest},<2" in PROJECT["dependencies"]
+    assert f"\ntemporalio=={newest}." in text("constraints.txt")
+    assert (
+        f"pydantic>={read_supported('`pydantic`').removesuffix(' or later 2.x')},<3"
+        in PROJECT["dependencies"]
+    )
 
 
-def test_the_changelog_begins_with_this_version() -> None:
-    """And the pages speak of it."""
-    version = tomllib.loads(text("pyproject.toml"))["project"]["version"]
-    assert re.search(r"^## \[(.+)\]", text("CHANGELOG.md"), re.MULTILINE).group(1) == version
+def test_tested_sdk_versions() -> None:
+    """The speed-only SDK patches apply to exactly the README's range."""
+    oldest, newest = (int(end.removeprefix("1.")) for end in read_supported("`temporalio`").split(" to "))
+    assert list(TESTED_VERSIONS) == [f"1.{minor}" for minor in range(oldest, newest + 1)]
+
+
+@pytest.mark.parametrize(
+    "component", ["Python", "`temporalio`", "`pydantic`", "Temporal server", "PostgreSQL"]
+)
+def test_manual_matches_readme(component: str) -> None:
+    """Both tables list the same versions."""
+    assert read_supported(component, "docs/guarantees.md") == read_supported(component)
+
+
+def test_current_version() -> None:
+    """The README, the quick start and the newest changelog entry name the package's version."""
+    version = PROJECT["version"]
     assert f"Version {version.rpartition('.')[0]} gets fixes" in text("README.md")
-    assert f"rescind-{version}-py3-none-any.whl" in text("docs/your-own-project.md")
+    assert f"rescind-{version}-py3-none-any.whl" in text("docs/quick-start.md")
+    assert re.findall(r"^## \[(.+)\]", text("CHANGELOG.md"), re.MULTILINE)[0] == version
 
 
-def installed() -> list[Path]:
-    """Debian's PostgreSQL servers of a supported version, the oldest first."""
-    oldest, newest = map(int, supported("PostgreSQL, for the ledger").split(" to "))
-    return [each for version in range(oldest, newest + 1) if (each := DEBIAN / str(version) / "bin").exists()]
+def find_debian_servers() -> list[Path]:
+    """Return the program directories of Debian's supported PostgreSQL versions, oldest first."""
+    oldest, newest = map(int, read_supported("PostgreSQL").split(" to "))
+    return [path for version in range(oldest, newest + 1) if (path := DEBIAN / str(version) / "bin").exists()]
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not installed(), reason="no PostgreSQL of Debian here")
-def test_the_ledger_on_another_postgresql(tmp_path: Path) -> None:
-    """A tool keeps all laws on the oldest supported version that is installed."""
+@pytest.mark.skipif(not find_debian_servers(), reason="Debian's PostgreSQL is not installed")
+def test_oldest_postgresql(tmp_path: Path) -> None:
+    """A tool passes the conformance checks on the oldest supported version that is installed."""
     write_files("docs/tutorial.md", tmp_path)
-    with own_database(installed()[0]) as dsn:
-        ran = run_pytest(tmp_path, RESCIND_TEST_LEDGER_DSN=dsn)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    with own_database(find_debian_servers()[0]) as dsn:
+        process = run_pytest(tmp_path, RESCIND_TEST_LEDGER_DSN=dsn)
+    assert process.returncode == 0, process.stdout + process.stderr

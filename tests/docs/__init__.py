@@ -1,1 +1,1 @@
-"""What the documentation says, held against the code."""
+"""Tests of the README and the manual."""

@@ -1,4 +1,8 @@
-"""Reads the code blocks of a page: those that make up files, and those that quote the source."""
+"""Extracts and runs the code samples in Markdown pages.
+
+A comment above a code block states how it is tested: `file: NAME` is part of a file that a test runs, `quoted: PATH`
+appears verbatim in another file, and `output: TEST` is printed by one of the page's tests.
+"""
 
 import os
 import re
@@ -8,40 +12,46 @@ from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-_FILE = re.compile(r"<!-- file: (?P<name>\S+) -->\n```python\n(?P<code>.*?)```", re.DOTALL)
-_QUOTED = re.compile(r"<!-- quoted: (?P<name>\S+) -->\n```python\n(?P<code>.*?)```", re.DOTALL)
-_BLOCK = re.compile(r"^```python\n", re.MULTILINE)
 
 
 def text(page: str) -> str:
-    """A page, by its path from the root."""
+    """Read a file, given its path from the repository root."""
     return (ROOT / page).read_text(encoding="utf-8")
 
 
+def find_blocks(page: str, marker: str) -> list[tuple[str, str]]:
+    """Return the name and content of each code block with this marker."""
+    return re.findall(rf"<!-- {marker}: (\S+) -->\n```\w+\n(.*?)```", text(page), re.DOTALL)
+
+
 def write_files(page: str, folder: Path) -> None:
-    """Put the files that a page tells to make into a folder."""
+    """Write a page's `file` blocks to a folder, joining blocks with the same name."""
     files: defaultdict[str, str] = defaultdict(str)
-    for block in _FILE.finditer(text(page)):
-        files[block["name"]] += block["code"] + "\n\n"
+    for name, code in find_blocks(page, "file"):
+        files[name] += code + "\n\n"
     for name, code in files.items():
         (folder / name).write_text(code, encoding="utf-8")
 
 
-def quotations(page: str) -> list[tuple[str, str]]:
-    """The source files that a page quotes, each with the quotation."""
-    return [(block["name"], block["code"]) for block in _QUOTED.finditer(text(page))]
+def run_python(folder: Path, environment: dict[str, str], *arguments: str) -> str:
+    """Run Python in a folder, require exit code 0, and return its output."""
+    process = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=folder,
+        env=environment | {"PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
+    assert process.returncode == 0, process.stderr
+    return process.stdout
 
 
-def unaccounted(page: str) -> int:
-    """How many Python blocks of a page are neither part of a file nor a quotation."""
-    found = text(page)
-    return len(_BLOCK.findall(found)) - len(_FILE.findall(found)) - len(_QUOTED.findall(found))
-
-
-def run_pytest(folder: Path, **variables: str) -> "subprocess.CompletedProcess[str]":
-    """Run the folder's tests as the page says; the plugin is found as an installed one is."""
+def run_pytest(folder: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run pytest in a folder. Rescind's fixtures load through the installed entry point."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "RESCIND_"))}
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments]
     return subprocess.run(
         command, cwd=folder, env=kept | variables, capture_output=True, text=True, timeout=240, check=False
     )

@@ -1,85 +1,71 @@
-"""The page on agents: its lines run as they stand, in a project that has nothing but the package."""
+"""The agent samples run against a scripted model in a project that has only the installed package."""
 
 import os
 import subprocess
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from temporalio.client import Client
 
-from embedded.scripted_model import Words, calls, scripted_model
-from rescind.ledger import install
-from rescind.recovery._sweep_schedule import SWEEP_ID
+from embedded.scripted_model import Http, Words, calls, scripted_model
 from tests.compat.separate_project.test_separate_project import environment_with, wheel
-from tests.docs.pages import unaccounted, write_files
-from tests.docs.test_pages import DIED_AT_EXIT
+from tests.docs.pages import write_files
 
 __all__ = ["wheel"]
 
-PAGE = "docs/agents.md"
-RUN = """
-import asyncio, importlib, os, sys, uuid
-from temporalio.client import Client
+RUN_TWO_GOALS = """
+import importlib, os, sys, uuid
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
-from rooms import register
+from rescind.cli import run
+from rooms import open_hotel
 
 async def main():
-    page = importlib.import_module(sys.argv[1])
-    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=page.plugins())
-    name = str(uuid.uuid4())
-    async with Worker(client, task_queue=name, workflows=[page.Travel]):
-        print(await client.execute_workflow(page.Travel.run, "A room for tonight", id=name, task_queue=name))
-    print(register("Ritz").execute("select room from taken").fetchall())
+    sample = importlib.import_module(sys.argv[1])
+    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=sample.plugins())
+    queue = str(uuid.uuid4())
+    async with Worker(client, task_queue=queue, workflows=[sample.Travel]):
+        for goal in ("A room for tonight", "Another room"):
+            try:
+                print(await client.execute_workflow(sample.Travel.run, goal, id=str(uuid.uuid4()), task_queue=queue))
+            except WorkflowFailureError as error:
+                print(error.cause.type)
+    print(open_hotel("Ritz").execute("select room from taken").fetchall())
+    return 0
 
-asyncio.run(main())
+run(main())
 """
-
-
-def test_every_python_block_is_run() -> None:
-    """No code on the page escapes the test below."""
-    assert unaccounted(PAGE) == 0
-
-
-@pytest.fixture(scope="module")
-async def no_sweeper_stays(stack_environment: dict[str, str]) -> AsyncIterator[None]:
-    """A worker with the plugin's own settings makes a schedule, which would sweep other tests' sagas."""
-    yield
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
-    await client.get_schedule_handle(SWEEP_ID).delete()
 
 
 @pytest.fixture(scope="module")
 def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A Python with the package and no module of this application."""
+    """An interpreter that has the wheel but not the example application."""
     return environment_with(wheel, tmp_path_factory.mktemp("agents") / "venv")
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("no_sweeper_stays")
 @pytest.mark.parametrize("framework", ["with_pydantic_ai", "with_openai_agents", "with_langgraph"])
-def test_its_lines(framework: str, python: Path, tmp_path: Path, stack_environment: dict[str, str]) -> None:
-    """The agent reserves a room, and it stands."""
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    for page in ("docs/tutorial.md", PAGE):
-        write_files(page, tmp_path)
-    (tmp_path / "run.py").write_text(RUN, encoding="utf-8")
+def test_sample(framework: str, python: Path, project: Path, stack_environment: dict[str, str]) -> None:
+    """The first run survives a misspelled tool name and commits. The second rolls back on a provider error."""
+    for page in ("docs/tutorial.md", "docs/agents.md"):
+        write_files(page, project)
+    (project / "run.py").write_text(RUN_TWO_GOALS, encoding="utf-8")
     with scripted_model() as model:
-        plan = [Words("1. Reserve a room.")] if framework == "with_langgraph" else []
         model.answers = [
-            *plan,
+            calls(("hotel_reserve_room", {"hotel": "Ritz", "room": 101})),
             calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 101})),
             Words("Room 101 is yours."),
+            calls(("hotel-reserve_room", {"hotel": "Ritz", "room": 102})),
+            *[Http(400)] * 3,
         ]
-        ran = subprocess.run(
+        process = subprocess.run(
             [str(python), "run.py", framework],
-            cwd=tmp_path,
+            cwd=project,
             env={"PATH": os.environ["PATH"]} | stack_environment | model.environment(),
             capture_output=True,
             text=True,
             timeout=200,
             check=False,
         )
-    assert ran.returncode in (0, *DIED_AT_EXIT), ran.stderr
-    assert ran.stdout.splitlines() == ["Room 101 is yours.", "[(101,)]"], ran.stderr
-    assert model.heard() == ['{"room":101}']
+    assert process.returncode == 0, process.stderr
+    assert process.stdout.splitlines() == ["Room 101 is yours.", "SagaUndone", "[(101,)]"], process.stderr
+    assert model.heard() == ['{"room":102}']

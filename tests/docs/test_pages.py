@@ -1,128 +1,110 @@
-"""The code on the pages is run as they say, and what they quote is in the source."""
+"""The code samples in the README and the guides run and print the documented output."""
 
-import ast
-import signal
-import subprocess
+import re
 import sys
-from collections.abc import AsyncIterator
-from itertools import chain
 from pathlib import Path
 
 import pytest
-from temporalio.client import Client
+import yaml
 
-from embedded import Description
-from rescind.ledger import install
-from rescind.recovery._sweep_schedule import SWEEP_ID
-from tests.docs.pages import ROOT, quotations, run_pytest, text, unaccounted, write_files
+from activities.catalogue import CATALOGUE
+from rescind.plans import check
+from tests.docs.pages import find_blocks, run_pytest, run_python, text, write_files
 
-PAGES = ("README.md", "docs/tutorial.md")
+GUIDES = (
+    "agents",
+    "approvals",
+    "compensations",
+    "example",
+    "existing-application",
+    "guarantees",
+    "how-it-works",
+    "long-sagas",
+    "plans",
+    "quick-start",
+    "testing",
+    "tutorial",
+)
+PAGES_WITH_SCRIPTS = ("docs/tutorial.md", "docs/existing-application.md")
+
+RUN_LONG_SAGAS_AND_PLAN = """
+from contextlib import suppress
+from uuid import uuid4
+from temporalio.client import WorkflowFailureError
+from temporalio.worker import Worker
+from rescind import RescindPlugin
+from rescind.cli import connect, run
+from long_stays import BookGroup, BookInBatches, BookStay, BookWithFallback
+from rooms import RESERVE_ROOM, open_hotel
+from run_plan import ExecutePlan, run_plan
+
+async def main():
+    client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
+    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan]
+    async with Worker(client, task_queue="stays", workflows=workflows):
+        step = {"id": "room", "tool": "hotel.reserve_room", "arguments": {"hotel": "grand", "room": 1}}
+        await run_plan(client, {"steps": [step]})
+        for workflow, rooms in (
+            (BookGroup, [[2], [3]]),
+            (BookInBatches, [[4], [5]]),
+            (BookGroup, [[6], [1]]),
+            (BookInBatches, [[7], [1]]),
+            (BookWithFallback, [8, 1]),
+        ):
+            with suppress(WorkflowFailureError):
+                await client.execute_workflow(workflow.run, rooms, id=str(uuid4()), task_queue="stays")
+    for hotel in ("grand", "plaza"):
+        print([room for (room,) in open_hotel(hotel).execute("select room from taken order by room")])
+    return 0
+
+run(main())
+"""
 
 
-@pytest.fixture
-def folder(tmp_path: Path, stack: Description, stack_environment: dict[str, str]) -> Path:
-    """A folder beside the stand-ins' data."""
-    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-    (tmp_path / ".rescind").symlink_to(stack.directory)
-    return tmp_path
+@pytest.mark.parametrize("page", ["README.md", *(f"docs/{name}.md" for name in GUIDES)])
+def test_python_blocks_are_run_or_quoted(page: str) -> None:
+    """Each block is part of a sample file or matches its source verbatim."""
+    quotations = find_blocks(page, "quoted")
+    assert text(page).count("```python\n") == len(find_blocks(page, "file")) + len(quotations)
+    for source, code in quotations:
+        assert code in text(source)
 
 
-DIED_AT_EXIT = (-signal.SIGABRT, -signal.SIGSEGV)
-"""A short program with Temporal's client may die when all is said and done (sdk-python, issue 300)."""
+@pytest.mark.parametrize("page", PAGES_WITH_SCRIPTS)
+def test_samples_need_no_checkout(page: str) -> None:
+    """The samples import only each other, Rescind, its dependencies and the standard library."""
+    blocks = find_blocks(page, "file")
+    imported = {name for _, code in blocks for name in re.findall(r"(?m)^ *(?:from|import) (\w+)", code)}
+    available = {"temporalio", "pydantic", "pytest", *(Path(name).stem for name, _ in blocks)}
+    assert imported - available - sys.stdlib_module_names == {"rescind"}
 
 
-def run(folder: Path, settings: dict[str, str]) -> str:
-    """Run `run.py` of a folder with the project on its path; answer with what it prints."""
-    ran = subprocess.run(
-        [sys.executable, "run.py"],
-        cwd=folder,
-        env=settings | {"PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=90,
-        check=False,
-    )
-    assert ran.returncode in (0, *DIED_AT_EXIT), ran.stderr
-    return ran.stdout
+def test_yaml_plan_is_valid() -> None:
+    """The sample plan passes validation against the example tools."""
+    plan = text("docs/plans.md").partition("```yaml\n")[2].partition("```")[0]
+    assert not check(yaml.safe_load(plan), CATALOGUE).problems
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_every_python_block_is_run_or_quoted(page: str) -> None:
-    """No code on the page escapes the tests."""
-    assert unaccounted(page) == 0
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES_WITH_SCRIPTS)
+def test_script_output(page: str, project: Path, stack_environment: dict[str, str]) -> None:
+    """The script prints the documented output and exits with 0."""
+    write_files(page, project)
+    expected = text(page).partition("$ python run.py\n")[2].partition("```")[0]
+    assert run_python(project, stack_environment, "run.py") == expected
 
 
-def test_the_readme_quotes_the_source() -> None:
-    """Letter by letter; the one `finally` is among it."""
-    quoted = quotations("README.md")
-    assert all(code in text(file) for file, code in quoted)
-    assert any("finally:" in code for _, code in quoted)
-
-
-def test_the_tutorial_needs_no_checkout(tmp_path: Path) -> None:
-    """Its files import each other, the package, and what the package brings."""
+@pytest.mark.slow
+def test_tutorial_conformance(tmp_path: Path) -> None:
+    """The tutorial's own test passes."""
     write_files("docs/tutorial.md", tmp_path)
-    files = list(tmp_path.glob("*.py"))
-    trees = [ast.walk(ast.parse(file.read_text(encoding="utf-8"))) for file in files]
-    imported = {
-        name.partition(".")[0]
-        for node in chain(*trees)
-        for name in (
-            [each.name for each in node.names]
-            if isinstance(node, ast.Import)
-            else [node.module or ""]
-            if isinstance(node, ast.ImportFrom)
-            else []
-        )
-    }
-    brought = {"rescind", "temporalio", "pydantic", "pytest", *(file.stem for file in files)}
-    assert imported - brought <= sys.stdlib_module_names
-
-
-@pytest.fixture
-async def no_sweeper_stays(stack_environment: dict[str, str]) -> AsyncIterator[None]:
-    """A worker with the plugin's own settings makes a schedule, which would sweep other tests' sagas."""
-    yield
-    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
-    await client.get_schedule_handle(SWEEP_ID).delete()
+    process = run_pytest(tmp_path)
+    assert process.returncode == 0, process.stdout + process.stderr
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("no_sweeper_stays")
-def test_the_tutorial_prints_what_it_says(folder: Path, stack_environment: dict[str, str]) -> None:
-    """The last command's output is the one on the page."""
-    write_files("docs/tutorial.md", folder)
-    promised = text("docs/tutorial.md").partition("$ python run.py\n")[2].partition("```")[0]
-    assert run(folder, stack_environment) == promised
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("no_sweeper_stays")
-def test_an_existing_application_under_the_check_of_its_page(
-    tmp_path: Path, stack_environment: dict[str, str]
-) -> None:
-    """Its saga is right at every point."""
-    write_files("docs/existing-application.md", tmp_path)
-    (tmp_path / "run.py").unlink()
-    ran = run_pytest(tmp_path, RESCIND_TEST_TEMPORAL_ADDRESS=stack_environment["TEMPORAL_ADDRESS"])
-    assert ran.returncode == pytest.ExitCode.OK, ran.stdout + ran.stderr
-
-
-@pytest.mark.slow
-def test_the_tutorial_s_tool_keeps_the_laws(tmp_path: Path) -> None:
-    """Its own test passes, as the page says."""
-    write_files("docs/tutorial.md", tmp_path)
-    ran = run_pytest(tmp_path)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("no_sweeper_stays")
-def test_an_existing_application_prints_what_its_page_says(
-    folder: Path, stack_environment: dict[str, str]
-) -> None:
-    """The calls of its workflow have become steps of a saga."""
-    page = "docs/existing-application.md"
-    write_files(page, folder)
-    promised = text(page).partition("$ python run.py\n")[2].partition("```")[0]
-    assert run(folder, stack_environment) == promised
+def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -> None:
+    """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
+    for page in ("tutorial", "long-sagas", "plans"):
+        write_files(f"docs/{page}.md", project)
+    assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN) == "[1, 2, 3, 4, 5]\n[1]\n"

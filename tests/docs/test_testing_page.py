@@ -1,4 +1,4 @@
-"""The page on testing tools: its example is run as it says, and its list of laws is the SDK's."""
+"""The testing guide's samples pass or fail as documented, and its tables match the SDK."""
 
 import re
 from pathlib import Path
@@ -6,47 +6,66 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from rescind.testing import CertifiedGrade, Law, own_database, read_certificates
-from tests.docs.pages import run_pytest, text, unaccounted, write_files
+from rescind.testing import CertifiedGrade, Fault, Law, own_database, read_certificates
+from tests.docs.pages import find_blocks, run_pytest, text, write_files
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # each run starts a PostgreSQL of its own
-PAGE = "docs/testing-your-tools.md"
-
-
-def test_every_python_block_is_run() -> None:
-    """No code on the page escapes the tests."""
-    assert unaccounted(PAGE) == 0
+pytestmark = pytest.mark.timeout(300)  # the samples start their own PostgreSQL
+PAGE = "docs/testing.md"
 
 
-def test_the_laws_on_the_page() -> None:
-    """They are the SDK's, word by word."""
-    listed = re.findall(r"^\| (.+?) \| (.+?) \|$", text(PAGE).partition("## A tool")[0], re.MULTILINE)
-    assert listed[1:] == [(law.value, law.sentence) for law in Law]
+@pytest.fixture
+def samples(tmp_path: Path) -> Path:
+    """A folder with the guide's files and those that they import."""
+    for page in ("docs/existing-application.md", "docs/compensations.md", PAGE):
+        write_files(page, tmp_path)
+    return tmp_path
 
 
-def test_the_example(tmp_path: Path) -> None:
-    """The tool keeps the laws, and its certificate is written."""
-    write_files(PAGE, tmp_path)
-    ran = run_pytest(tmp_path)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    (certificate,) = read_certificates(tmp_path)
-    assert certificate.grade is CertifiedGrade.EXACT
-    assert (tmp_path / "shop.set_price.md").read_text() == certificate.as_markdown()
+def read_table(heading: str) -> dict[str, str]:
+    section = text(PAGE).partition(f"### {heading}\n")[2].partition("\n#")[0]
+    return dict(re.findall(r"^\| (.+?) \| (.+?) \|$", section, re.MULTILINE)[1:])
 
 
-def test_the_example_without_its_comparison(tmp_path: Path) -> None:
-    """The error is the one on the page; the ledger is the one that the environment names."""
-    write_files(PAGE, tmp_path)
-    tool = tmp_path / "prices.py"
-    honest = "change(shop, asked.article, ours, before)"
-    assert honest in tool.read_text()
-    tool.write_text(tool.read_text().replace(honest, "change(shop, asked.article, now, before)"))
+def assert_documented_output(test: str, output: str) -> None:
+    duration = re.compile(r"\s+\d+\.\d s\s+")
+    for line in dict(find_blocks(PAGE, "output"))[test].splitlines():
+        assert duration.sub(" ", line.strip()) in duration.sub(" ", output), output
+
+
+def test_tables() -> None:
+    """The page lists every fault and every conformance check."""
+    assert set(read_table("Injected faults")) == {fault.label for fault in Fault}
+    assert read_table("Conformance checks") == {law.value: law.sentence for law in Law}
+
+
+@pytest.mark.slow
+def test_saga_samples(samples: Path, stack_environment: dict[str, str]) -> None:
+    """The hand-written saga fails as shown. The Rescind version, which is the README's example, passes."""
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    process = run_pytest(samples, "test_orders.py", RESCIND_TEST_TEMPORAL_ADDRESS=address)
+    assert process.returncode == pytest.ExitCode.TESTS_FAILED, process.stdout + process.stderr
+    assert "1 failed, 1 passed" in process.stdout, process.stdout
+    assert_documented_output("test_manual", process.stdout)
+
+
+@pytest.mark.slow
+def test_tool_sample(samples: Path) -> None:
+    """The tool is graded exact, and its report is written."""
+    process = run_pytest(samples, "test_prices.py")
+    assert process.returncode == 0, process.stdout + process.stderr
+    (report,) = read_certificates(samples)
+    assert report.grade is CertifiedGrade.EXACT
+    assert (samples / "shop.set_price.md").read_text() == report.as_markdown()
+
+
+@pytest.mark.slow
+def test_tool_sample_without_comparison(samples: Path) -> None:
+    """The check fails as shown, and uses the ledger from the environment."""
+    tool = samples / "prices.py"
+    tool.write_text(tool.read_text().replace("written, before)", "current, before)"))
     with own_database() as dsn:
-        ran = run_pytest(tmp_path, RESCIND_TEST_LEDGER_DSN=dsn)
+        process = run_pytest(samples, "test_prices.py", RESCIND_TEST_LEDGER_DSN=dsn)
         with psycopg.connect(dsn) as connection:
             assert connection.execute("select count(*) > 0 from rescind.saga").fetchone() == (True,)
-    promised = text(PAGE).partition("```\nrescind.testing._certificate.")[2].partition("```")[0]
-    assert ran.returncode == pytest.ExitCode.TESTS_FAILED
-    said = "\n".join(line.removeprefix("E       ").removeprefix("E   ") for line in ran.stdout.splitlines())
-    for line in promised.strip().splitlines():
-        assert line.strip() in said
+    assert process.returncode == pytest.ExitCode.TESTS_FAILED
+    assert_documented_output("test_set_price", process.stdout)

@@ -5,25 +5,27 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.test_pages import folder, no_sweeper_stays, run
+from tests.docs.conftest import project
+from tests.docs.pages import run_python
 
-__all__ = ["folder", "no_sweeper_stays"]
-
-pytestmark = pytest.mark.slow
+__all__ = ["project"]
 
 PROGRAMS = Path(__file__).parent / "programs"
 
+# The frozen programs exit normally, so the Temporal SDK could crash them during interpreter shutdown.
+RUN_AND_EXIT = """
+import runpy
+runpy.run_path("run.py", run_name="__main__")
+from rescind.cli import leave
+leave(0)
+"""
 
-def prints_released_output(program: str, folder: Path, settings: dict[str, str]) -> bool:
-    shutil.copytree(PROGRAMS / program, folder, dirs_exist_ok=True)
-    return run(folder, settings) == (PROGRAMS / program / "printed.txt").read_text()
 
-
-def test_the_readme(folder: Path, stack_environment: dict[str, str]) -> None:
-    assert prints_released_output("readme", folder, stack_environment)
-
-
-@pytest.mark.usefixtures("no_sweeper_stays")
-def test_the_tutorial(folder: Path, stack_environment: dict[str, str]) -> None:
-    """The tutorial uses the plugin's default settings, including the sweeper."""
-    assert prints_released_output("tutorial", folder, stack_environment)
+@pytest.mark.slow
+@pytest.mark.parametrize("program", ["readme", "tutorial"])
+def test_program(program: str, project: Path, stack_environment: dict[str, str]) -> None:
+    """The output is unchanged, except for one message that was reworded in 0.3.0."""
+    shutil.copytree(PROGRAMS / program, project, dirs_exist_ok=True)
+    released = (project / "printed.txt").read_text()
+    expected = released.replace("had taken effect and is undone", "took effect and was undone")
+    assert run_python(project, stack_environment, "-c", RUN_AND_EXIT) == expected

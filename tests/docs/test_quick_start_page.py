@@ -1,4 +1,4 @@
-"""The page "In your own project", and the README of the project that it makes, typed as they stand."""
+"""The commands in the quick start and in the generated project's README work as written."""
 
 import os
 import re
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in (*NAMED_BY, "PYTHONPATH")}
 INSTALL = re.compile(r"pip install (?P<what>'[^']+')")
-MACHINE_TIME = 120  # seconds of all processors together, after the installation
+MAX_CPU_SECONDS = 120  # excluding the installation
 
 EXPECTED = {
     "python starter.py 17": (0, "shipped: parcel/17"),
@@ -29,31 +29,31 @@ EXPECTED = {
     "pytest": (0, "2 passed"),
     "pip install ruff mypy": (0, "no issues found"),
 }
-"""What each command of the project's README comes to: its exit code, and words that it prints."""
+"""The exit code and part of the output of each command in the project's README."""
 
 
-def typed(page: str) -> list[str]:
-    """The commands of a page's first console block, without what is said of them."""
-    block = page.split("```console\n")[1].partition("```")[0]
+def read_commands(page: str, number: int = 1) -> list[str]:
+    """Return the commands in a page's nth console block, without comments."""
+    block = page.split("```console\n")[number].partition("```")[0]
     return [line.removeprefix("$ ").partition("   #")[0].strip() for line in block.splitlines()]
 
 
-def of_a_wheel_with_the_oldest_libraries(folder: Path) -> str:
-    """The wheel, with the lowest version of each library that the package asks for."""
+def make_minimum_wheel_arguments(folder: Path) -> str:
+    """Return pip arguments for the wheel with the minimum version of each dependency."""
     constraints = folder / "oldest.txt"
     constraints.write_text("\n".join(read_minimum_versions().values()))
     return f"--constraint {constraints} '{build_wheel(folder)}[dev,testing]'"
 
 
-def of_a_git_address(folder: Path) -> str:
-    """What is installed from a clone, which has what is here now."""
+def make_git_arguments(folder: Path) -> str:
+    """Return pip arguments for a git repository that contains the working tree."""
     clone = folder / "clone"
     create_source_repository(clone)
     return f"'rescind[dev,testing] @ git+file://localhost{clone}'"
 
 
-def shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
-    """A command in a terminal of this folder, in which the environment is activated."""
+def run_shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Run a command in a folder with the virtual environment activated."""
     active = f". {folder}/../.venv/bin/activate 2>/dev/null || . .venv/bin/activate; {command}"
     return subprocess.run(
         ["bash", "-c", active], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
@@ -61,7 +61,7 @@ def shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
 
 
 @contextmanager
-def terminal(command: str, folder: Path) -> Generator[None]:
+def run_server(command: str, folder: Path) -> Generator[None]:
     """Start a server and wait until it mentions Ctrl-C. Afterwards it must exit with 0 on SIGTERM."""
     log = folder / f"{command.split()[1]}.log"
     with log.open("w") as out:
@@ -88,10 +88,10 @@ def terminal(command: str, folder: Path) -> Generator[None]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("source", [of_a_wheel_with_the_oldest_libraries, of_a_git_address])
+@pytest.mark.parametrize("source", [make_minimum_wheel_arguments, make_git_arguments])
 def test_from_an_empty_folder_to_the_first_undo(source, tmp_path: Path) -> None:
-    """Each command does what it says, and in the end nothing of both orders is left."""
-    make, install, begin, serve = typed(text("docs/your-own-project.md"))
+    """Each command has the documented result, and both orders end up undone."""
+    make, install, begin, serve = read_commands(text("docs/quick-start.md"))
     named = INSTALL.sub(lambda _: f"pip install -q {source(tmp_path)}", install)
     assert named != install
     empty = tmp_path / "empty"
@@ -106,20 +106,21 @@ def test_from_an_empty_folder_to_the_first_undo(source, tmp_path: Path) -> None:
     )
     assert installed.returncode == 0, installed.stderr
     before = os.times()
-    made = shell(begin, empty)
+    made = run_shell(begin, empty)
     assert made.returncode == 0, made.stderr
     project = empty / "orders"
-    first, second, *others = typed((project / "README.md").read_text())
+    first, second, *others = read_commands((project / "README.md").read_text())
     assert first == serve
-    with terminal(first, project), terminal(second, project):
+    assert read_commands(text("docs/quick-start.md"), 2) == [second, *others[:-1]]
+    with run_server(first, project), run_server(second, project):
         for command in others:
-            (words,) = (each for each in EXPECTED if command.startswith(each))
-            ran = shell(command, project)
-            code, said = EXPECTED[words]
-            assert (ran.returncode, said in ran.stdout) == (code, True), (command, ran.stdout, ran.stderr)
+            (prefix,) = (each for each in EXPECTED if command.startswith(each))
+            ran = run_shell(command, project)
+            code, output = EXPECTED[prefix]
+            assert (ran.returncode, output in ran.stdout) == (code, True), (command, ran.stdout, ran.stderr)
     assert len(others) == len(EXPECTED)
     with closing(sqlite3.connect(project / "shop.sqlite")) as world:
         assert world.execute("select * from records").fetchall() == []
     after = os.times()
     spent = after.children_user + after.children_system - before.children_user - before.children_system
-    assert spent < MACHINE_TIME
+    assert spent < MAX_CPU_SECONDS

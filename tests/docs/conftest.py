@@ -1,0 +1,29 @@
+"""Fixtures for running documented programs on the test servers."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
+
+from embedded import Description
+from rescind.ledger import install
+from rescind.recovery._sweep_schedule import SWEEP_ID
+
+
+@pytest.fixture
+async def project(
+    tmp_path: Path, stack: Description, stack_environment: dict[str, str]
+) -> AsyncIterator[Path]:
+    """A project folder that is linked to the test servers."""
+    install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
+    (tmp_path / ".rescind").symlink_to(stack.directory)
+    yield tmp_path
+    # By default the plugin creates a schedule, which would sweep the sagas of other tests.
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
+    try:
+        await client.get_schedule_handle(SWEEP_ID).delete()
+    except RPCError as error:
+        if error.status is not RPCStatusCode.NOT_FOUND:
+            raise
