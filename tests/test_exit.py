@@ -27,7 +27,7 @@ class Command:
     error: str = ""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def done(application: Application) -> str:
     """A saga that is done."""
     assert application.provision("--name", "exits").code == 0

@@ -8,10 +8,13 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
 import pytest
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
 
 from embedded.environment import SOCKET_VARIABLE
 from embedded.world import World, snapshot
 from rescind.ledger import install
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from tests.forked import CommandResult, kill_on_exit, read_until, run, start
 
 LEDGER_LOGIN = "rescind_ledger_worker"
@@ -58,16 +61,39 @@ def add_revoked_webhook(environment: dict[str, str]) -> str:
     return json.dumps(webhooks | {"revoked": webhooks["ops"].replace("/hook/", "/revoked/")})
 
 
-@pytest.fixture(scope="session")
-def idle_application(stack_environment: dict[str, str]) -> Application:
+async def _terminate_system_workflows(address: str) -> None:
+    """Terminate what earlier test files left on the operations queue.
+
+    The application's worker would send their alerts and reminders, which changes the state that tests compare.
+    """
+    client = await Client.connect(address)
+    async for execution in client.list_workflows(
+        f"TaskQueue = '{OPERATIONS_QUEUE}' AND ExecutionStatus = 'Running'"
+    ):
+        try:
+            await client.get_workflow_handle(execution.id).terminate(reason="left by an earlier test")
+        except RPCError as error:
+            if (
+                error.status is not RPCStatusCode.NOT_FOUND
+            ):  # The list can include workflows that just closed.
+                raise
+
+
+@pytest.fixture(scope="module")
+async def idle_application(stack_environment: dict[str, str]) -> Application:
     """The application with its ledger and without a worker."""
     install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+    await _terminate_system_workflows(stack_environment["TEMPORAL_ADDRESS"])
     return Application(stack_environment)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def application(idle_application: Application) -> Iterator[Application]:
-    """The application with a worker."""
+    """The application with a worker.
+
+    The worker stops after each test file: it polls the shared operations queue, where it would take undo tasks for
+    other tests' tools.
+    """
     with_worker = Application(idle_application.environment)
     with with_worker.worker():
         yield with_worker
