@@ -100,12 +100,12 @@ def test_two_currencies() -> None:
         (
             "trip",
             {**TRIP, "flight": {**FLIGHT, "day": "2026-30-11"}},
-            "flight.day: there is no day 2026-30-11",
+            "flight.day: 2026-30-11 is not a valid date",
         ),
         (
             "trip",
             {**TRIP, "hotels": [{**ROOM, "arrival": "2026-02-31"}]},
-            "arrival: there is no day 2026-02-31",
+            "arrival: 2026-02-31 is not a valid date",
         ),
         ("trip", {**TRIP, "flight": {**FLIGHT, "day": "\u0662\u0660\u0662\u0666-11-30"}}, "flight.day: "),
         ("trip", {**TRIP, "flight": {**FLIGHT, "flight": "lh 123"}}, "Example: LH123"),
@@ -151,7 +151,7 @@ def test_what_can_not_be(command: str, plain: Any, said: str) -> None:
         ),
         (("trip", "--file", "it.json", "--nights", "2"), "--nights cannot be combined with --file"),
         (("provision", "--file", "it.json", "--name", "blue"), "--name cannot be combined with --file"),
-        (("provision", "--name", "a..b"), "env-a..b has two dots"),
+        (("provision", "--name", "a..b"), "env-a..b contains two consecutive dots"),
         (("provision", "--name", "b", "--bucket", "192.168.5.4"), "192.168.5.4 looks like an IP address"),
         (("provision", "--name", "b", "--bucket", "xn--b"), "S3 reserves bucket names with xn--"),
         (("provision", "--name", "b", "--pre-approve", "chat.notfy"), "Nearest: chat.notify"),

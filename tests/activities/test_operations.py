@@ -204,7 +204,7 @@ async def test_what_the_sweeper_asks(sandbox: FakeProviders, monkeypatch: pytest
     assert mail["subject"].strip() == alert.headline
     assert alert.headline == "HIGH: the sweeper of the namespace default needs a person: 1 question open"
     text = "\n".join(mail["text"].splitlines())
-    assert "- 40 of 41 are gone\n  the world: nothing was undone\n  to do: look at it" in text
+    assert "- 40 of 41 are gone\n  state: nothing was undone\n  action: look at it" in text
 
 
 async def test_nobody_is_to_be_told(sandbox: FakeProviders, monkeypatch: pytest.MonkeyPatch) -> None:

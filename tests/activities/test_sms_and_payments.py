@@ -126,7 +126,7 @@ async def test_an_account_without_money(sandbox: FakeProviders, text: str) -> No
     """The bank's 402 is a refusal: nothing happened, and no retry will help."""
     source = f"DE02{text[:16].upper()}"
     await sandbox.mark_sold_out("payments", source)
-    with pytest.raises(httpx.HTTPStatusError, match="too little") as failed:
+    with pytest.raises(httpx.HTTPStatusError, match="insufficient funds") as failed:
         await transfer_money(make_call(money(text, source)))
     assert classify_error(failed.value, TRANSFER_MONEY.proves) == REFUSED
     assert await find_transfer(make_call(money(text, source))) == Absent()

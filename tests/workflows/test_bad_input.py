@@ -49,7 +49,7 @@ async def test_bad_input(name: str, client: Client, application: Application) ->
 async def test_the_message(name: str, client: Client, application: Application) -> None:
     """It says what was given, what is taken, that nothing was done, and what to do."""
     said = (await failure(client, application, name, [])).message
-    assert said.startswith(f"{name} was given 0 arguments, and takes 1: `")
+    assert said.startswith(f"{name} was given 0 arguments, but takes 1: `")
     assert said.endswith(
         "Nothing was started and nothing has changed. Start the workflow again with valid input."
     )

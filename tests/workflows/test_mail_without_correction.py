@@ -37,5 +37,9 @@ async def test_a_person_is_told_that_it_stands(business: Business) -> None:
     assert await severity() == ["critical"]
     case = await room.query("rescind_open", result_type=ReconciliationStatus)
     ((step),) = case.steps
-    assert (step.is_irreversible, step.is_retried_automatically, "retry" in step.can) == (True, False, False)
+    assert (step.is_irreversible, step.is_retried_automatically, "retry" in step.allowed_actions) == (
+        True,
+        False,
+        False,
+    )
     await room.terminate("looked at")

@@ -147,7 +147,7 @@ async def test_a_migration_that_loses_data(client: Client, application: Applicat
     await until(approved)
     report = SagaReport.model_validate((await ended).details[0])
     assert report.failed_at == "notify#1"
-    assert "the rows of public.logbook are lost for good" in str(report)
+    assert "the rows of public.logbook are permanently lost" in str(report)
 
 
 @pytest.mark.slow

@@ -36,11 +36,11 @@ def verdict(said, *actions, theirs=(), needs_a_person=()):
 
 
 def do(*steps):
-    return lambda world: [world.do(step) for step in steps]
+    return lambda world: [world.apply_step(step) for step in steps]
 
 
 def call(method, where, record, action="", **what):
-    return lambda world: world.answer(Request(method, where, record, action, what=what))
+    return lambda world: world.handle_request(Request(method, where, record, action, what=what))
 
 
 CANCELLED = call("POST", "hotels/bookings", "1", "cancel")

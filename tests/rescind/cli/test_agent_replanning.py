@@ -84,7 +84,13 @@ def test_a_person_is_asked(program: Program, model: Scripted, workflow_id: str) 
         code, shown = following.result(60)
     assert (agreed.code, code, "done: all steps are applied" in shown) == (0, 0, True), (agreed, shown)
     of_this = waiting[waiting.index(workflow_id) :]
-    for said in ("then=agreed-", "    agreed-", '"world": "toy"', "undo: unmake_thing", "undone are before"):
+    for said in (
+        "then=agreed-",
+        "    agreed-",
+        '"world": "toy"',
+        "undo: unmake_thing",
+        "if it fails: undo before",
+    ):
         assert said in of_this, of_this
 
 

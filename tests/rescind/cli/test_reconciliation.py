@@ -53,7 +53,7 @@ def test_desk_and_waive(program: Program, conflict: str) -> None:
     assert "waive" in shown
     waived = program.run("waive", conflict, "make_thing#1", "--note", "they keep it", "--who", "anna")
     assert waived.code == 0, waived
-    assert "left standing by anna: they keep it" in waived.out
+    assert "waived by anna: they keep it" in waived.out
     assert named(program, conflict) is None
     again = program.run("resolve", conflict, "make_thing#1", "--note", "deleted")
     assert again.code == 2, again
