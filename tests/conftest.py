@@ -24,6 +24,17 @@ __all__ = [
 read_once()
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Ignore the SDK's deadlock interrupt if it lands in a finalizer.
+
+    On a busy machine, garbage collection can push a workflow task past its 2 s limit. Temporal retries the task, so
+    a task that is always too slow still fails its test.
+    """
+    config.addinivalue_line(
+        "filterwarnings", "ignore:(?s).*_InterruptDeadlockError:pytest.PytestUnraisableExceptionWarning"
+    )
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Where everything is installed, a skipped test has failed: RESCIND_NOTHING_SKIPPED says so."""

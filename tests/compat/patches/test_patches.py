@@ -25,7 +25,10 @@ async def replay(patch: str) -> None:
         definition.name: cls for cls in classes if (definition := workflow._Definition.from_class(cls))
     }
     plugin = RescindPlugin(TOOLS, ledger="dbname=never_opened")
-    replayer = Replayer(workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin])
+    # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds. A replayer does not retry.
+    replayer = Replayer(
+        workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin], debug_mode=True
+    )
     await replayer.replay_workflow(WorkflowHistory.from_json(started["workflowId"], history))
 
 
