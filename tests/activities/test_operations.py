@@ -202,7 +202,9 @@ async def test_what_the_sweeper_asks(sandbox: FakeProviders, monkeypatch: pytest
     assert await posted(sandbox, alert.key) == 1
     (mail,) = await sandbox.mails(address)
     assert mail["subject"].strip() == alert.headline
-    assert alert.headline == "HIGH: the sweeper of the namespace default needs a person: 1 question open"
+    assert (
+        alert.headline == "HIGH: the sweeper of the namespace default needs an operator: 1 finding unresolved"
+    )
     text = "\n".join(mail["text"].splitlines())
     assert "- 40 of 41 are gone\n  state: nothing was undone\n  action: look at it" in text
 

@@ -1,4 +1,4 @@
-"""A mail of which the request marks its effect as permanent, and then a later step fails."""
+"""A mail of which the request specifies that the effect is kept, and then a later step fails."""
 
 from rescind import Outcome, RecordState
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
@@ -24,7 +24,7 @@ async def test_a_person_is_told_that_it_stands(business: Business) -> None:
     assert report.outcome is Outcome.INCOMPLETE
     ((name, state, why),) = [(step.step, step.state, step.error) for step in report.left]
     assert (name, state) == ("mail#1", RecordState.STUCK)
-    assert "the request marks its effect as permanent" in str(why)
+    assert "the request specifies that the effect is kept" in str(why)
     assert len(await business.sandbox.mails(to)) == 1
 
     saga = f"{running.id}/{running.first_execution_run_id}"

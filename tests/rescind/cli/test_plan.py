@@ -110,7 +110,7 @@ def test_a_dry_run_as_json(tmp_path: Path) -> None:
         ("plan.json", "{", "invalid JSON"),
         ("plan.yaml", "steps: [", "invalid YAML"),
         ("plan.json", "[" * 100_000, "is nested too deeply"),
-        ("plan.json", " " * 4_000_001, "more than 4000000 bytes"),
+        ("plan.json", " " * 4_000_001, "exceeds the limit of 4000000 bytes"),
         ("plan.yaml", "a: &a [x, *a]\nsteps: []", "line 1: alias *a is undefined or recursive"),
         (
             "plan.yaml",

@@ -19,7 +19,7 @@ def program() -> None:
 
 
 def run(*words: str) -> Result:
-    return CliRunner().invoke(app, ["tools", *words])
+    return CliRunner().invoke(app, ["tools", *words], env={"COLUMNS": "200"})
 
 
 def test_the_table() -> None:
@@ -31,7 +31,7 @@ def test_the_table() -> None:
     at = next(number for number, line in enumerate(lines) if line.startswith("toy.make_blind"))
     assert (
         lines[at + 2].strip()
-        == "It has no lookup: a call whose response is lost must be resolved by an operator."
+        == "It has no lookup: a call whose reply is lost must be resolved by an operator."
     )
     assert next(line for line in lines if line.startswith("toy.count_things")).endswith("not needed")
 

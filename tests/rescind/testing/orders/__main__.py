@@ -1,4 +1,4 @@
-"""Try the four sagas and print the table of docs/testing.md: `python -m tests.rescind.testing.orders`."""
+"""Fault-test the four sagas and print a comparison: `python -m tests.rescind.testing.orders`."""
 
 import asyncio
 import logging

@@ -35,19 +35,19 @@ async def tried(which: str, ledger: str, temporal: str, **options: Any) -> SagaC
 async def compared(ledger: str, temporal: str, **options: Any) -> str:
     """The table: one line for each kind of trouble, one column for each saga."""
     checks = [await tried(which, ledger, temporal, **options) for which in SAGAS]
-    head = [" | ".join(["| what goes wrong", *SAGAS]) + " |", "|---" * (1 + len(SAGAS)) + "|"]
+    head = [" | ".join(["| fault", *SAGAS]) + " |", "|---" * (1 + len(SAGAS)) + "|"]
     rows = [
         " | ".join([f"| {what}", *(_became(each.points, fault, undo=undo) for each in checks)]) + " |"
         for what, fault, undo in _ROWS
     ]
     right = [f"{len(each.points) - len(each.wrong)} of {len(each.points)}" for each in checks]
-    return "\n".join([*head, *rows, " | ".join(["| points that are right", *right]) + " |"])
+    return "\n".join([*head, *rows, " | ".join(["| fault points passed", *right]) + " |"])
 
 
 _ROWS = [
-    *((f"a step: {each.value}", each, False) for each in list(Fault)[:6]),
-    *((f"an undo: {each.value}", each, True) for each in (Fault.FAILS_ONCE, Fault.LOST_ONCE)),
-    (Fault.REGRETTED.value, Fault.REGRETTED, False),
+    *((f"a step: {each.label}", each, False) for each in list(Fault)[:6]),
+    *((f"an undo: {each.label}", each, True) for each in (Fault.FAILS_ONCE, Fault.LOST_ONCE)),
+    (Fault.REGRETTED.label, Fault.REGRETTED, False),
 ]
 
 
@@ -55,12 +55,12 @@ def _became(points: Iterable[Point], fault: Fault, *, undo: bool) -> str:
     """What became of the world at all points of one kind of trouble; where one is wrong, only those that are."""
     mine = [each for each in points if each.fault is fault and bool(each.after) is undo]
     if not mine:
-        return "nobody could"
+        return "not supported"
     if wrong := [each for each in mine if not each.is_right]:
         return f"**left: {_listed(wrong)}**"
-    good = dict.fromkeys(each.found.value for each in mine if each.found is not Found.TOLD)
+    good = dict.fromkeys(each.found.label for each in mine if each.found is not Found.TOLD)
     told = [each for each in mine if each.found is Found.TOLD]
-    return "; ".join([*good, *([f"{_listed(told)} left, {Found.TOLD.value}"] if told else [])])
+    return "; ".join([*good, *([f"{_listed(told)} left, {Found.TOLD.label}"] if told else [])])
 
 
 def _listed(points: Iterable[Point]) -> str:
