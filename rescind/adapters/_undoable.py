@@ -102,9 +102,8 @@ def undoable(
     if existing and unsafe.in_sandbox():  # the sandbox re-imports the module for each workflow
         return existing.tool
     if existing and existing.do == do:
-        raise ToolRefused(
-            activity_name, ["the activity is already declared undoable; remove one declaration"]
-        )
+        problem = "the activity is already declared undoable; remove one declaration"
+        raise ToolRefused(activity_name, [problem])
     if "quick" in options:
         raise ToolRefused(activity_name, ["quick is not supported, because each call keeps its own options"])
     undone_by = undo if isinstance(undo, str) else undo.__name__
@@ -142,10 +141,8 @@ class UndoableActivity:
         """Build the tool request for a call, or return None if it has too many arguments."""
         if len(args) > len(self.declared.parameters):
             return None
-        fields = {
-            name: encode_value(arg, converter)
-            for name, arg in zip(self.declared.parameters, args, strict=False)
-        }
+        named_args = zip(self.declared.parameters, args, strict=False)
+        fields = {name: encode_value(arg, converter) for name, arg in named_args}
         request: Request = self.tool.request_type.model_construct(set(fields), **fields)
         return request
 
@@ -230,11 +227,10 @@ class _UndoableDeclaration:
         lookup = self.lookup and bound.get(get_activity_name(self.lookup) or "", self.lookup)
         undo_parameters = () if self.undo_args or isinstance(undo, str) else self._match_undo_parameters(undo)
         input_type, result_type = self._create_models()
-        call, applied, receipt = (
-            _parameterize_generic(Call, input_type),
-            _parameterize_generic(Applied, result_type),
-            _parameterize_generic(Receipt, input_type, result_type),
-        )
+        call = _parameterize_generic(Call, input_type)
+        applied = _parameterize_generic(Applied, result_type)
+        lookup_type = applied | Absent | Unknown
+        receipt = _parameterize_generic(Receipt, input_type, result_type)
 
         def undo_arguments(receipt: Any) -> Sequence[Any]:
             args = self._decode_arguments(receipt.call)
@@ -243,14 +239,11 @@ class _UndoableDeclaration:
             return [args[parameter] for parameter in undo_parameters]
 
         def forward_arguments(call: Any) -> Sequence[Any]:
-            return [
-                value
-                for name, value in self._decode_arguments(call).items()
-                if name in call.request.model_fields_set
-            ]
+            decoded = self._decode_arguments(call)
+            return [value for name, value in decoded.items() if name in call.request.model_fields_set]
 
         def to_result(value: Any) -> Any:
-            return result_type(value=_encode_result(value))
+            return result_type(value=encode_value(value, get_payload_converter()))
 
         def to_lookup_result(value: Any) -> Any:
             return Absent() if value is None else applied(result=to_result(value))
@@ -258,34 +251,28 @@ class _UndoableDeclaration:
         def define_activity(
             role: str, function: AnyFunction, input_type: Any, return_type: Any
         ) -> AnyFunction:
-            function.__annotations__ = {
-                next(iter(inspect.signature(function).parameters)): input_type,
-                "return": return_type,
-            }
+            parameter_name = next(iter(inspect.signature(function).parameters))
+            function.__annotations__ = {parameter_name: input_type, "return": return_type}
             return activity.defn(name=f"{self.name}.{role}", no_thread_cancel_exception=True)(function)
 
         adapted_lookup = _adapt_activity(lookup, forward_arguments, to_lookup_result) if lookup else None
         repeat = Repeat.LOOKED_UP if lookup else Repeat.DEDUPLICATED if self.idempotent else Repeat.NEVER
-        compensate = (
-            _adapt_activity(undo, undo_arguments, _to_restoration)
-            if not isinstance(undo, str)
-            else _make_missing_undo(undo)
-        )
+        if isinstance(undo, str):
+            compensate = _make_missing_undo(undo)
+        else:
+            compensate = _adapt_activity(undo, undo_arguments, _to_restoration)
         if adapted_lookup:
             compensate = _add_undo_verification(compensate, adapted_lookup)
         options: ToolOptions = {"repeat": repeat, "undo_timeout": _DEFAULT_UNDO_TIMEOUT, **self.options}
         if "classify_error" not in options:
             options.setdefault("proves", self._classify_error)
+        forward = _adapt_activity(do, forward_arguments, to_result)
         tool: Tool[Any, Any] = Tool(
             name=self.tool_name,
             description=self.description,
-            forward=define_activity(
-                "step", _adapt_activity(do, forward_arguments, to_result), call, result_type
-            ),
+            forward=define_activity("step", forward, call, result_type),
             compensate=define_activity("undo", compensate, receipt, Restoration),
-            lookup=define_activity("lookup", adapted_lookup, call, applied | Absent | Unknown)
-            if adapted_lookup
-            else None,
+            lookup=define_activity("lookup", adapted_lookup, call, lookup_type) if adapted_lookup else None,
             is_reversible=True,
             risk=self.risk,
             undo_if_unsure=self.undo_if_unsure,
@@ -297,11 +284,8 @@ class _UndoableDeclaration:
         """Describe the missing safeguards and their consequences."""
         if self.lookup:
             return []
-        warnings = [
-            _NO_LOOKUP_WARNING.format(
-                "is undone to be safe" if self.undo_if_unsure else "must be resolved by an operator"
-            )
-        ]
+        consequence = "is undone to be safe" if self.undo_if_unsure else "must be resolved by an operator"
+        warnings = [_NO_LOOKUP_WARNING.format(consequence)]
         if isinstance(self.undo, str) or typing.get_type_hints(self.undo).get("return") is not Restoration:
             warnings.append("no comparison: its undo is unverified")
         return warnings
@@ -349,11 +333,9 @@ class _UndoableDeclaration:
             self.name, __base__=_ActivityArguments, __doc__=f"The arguments of {self.name}.", **fields
         )
         value: Any = (Annotated[Any, EncodedValueSchema(self._get_return_type())], None)
+        doc = f"The result of {self.name}."
         return request_type, create_model(
-            f"{self.name}_result",
-            __base__=_ActivityResult,
-            __doc__=f"The result of {self.name}.",
-            value=value,
+            f"{self.name}_result", __base__=_ActivityResult, __doc__=doc, value=value
         )
 
     def _get_return_type(self) -> Any:
@@ -464,10 +446,6 @@ def _are_types_compatible(first: Any, second: Any) -> bool:
     return Any in (first, second) or first == second
 
 
-def _encode_result(value: Any) -> Any:
-    return encode_value(value, get_payload_converter())
-
-
 def _to_restoration(value: Any) -> Restoration:
     if isinstance(value, Restoration):
         return value
@@ -496,10 +474,9 @@ def _add_undo_verification(undo: AnyFunction, lookup: AnyFunction) -> AnyFunctio
     def verify(restoration: Restoration, lookup_result: Any) -> Restoration:
         if not isinstance(lookup_result, Absent):
             raise RuntimeError("the undo reported success, but the lookup still finds the effect")
-        is_unverified = restoration.grade == "unverified"
-        return (
-            Restoration.equivalent("the lookup no longer finds the effect") if is_unverified else restoration
-        )
+        if restoration.grade == "unverified":
+            return Restoration.equivalent("the lookup no longer finds the effect")
+        return restoration
 
     async def run(receipt: Any) -> Restoration:
         restoration = await undo(receipt)
@@ -535,8 +512,5 @@ def _use_idempotency_key(call: Any) -> Generator[None]:
 
 
 def _get_docstring_summary(do: AnyFunction) -> str:
-    return (
-        (inspect.getdoc(do) or f"The activity {require_activity_name(do)}")
-        .split("\n\n")[0]
-        .replace("\n", " ")
-    )
+    docstring = inspect.getdoc(do) or f"The activity {require_activity_name(do)}"
+    return docstring.split("\n\n")[0].replace("\n", " ")

@@ -19,10 +19,8 @@ def agent_activities() -> list[Callable[..., Any]]:
     @activity.defn(name=REDACT_ACTIVITY)
     async def redact(params: RedactInput) -> JsonValue:
         redacted = redact_secrets(params.said)  # before truncating, which could leave half of a secret
-        return (
-            truncate_error(redacted, params.longest)
-            if isinstance(redacted, str)
-            else truncate_result(redacted, params.longest)
-        )
+        if isinstance(redacted, str):
+            return truncate_error(redacted, params.longest)
+        return truncate_result(redacted, params.longest)
 
     return [redact]

@@ -5,9 +5,11 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, Field, JsonValue
+from pydantic import Field, JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError
+
+from rescind.contract._models import FrozenModel
 
 REDACT_ACTIVITY = "rescind.without_secrets"
 MODEL_TURN_ACTIVITY = "rescind.think"
@@ -17,16 +19,15 @@ AGENT_REFUSED = "AgentRefused"
 
 def agent_config_error(reason: str, remedy: str) -> ApplicationError:
     """Return the error for a misconfigured agent."""
-    return ApplicationError(
-        f"{reason}. No step was started. {remedy}", type=AGENT_REFUSED, non_retryable=True
-    )
+    message = f"{reason}. No step was started. {remedy}"
+    return ApplicationError(message, type=AGENT_REFUSED, non_retryable=True)
 
 
-class _FrozenModel(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid")
+class _AgentMessage(FrozenModel, extra="forbid"):
+    """Rejects unknown fields."""
 
 
-class RedactInput(_FrozenModel):
+class RedactInput(_AgentMessage):
     """Tool output (`said`) and the maximum size in bytes to send to the model (`longest`)."""
 
     said: JsonValue
@@ -47,7 +48,7 @@ async def redact_tool_output(output: JsonValue, max_bytes: int) -> JsonValue:
     return redacted
 
 
-class RunAgentInput(_FrozenModel):
+class RunAgentInput(_AgentMessage):
     """The input of `RunAgent`.
 
     Attributes:
@@ -66,7 +67,7 @@ class RunAgentInput(_FrozenModel):
     goal: str = Field(min_length=1, max_length=2_000)
     model: str = Field(min_length=1, max_length=200)
     tools: list[str] = Field(min_length=1)
-    pre_approved: list[str] = []
+    pre_approved: list[str] = Field(default=[])
     approval_within: timedelta = timedelta(days=1)
     task_queue: str | None = Field(default=None, min_length=1)
     requests: int = Field(default=50, ge=1, le=100)
@@ -75,7 +76,7 @@ class RunAgentInput(_FrozenModel):
     patience: float = Field(default=120.0, gt=0, le=3_600)
 
 
-class AgentDone(_FrozenModel):
+class AgentDone(_AgentMessage):
     """The result of `RunAgent`: the model reported success and the saga was committed.
 
     Attributes:
@@ -87,7 +88,7 @@ class AgentDone(_FrozenModel):
     requests: int
 
 
-class Function(_FrozenModel):
+class Function(_AgentMessage):
     """A function definition that is sent to the model.
 
     Attributes:
@@ -105,7 +106,7 @@ class Function(_FrozenModel):
     alone: bool
 
 
-class ModelToolCall(_FrozenModel):
+class ModelToolCall(_AgentMessage):
     """A tool call as the model wrote it: its ID (`call`), function name and raw JSON arguments."""
 
     call: str
@@ -113,7 +114,7 @@ class ModelToolCall(_FrozenModel):
     arguments: str
 
 
-class ToolCallResult(_FrozenModel):
+class ToolCallResult(_AgentMessage):
     """The output (`words`) of a tool call. If `call` is empty, it is sent as a user message."""
 
     call: str = ""
@@ -121,14 +122,14 @@ class ToolCallResult(_FrozenModel):
     words: str
 
 
-class ConversationTurn(_FrozenModel):
+class ConversationTurn(_AgentMessage):
     """A serialized model response (`said`) and the results of its tool calls (`heard`)."""
 
     said: JsonValue
     heard: list[ToolCallResult]
 
 
-class ModelTurnInput(_FrozenModel):
+class ModelTurnInput(_AgentMessage):
     """The conversation so far. `patience` is the response timeout in seconds."""
 
     goal: str
@@ -138,7 +139,7 @@ class ModelTurnInput(_FrozenModel):
     patience: float
 
 
-class ModelTurnResult(_FrozenModel):
+class ModelTurnResult(_AgentMessage):
     """A serialized model response (`said`), with its text (`words`) and tool calls extracted."""
 
     said: JsonValue

@@ -102,10 +102,8 @@ class AgentCalls:
             raise agent_config_error(
                 f"Limits.keep names unknown tools: {', '.join(unknown)}", "List only the agent's tools"
             )
-        self._protected_tools = {
-            *self._limits.keep,
-            *(tool.name for tool in catalogue if is_irreversible(tool)),
-        }
+        irreversible = (tool.name for tool in catalogue if is_irreversible(tool))
+        self._protected_tools = {*self._limits.keep, *irreversible}
         self.functions = build_function_definitions(catalogue)
         self._tools = {function_name(tool.name): tool for tool in catalogue}
         self._entries = {name: entry_of(tool) for name, tool in self._tools.items()}
@@ -201,9 +199,8 @@ class AgentCalls:
         return to_json(await redact_tool_output(data, self._limits.heard)).decode()
 
     async def _give_up(self, arguments: Mapping[str, JsonValue]) -> str:
-        raise GivenUp(
-            truncate_error(escape_control_characters(str(arguments.get("reason") or "it gave no reason")))
-        )
+        reason = str(arguments.get("reason") or "it gave no reason")
+        raise GivenUp(truncate_error(escape_control_characters(reason)))
 
     async def _create_savepoint(self, arguments: Mapping[str, JsonValue]) -> str:
         del arguments

@@ -111,9 +111,8 @@ class _Conversation:
             self._update_ui_details(number, response)
             if (summary := _get_finish_summary(response.calls)) is not None:
                 return AgentDone(words=summary, requests=number)
-            self._append_turn(
-                ConversationTurn(said=response.said, heard=await self._run_tool_calls(response.calls))
-            )
+            results = await self._run_tool_calls(response.calls)
+            self._append_turn(ConversationTurn(said=response.said, heard=results))
         raise GivenUp(f"it did not finish within {self._params.requests} model requests")
 
     async def _request_turn(self, number: int) -> ModelTurnResult:
@@ -144,11 +143,8 @@ class _Conversation:
             self._idle_turns += 1
             if self._idle_turns == _MAX_IDLE_TURNS:
                 raise GivenUp(f"it made no tool call in {_MAX_IDLE_TURNS} consecutive responses")
-            return [
-                ToolCallResult(
-                    words="Nothing was called. Call `finish` if the goal is reached, or `give_up`."
-                )
-            ]
+            reminder = "Nothing was called. Call `finish` if the goal is reached, or `give_up`."
+            return [ToolCallResult(words=reminder)]
         self._idle_turns = 0
         tool_calls = (
             (call.function, call.arguments) for call in calls if call.function != _FINISH_FUNCTION.name
@@ -172,10 +168,8 @@ class _Conversation:
     def _update_ui_details(self, number: int, response: ModelTurnResult) -> None:
         """Show the current turn in the Web UI, above the step table."""
         names = ", ".join(call.function for call in response.calls[:10]) or "nothing"
-        lines = [
-            f"Goal: {escape_markdown(self._params.goal)}",
-            f"Turn {number} calls {escape_markdown(escape_control_characters(names))}.",
-        ]
+        called = escape_markdown(escape_control_characters(names))
+        lines = [f"Goal: {escape_markdown(self._params.goal)}", f"Turn {number} calls {called}."]
         if response.words:
             lines.append(f"Model message: {escape_markdown(escape_control_characters(response.words[:500]))}")
         workflow.set_current_details("\n\n".join(lines))

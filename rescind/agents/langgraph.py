@@ -216,8 +216,5 @@ def _to_langchain_tool(calls: AgentCalls, function: Function) -> BaseTool:
         return await calls.call_or_error_text(function.name, arguments)
 
     return StructuredTool(
-        name=function.name,
-        description=function.description,
-        args_schema=function.parameters,
-        coroutine=call,
+        name=function.name, description=function.description, args_schema=function.parameters, coroutine=call
     )

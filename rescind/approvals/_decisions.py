@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import StepFailed
+from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
 from rescind.protocol._step_record import PendingApproval
@@ -24,7 +25,7 @@ class Verdict(StrEnum):
     REJECT = "reject"
 
 
-class ApprovalDecision(BaseModel):
+class ApprovalDecision(FrozenModel, extra="forbid", strict=True):
     """The argument of the `approve` and `reject` Updates.
 
     Either `step` or `digest` is required, so that a decision cannot apply to the wrong step.
@@ -35,8 +36,6 @@ class ApprovalDecision(BaseModel):
         who: The approver's name. It is recorded in the journal but not authenticated.
         note: The reason. Required for a rejection.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     step: StepName | None = None
     digest: str | None = Field(default=None, min_length=8, max_length=64)

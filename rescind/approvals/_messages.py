@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from pydantic import BaseModel, ConfigDict, JsonValue
+from pydantic import Field, JsonValue
 from temporalio.common import SearchAttributeKey
 
 from rescind.approvals._decisions import Verdict
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._messages import StepRef
 from rescind.protocol._states import GateState
@@ -34,7 +35,7 @@ class RecordDecisionInput(StepRef):
     word: str
 
 
-class ApprovalStatus(BaseModel):
+class ApprovalStatus(FrozenModel):
     """The status of an approval request.
 
     Attributes:
@@ -47,10 +48,8 @@ class ApprovalStatus(BaseModel):
         shown: Whether the namespace has the `RescindState` search attribute.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     state: GateState
-    given: list[str] = []
+    given: list[str] = Field(default=[])
     why: str | None = None
     left: float = 0
     refused: str | None = None

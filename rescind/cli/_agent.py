@@ -20,8 +20,9 @@ from rich.console import Console
 from temporalio.service import RPCError
 
 from rescind.cli._agent_loop import run_agent_loop
+from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._options import HelpPanel, ServerConnector
+from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._plan import format_plan_markdown, render_plan_preview
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._terminal import Text, format_command
@@ -90,10 +91,7 @@ def agent_command(
         only: Annotated[
             list[str] | None, typer.Option("--tools", help="Comma-separated tools to allow. Default: all.")
         ] = None,
-        pre_approve: Annotated[
-            list[str] | None,
-            typer.Option(help="Irreversible tool that may run without approval. Repeatable."),
-        ] = None,
+        pre_approve: PreApproveOption = None,
         steps: Annotated[
             bool,
             typer.Option(
@@ -151,11 +149,10 @@ def agent_command(
             raise typer.Exit(asyncio.run(agent_run))
         queue = None if dry_run else task_queue
         with _stop_on_interrupt():
-            proposed = asyncio.run(
-                _request_proposal(
-                    connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue
-                )
+            proposing = _request_proposal(
+                connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue
             )
+            proposed = asyncio.run(proposing)
         plan = _require_proposed_plan(proposed)
         allowed = [tool for tool in catalogue if tool.name in request.tools]
         check_result = check(plan, allowed, pre_approved=request.pre_approved)
@@ -164,9 +161,8 @@ def agent_command(
             agreed = _save_and_confirm_plan(plan, options)
         if agreed:
             build_start = partial(_build_start_options, request, proposed, check_result, options)
-            raise typer.Exit(
-                asyncio.run(_run_proposed_plan(connect, build_start, catalogue, request, options))
-            )
+            code = asyncio.run(_run_proposed_plan(connect, build_start, catalogue, request, options))
+            raise typer.Exit(code)
 
 
 async def _run_proposed_plan(
@@ -255,11 +251,8 @@ def _build_start_options(
     continuing: ReplanOptions | None,
 ) -> StartOptions:
     plan = _require_proposed_plan(proposed)
-    review = (
-        f"not reviewed (--yes, by {_describe_current_user()})"
-        if options.yes
-        else f"confirmed by {_describe_current_user()}"
-    )
+    user = _describe_current_user()
+    review = f"not reviewed (--yes, by {user})" if options.yes else f"confirmed by {user}"
     origin = f"Proposed by `{request.model}` on attempt {proposed.answers}; {review}."
     return StartOptions(
         ExecutePlan.run,

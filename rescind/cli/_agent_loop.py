@@ -7,13 +7,12 @@ from collections.abc import Sequence
 from rich.console import Console
 
 from rescind.agents import AgentDone, RunAgent, RunAgentInput
+from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode
-from rescind.cli._options import ServerConnector
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.contract._catalogue import AnyTool
 from rescind.plans import PlanRequest
-from rescind.protocol._formatting import escape_control_characters
 
 
 async def run_agent_loop(
@@ -31,25 +30,19 @@ async def run_agent_loop(
     server, console = await connect(), Console()
     async with planner_worker(server.client, catalogue) as queue:
         params = RunAgentInput(**request.model_dump(), task_queue=queue)
-        code = await start(
-            server,
-            StartOptions(
-                RunAgent.run,
-                params,
-                workflow_id,
-                task_queue,
-                summary=request.goal[:200],
-                details=f"Agent loop with `{request.model}` and {len(request.tools)} tools.",
-            ),
-            console,
-            command=command,
+        options = StartOptions(
+            RunAgent.run,
+            params,
+            workflow_id,
+            task_queue,
+            summary=request.goal[:200],
+            details=f"Agent loop with `{request.model}` and {len(request.tools)} tools.",
         )
+        code = await start(server, options, console, command=command)
     if code is ExitCode.DONE:
         handle = server.client.get_workflow_handle(workflow_id, result_type=AgentDone)
         result = await handle.result()
-        console.print(
-            Text(f"\n{request.model} says: {escape_control_characters(result.words)}"), soft_wrap=True
-        )
+        console.print(Text(f"\n{request.model} says: {result.words}"), soft_wrap=True)
     if code is ExitCode.INTERRUPTED:
         message = "Model calls stop with this command, so the agent's steps will be undone in 30 seconds."
         console.print(Text(message), soft_wrap=True)

@@ -15,18 +15,10 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.approvals import Verdict
 from rescind.approvals._decisions import parse_approval_decision
-from rescind.cli._connection import Server
+from rescind.cli._connection import Server, ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import open_ledger
-from rescind.cli._options import (
-    HelpPanel,
-    JsonOption,
-    NoteOption,
-    SagaArgument,
-    ServerConnector,
-    WhoOption,
-    get_login_name,
-)
+from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._reconciliation import require_encodable
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_root_message
@@ -93,47 +85,30 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
         return
     console = Console()
     for approval in pending:
-        console.print(
-            Text(f"{_get_approval_workflow_id(approval)} {_get_approval_step(approval)}", "bold"),
-            soft_wrap=True,
-        )
-        console.print(
-            Text("\n".join(f"  {line}" for line in _format_approval_details(approval, command))),
-            soft_wrap=True,
-        )
+        heading = f"{_get_approval_workflow_id(approval)} {_get_approval_step(approval)}"
+        console.print(Text(heading, "bold"), soft_wrap=True)
+        console.print(Text(_format_approval_details(approval, command)), soft_wrap=True)
 
 
 def format_pending_approval(approval: OpenGate, command: str) -> str:
     """Format a pending approval with its deadline and the commands that approve or reject it."""
-    return "\n".join(
-        (
-            f"{_get_approval_step(approval)} waits for approval:",
-            *(f"  {line}" for line in _format_approval_details(approval, command)),
-        )
-    )
+    details = _format_approval_details(approval, command)
+    return f"{_get_approval_step(approval)} waits for approval:\n{details}"
 
 
-def _format_approval_details(approval: OpenGate, command: str) -> list[str]:
+def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    return [
-        format_step_summary(_get_approval_tool(approval), _get_approval_details(approval)["request"]),
+    target = (_get_approval_workflow_id(approval), "--step", _get_approval_step(approval))
+    lines = [
+        _summarize_approval(approval),
         *_format_omitted_fields(_get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
-        format_command(
-            command, "approve", _get_approval_workflow_id(approval), "--step", _get_approval_step(approval)
-        ),
-        format_command(
-            command,
-            "reject",
-            _get_approval_workflow_id(approval),
-            "--step",
-            _get_approval_step(approval),
-            "--note",
-            "REASON",
-        ),
+        format_command(command, "approve", *target),
+        format_command(command, "reject", *target, "--note", "REASON"),
     ]
+    return "\n".join(f"  {line}" for line in lines)
 
 
 def _format_omitted_fields(request: JsonValue) -> list[str]:
@@ -152,15 +127,14 @@ def _format_full_field(name: str, text: str) -> list[str]:
     return [f"{name}: {lines[0]}"] if len(lines) == 1 else [f"{name}:", *(f"    {line}" for line in lines)]
 
 
-def _approval_to_json(approval: OpenGate) -> JsonValue:
+def _approval_to_json(approval: OpenGate) -> dict[str, Any]:
+    votes = [{"who": vote.who, "note": vote.note, "at": vote.at.isoformat()} for vote in approval.given]
     return {
         "saga": strip_namespace(approval.saga),
         **_get_approval_details(approval),
         "digest": approval.digest,
         "people": approval.people,
-        "approved_by": [
-            {"who": vote.who, "note": vote.note, "at": vote.at.isoformat()} for vote in approval.given
-        ],
+        "approved_by": votes,
         "since": approval.asked.isoformat(),
         "until": approval.until.isoformat(),
     }
@@ -176,40 +150,21 @@ async def _submit_approval_decision(
     require_encodable(fields)
     async with open_ledger(dsn) as ledger:
         approval = _select_approval(await ledger.gates(limit=_MAX_APPROVALS_SEARCHED), *saga)
-    decision: dict[str, JsonValue] = {
-        "step": _get_approval_step(approval),
-        "digest": approval.digest,
-        **fields,
-    }
+    step = _get_approval_step(approval)
+    decision: dict[str, JsonValue] = {"step": step, "digest": approval.digest, **fields}
     try:
         parse_approval_decision(verdict, decision)
     except ApplicationError as error:
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
     server = await connect()
     console = Console()
-    console.print(
-        Text(
-            format_step_summary(_get_approval_tool(approval), _get_approval_details(approval)["request"]),
-            "dim",
-        ),
-        soft_wrap=True,
-    )
+    console.print(Text(_summarize_approval(approval), "dim"), soft_wrap=True)
     console.print(Text(await _send_approval_update(server, verdict, approval, decision)), soft_wrap=True)
 
 
 def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
     """Return the only pending approval that matches `saga` and `step`, or raise `Stopped`."""
-    in_saga = [
-        candidate
-        for candidate in pending
-        if saga
-        in (
-            candidate.saga,
-            strip_namespace(candidate.saga),
-            workflow_id_from_ledger_id(candidate.saga),
-            _get_approval_workflow_id(candidate),
-        )
-    ]
+    in_saga = [candidate for candidate in pending if _belongs_to_saga(candidate, saga)]
     matches = [candidate for candidate in in_saga if step in (None, _get_approval_step(candidate))]
     if len(matches) == 1:
         return matches[0]
@@ -235,9 +190,8 @@ async def _send_approval_update(
         ) from None
     except RPCError as error:
         if error.status is RPCStatusCode.NOT_FOUND:
-            raise Stopped(
-                f"{handle.id} is no longer running. Nothing was changed.", ExitCode.BAD_INPUT
-            ) from None
+            message = f"{handle.id} is no longer running. Nothing was changed."
+            raise Stopped(message, ExitCode.BAD_INPUT) from None
         raise Stopped(
             f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been "
             "applied: check with `approvals`.",
@@ -253,8 +207,14 @@ def _get_approval_step(approval: OpenGate) -> str:
     return str(_get_approval_details(approval)["step"])
 
 
-def _get_approval_tool(approval: OpenGate) -> str:
-    return str(_get_approval_details(approval)["tool"])
+def _belongs_to_saga(approval: OpenGate, identifier: str) -> bool:
+    saga_ids = (approval.saga, strip_namespace(approval.saga), workflow_id_from_ledger_id(approval.saga))
+    return identifier in saga_ids or identifier == _get_approval_workflow_id(approval)
+
+
+def _summarize_approval(approval: OpenGate) -> str:
+    details = _get_approval_details(approval)
+    return format_step_summary(str(details["tool"]), details["request"])
 
 
 def _get_approval_workflow_id(approval: OpenGate) -> str:

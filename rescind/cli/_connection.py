@@ -2,9 +2,10 @@
 
 import asyncio
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import TypeAlias
 
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
@@ -68,6 +69,10 @@ def profile() -> ClientConfigProfile:
         ) from None
 
 
+ServerConnector: TypeAlias = Callable[[], Awaitable[Server]]
+"""Connects to Temporal. Raises `Stopped` if the server is unreachable."""
+
+
 async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
     """Connect to Temporal with the address, namespace, API key and TLS settings from `temporalio.envconfig`.
 
@@ -89,9 +94,8 @@ async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
             client = await Client.connect(**config, data_converter=converter)
             await _require_namespace(client)
     except TimeoutError:
-        raise _build_unreachable_error(
-            address, f"no response in {CONNECT_TIMEOUT_SECONDS:.0f} seconds"
-        ) from None
+        reason = f"no response in {CONNECT_TIMEOUT_SECONDS:.0f} seconds"
+        raise _build_unreachable_error(address, reason) from None
     except (RuntimeError, ValueError, OSError) as error:
         raise _build_unreachable_error(address, _extract_error_message(error)) from None
     except RPCError as error:

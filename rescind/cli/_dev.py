@@ -26,8 +26,7 @@ def dev(
     *,
     directory: Annotated[Path, typer.Option(help="Data directory.")] = Path(".rescind"),
     ui_port: Annotated[
-        int | None,
-        typer.Option(help="Web UI port; 0 selects any free port. [default: 8233 if it is free]"),
+        int | None, typer.Option(help="Web UI port; 0 selects any free port. [default: 8233 if it is free]")
     ] = None,
 ) -> None:
     """Run Temporal, its Web UI and a PostgreSQL ledger locally until Ctrl-C. Data is kept between runs.

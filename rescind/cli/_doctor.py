@@ -66,13 +66,8 @@ async def _print_findings(
     async for finding in _run_health_checks(connect, ledger, queues):
         if finding.remedy:
             code = ExitCode.NOT_CLEAN
-        console.print(
-            Text.assemble(
-                ("FAIL   " if finding.remedy else "ok     ", "bold red" if finding.remedy else "green"),
-                f"{finding.subject}: {finding.status}",
-            ),
-            soft_wrap=True,
-        )
+        label = ("FAIL   ", "bold red") if finding.remedy else ("ok     ", "green")
+        console.print(Text.assemble(label, f"{finding.subject}: {finding.status}"), soft_wrap=True)
         if finding.remedy:
             console.print(Text(f"       {finding.remedy}"), soft_wrap=True)
     return code
@@ -127,19 +122,16 @@ async def _check_sweeper(client: Client) -> DoctorFinding:
     try:
         schedule = await client.get_schedule_handle(SWEEP_ID).describe(rpc_timeout=RPC_TIMEOUT)
     except RPCError:
+        status = "not scheduled, so the steps of terminated workflows are not undone"
         return DoctorFinding(
-            "sweeper",
-            "not scheduled, so the steps of terminated workflows are not undone",
-            "Start a worker with the plugin's default `sweeping` setting.",
+            "sweeper", status, "Start a worker with the plugin's default `sweeping` setting."
         )
     if schedule.schedule.state.paused:
-        return DoctorFinding(
-            "sweeper", "paused", f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause"
-        )
+        remedy = f"temporal schedule toggle --schedule-id {SWEEP_ID} --unpause"
+        return DoctorFinding("sweeper", "paused", remedy)
     last = max((action.started_at for action in schedule.info.recent_actions), default=None)
-    return DoctorFinding(
-        "sweeper", f"last sweep started at {last:%H:%M:%S} UTC" if last else "has not run yet"
-    )
+    status = f"last sweep started at {last:%H:%M:%S} UTC" if last else "has not run yet"
+    return DoctorFinding("sweeper", status)
 
 
 async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
@@ -159,16 +151,13 @@ def _check_clock_skew(ledger_time: datetime) -> DoctorFinding:
     skew = abs(datetime.now(UTC) - ledger_time)
     if skew < _MAX_CLOCK_SKEW:
         return DoctorFinding("clocks", "this machine and the ledger are in sync")
-    return DoctorFinding(
-        "clocks", f"{skew.total_seconds():.0f} s skew from the ledger", "Sync both with NTP."
-    )
+    status = f"{skew.total_seconds():.0f} s skew from the ledger"
+    return DoctorFinding("clocks", status, "Sync both with NTP.")
 
 
 def _check_ledger_role(login: DatabaseLogin) -> DoctorFinding:
     if not login.is_superuser:
         return DoctorFinding("ledger role", f"{login.name}, not a superuser")
-    return DoctorFinding(
-        "ledger role",
-        f"{login.name} is a superuser and could modify the journal",
-        "Create a role for workers: rescind ledger install --dsn ADMIN_DSN --worker NAME",
-    )
+    status = f"{login.name} is a superuser and could modify the journal"
+    remedy = "Create a role for workers: rescind ledger install --dsn ADMIN_DSN --worker NAME"
+    return DoctorFinding("ledger role", status, remedy)

@@ -21,13 +21,11 @@ _DISPLAYED_FIELDS = (
 
 def format_journal_json(view: SagaView) -> str:
     """Return the journal entries as JSON."""
-    return json.dumps(
-        [
-            {"n": entry.n, "at": entry.at.isoformat(), "event": entry.event, "body": entry.body}
-            for entry in view.journal
-        ],
-        indent=2,
-    )
+    entries = [
+        {"n": entry.n, "at": entry.at.isoformat(), "event": entry.event, "body": entry.body}
+        for entry in view.journal
+    ]
+    return json.dumps(entries, indent=2)
 
 
 def render_journal(view: SagaView) -> Table:
@@ -37,23 +35,15 @@ def render_journal(view: SagaView) -> Table:
         table.add_column(name, no_wrap=True)
     table.add_column("changes", overflow="fold")
     for entry in view.journal:
-        table.add_row(
-            str(entry.n),
-            f"{entry.at:%m-%d %H:%M:%S}",
-            entry.event,
-            *map(Text, _describe_journal_entry(entry, strip_namespace(view.id))),
-        )
+        cells = map(Text, _describe_journal_entry(entry, strip_namespace(view.id)))
+        table.add_row(str(entry.n), f"{entry.at:%m-%d %H:%M:%S}", entry.event, *cells)
     return table
 
 
 def _describe_journal_entry(entry: JournalLine, saga: str) -> tuple[str, str]:
     """Return the entry's step name and its changes to the effect or saga."""
     body = entry.body if isinstance(entry.body, dict) else {}
-    changed = {
-        name: value
-        for section in ("saga", "effect")
-        for name, value in _dict_or_empty(body.get(section)).items()
-    }
+    changed = {**_dict_or_empty(body.get("saga")), **_dict_or_empty(body.get("effect"))}
     changes = [
         f"{name}={_format_journal_value(value)}"
         for name, value in (body | changed).items()
@@ -67,6 +57,5 @@ def _dict_or_empty(value: JsonValue) -> Mapping[str, JsonValue]:
 
 
 def _format_journal_value(value: JsonValue) -> str:
-    return escape_control_characters(
-        value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    )
+    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    return escape_control_characters(text)

@@ -35,10 +35,8 @@ def init(
         for template in files("rescind.cli").joinpath("project").iterdir()
     }
     if existing := sorted(path for path in templates if (folder / path).exists()):
-        raise Stopped(
-            f"{folder} already contains {', '.join(existing)}. Nothing was written. Choose an empty directory.",
-            ExitCode.BAD_INPUT,
-        )
+        message = f"{folder} already contains {', '.join(existing)}. Nothing was written. Choose an empty directory."
+        raise Stopped(message, ExitCode.BAD_INPUT)
     origin = _read_install_origin()
     dependency = f'"rescind[dev,testing] @ {_format_source_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
     folder.mkdir(parents=True, exist_ok=True)

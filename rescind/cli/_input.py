@@ -104,9 +104,8 @@ def _validate_input(
         problems = "\n".join(
             f"  - {_format_input_error(model, detail, document)}" for detail in errors[:_MAX_ERRORS_PRINTED]
         )
-        more = (
-            f"\n  … and {len(errors) - _MAX_ERRORS_PRINTED} more" if len(errors) > _MAX_ERRORS_PRINTED else ""
-        )
+        omitted = len(errors) - _MAX_ERRORS_PRINTED
+        more = f"\n  … and {omitted} more" if omitted > 0 else ""
         raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
     for placeholder in placeholders(data):
         field, text = ".".join(map(str, placeholder.place)), escape_control_characters(placeholder.written)

@@ -16,10 +16,8 @@ _MAX_SAGAS_SEARCHED = 10_000
 async def open_ledger(dsn: str | None) -> AsyncGenerator[Ledger]:
     """Open the ledger with one connection. Raise `Stopped` if it is unconfigured, unreachable or not installed."""
     if not dsn:
-        raise Stopped(
-            "Cannot read the ledger: no DSN is configured. Run `rescind dev` or set RESCIND_LEDGER_DSN.",
-            ExitCode.UNREACHABLE,
-        )
+        message = "Cannot read the ledger: no DSN is configured. Run `rescind dev` or set RESCIND_LEDGER_DSN."
+        raise Stopped(message, ExitCode.UNREACHABLE)
     try:
         async with Ledger(dsn, connections=1) as ledger:
             yield ledger
@@ -39,10 +37,8 @@ async def find_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -
     for workflow_id in (identifier, workflow_id_from_ledger_id(f"/{identifier}")):
         for summary in await ledger.sagas_of(workflow_id, _MAX_SAGAS_SEARCHED) if workflow_id else ():
             in_namespace = namespace_id is None or summary.id.startswith(f"{namespace_id}/")
-            if in_namespace and identifier in (
-                workflow_id_from_ledger_id(summary.id),
-                strip_namespace(summary.id),
-            ):
+            saga_ids = (workflow_id_from_ledger_id(summary.id), strip_namespace(summary.id))
+            if in_namespace and identifier in saga_ids:
                 return await ledger.show(summary.id)
     return None
 

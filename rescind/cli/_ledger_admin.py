@@ -21,9 +21,8 @@ def _validate_dsn(dsn: str) -> str:
     try:
         conninfo_to_dict(dsn)
     except (psycopg.Error, UnicodeError):  # not printed: the error may quote the password
-        raise typer.BadParameter(
-            "expected a connection string such as postgresql://USER@HOST/DATABASE"
-        ) from None
+        message = "expected a connection string such as postgresql://USER@HOST/DATABASE"
+        raise typer.BadParameter(message) from None
     return dsn
 
 
@@ -86,9 +85,8 @@ def _map_errors_to_exit_codes() -> Generator[None]:
     try:
         yield
     except (psycopg.errors.ReservedName, psycopg.errors.InvalidGrantOperation, UnicodeEncodeError) as error:
-        raise Stopped(
-            f"Invalid name: {error}\nNothing was changed. Use another name.", ExitCode.BAD_INPUT
-        ) from None
+        message = f"Invalid name: {error}\nNothing was changed. Use another name."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
     except LedgerError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     except psycopg.Error as error:

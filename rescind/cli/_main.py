@@ -21,12 +21,8 @@ async def connect_to_server() -> Server:
     """Connect to the configured server, or else this directory's dev server, or else localhost:7233."""
     dev_servers = use_local_dev_servers()
     client = await connect()
-    return Server(
-        client,
-        format_server_address(profile()),
-        dev_servers.web_ui if dev_servers else None,
-        os.environ.get("RESCIND_LEDGER_DSN"),
-    )
+    web_ui = dev_servers.web_ui if dev_servers else None
+    return Server(client, format_server_address(profile()), web_ui, os.environ.get("RESCIND_LEDGER_DSN"))
 
 
 def get_ledger_dsn() -> str | None:

@@ -12,11 +12,11 @@ from temporalio.service import RPCError
 from typer.core import TyperGroup
 
 from rescind.cli._approvals import add_approval_commands, format_pending_approval
-from rescind.cli._connection import RPC_TIMEOUT, Server, fetch_namespace_id
+from rescind.cli._connection import RPC_TIMEOUT, Server, ServerConnector, fetch_namespace_id
 from rescind.cli._events import format_journal_json, render_journal
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import find_saga, open_ledger
-from rescind.cli._options import HelpPanel, JsonOption, SagaArgument, ServerConnector
+from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._reconciliation import add_reconciliation_commands
 from rescind.cli._restore import add_restored_command
 from rescind.cli._start import format_watch_command
@@ -26,6 +26,7 @@ from rescind.cli._undo import add_undo_command
 from rescind.cli._watch import follow_saga
 from rescind.ledger import OpenGate, SagaSummary, SagaView
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
+from rescind.protocol._keys import split_saga_id
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import SagaState
 
@@ -150,13 +151,8 @@ def _print_saga(view: SagaView, waiting: list[OpenGate], command: str, *, as_jso
 
 async def _watch_saga(connect: ServerConnector, saga: str, command: str) -> ExitCode:
     server = await connect()
-    return await follow_saga(
-        server,
-        await _resolve_workflow_handle(server, saga),
-        Console(),
-        format_watch_command(command, saga),
-        command=command,
-    )
+    handle = await _resolve_workflow_handle(server, saga)
+    return await follow_saga(server, handle, Console(), format_watch_command(command, saga), command=command)
 
 
 async def _resolve_workflow_handle(server: Server, saga: str) -> WorkflowHandle[Any, Any]:
@@ -165,7 +161,7 @@ async def _resolve_workflow_handle(server: Server, saga: str) -> WorkflowHandle[
     try:
         await handle.describe(rpc_timeout=RPC_TIMEOUT)
     except RPCError:
-        workflow_id, _, run_id = saga.rpartition("/")
+        workflow_id, run_id = split_saga_id(saga)
         namespace = await _try_fetch_namespace_id(server)
         if workflow_id:
             return server.client.get_workflow_handle(workflow_id.removeprefix(f"{namespace}/"), run_id=run_id)

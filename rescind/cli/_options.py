@@ -1,22 +1,20 @@
 """Options and help panels that several commands share."""
 
 import getpass
-from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Annotated, TypeAlias
 
 import typer
 
-from rescind.cli._connection import Server
 from rescind.cli._exit import ExitCode, Stopped
-
-ServerConnector: TypeAlias = Callable[[], Awaitable[Server]]
-"""Connects to Temporal. Raises `Stopped` if the server is unreachable."""
 
 SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
 JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 WhoOption: TypeAlias = Annotated[
     str | None, typer.Option(help="Name for the journal. Default: your login name.")
+]
+PreApproveOption: TypeAlias = Annotated[
+    list[str] | None, typer.Option(help="Irreversible tool that may run without approval. Repeatable.")
 ]
 NoteOption: TypeAlias = Annotated[str | None, typer.Option(help="Comment for the journal.")]
 
@@ -37,6 +35,5 @@ def get_login_name() -> str:
     try:
         return getpass.getuser()
     except (OSError, KeyError):
-        raise Stopped(
-            "Cannot determine your login name. Nothing was sent. Pass --who.", ExitCode.BAD_INPUT
-        ) from None
+        message = "Cannot determine your login name. Nothing was sent. Pass --who."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None

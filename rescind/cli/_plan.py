@@ -13,9 +13,10 @@ from pydantic import JsonValue
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
+from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._input import format_source_name, parse_input_file, short_name
-from rescind.cli._options import HelpPanel, ServerConnector
+from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._rerun import Again
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
@@ -62,10 +63,7 @@ def plan_command(
         *,
         dry_run: Annotated[bool, typer.Option("--dry-run", help="Preview the steps; run nothing.")] = False,
         as_json: Annotated[bool, typer.Option("--json", help="Print the preview or errors as JSON.")] = False,
-        pre_approve: Annotated[
-            list[str] | None,
-            typer.Option(help="Irreversible tool that may run without approval. Repeatable."),
-        ] = None,
+        pre_approve: PreApproveOption = None,
         workflow_id: Annotated[str | None, typer.Option(help="Workflow ID. Default: plan-FILENAME.")] = None,
         task_queue: Annotated[str, typer.Option(help="The task queue that the workers poll.")] = "rescind",
         again: Again = False,
@@ -124,15 +122,11 @@ def _print_dry_run(
 ) -> None:
     if as_json:
         previews: JsonValue = [step.model_dump(mode="json") for step in steps]
-        typer.echo(
-            json.dumps(
-                {"goal": plan.goal, "steps": previews, "warnings": _problems_to_json(warnings)}, indent=2
-            )
-        )
+        document = {"goal": plan.goal, "steps": previews, "warnings": _problems_to_json(warnings)}
+        typer.echo(json.dumps(document, indent=2))
         return
-    Console().print(
-        Group(render_plan_preview(plan, steps, warnings), Text("\nDry run: nothing was started."))
-    )
+    rendered = render_plan_preview(plan, steps, warnings)
+    Console().print(Group(rendered, Text("\nDry run: nothing was started.")))
 
 
 def render_plan_preview(
@@ -145,10 +139,8 @@ def render_plan_preview(
         if step.stage != stage:
             stage = step.stage
             parts.append(Text(f"\nStage {stage}", "bold"))
-        parts += [
-            _render_step_heading(step),
-            Padding(Text("\n".join(format_step_preview(step)), "dim"), (0, 0, 0, 4)),
-        ]
+        details = Text("\n".join(format_step_preview(step)), "dim")
+        parts += [_render_step_heading(step), Padding(details, (0, 0, 0, 4))]
     parts += [Text(f"\nNote: {warning}", "yellow") for warning in warnings]
     return Group(*parts)
 

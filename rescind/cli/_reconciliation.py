@@ -21,18 +21,10 @@ from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, confirm_unpolled_task_types, fetch_namespace_id
+from rescind.cli._connection import Server, ServerConnector, confirm_unpolled_task_types, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import find_saga, open_ledger
-from rescind.cli._options import (
-    HelpPanel,
-    JsonOption,
-    NoteOption,
-    SagaArgument,
-    ServerConnector,
-    WhoOption,
-    get_login_name,
-)
+from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_root_message
@@ -172,15 +164,11 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
     for name in ("step", "state", "since", "details", "next action"):
         table.add_column(name, no_wrap=name in ("step", "state", "since"), overflow="fold")
     for effect in saga.effects:
-        details = (
-            f"{format_step_summary(effect.tool, effect.request)}; "
-            f"{(effect.error or 'reason unknown')[:_MAX_ERROR_CHARS]}"
-        )
+        error = (effect.error or "reason unknown")[:_MAX_ERROR_CHARS]
+        details = f"{format_step_summary(effect.tool, effect.request)}; {error}"
         since = f"{effect.since.astimezone():%Y-%m-%d %H:%M}"
-        status, action = (
-            messages.format_unresolved_cause(effect.how),
-            messages.get_suggested_action(effect.how),
-        )
+        status = messages.format_unresolved_cause(effect.how)
+        action = messages.get_suggested_action(effect.how)
         table.add_row(Text(_get_step_name(saga, effect)), status, since, Text(details), action)
     console.print(table)
     for effect in saga.effects:
@@ -193,12 +181,10 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
 
 def _suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
     notes = {"resolve": ("--note", "WHAT WAS DONE"), "waive": ("--note", "REASON")}
-    return [
-        format_command(
-            command, verb, strip_namespace(saga.id), _get_step_name(saga, effect), *notes.get(verb, ())
-        )
-        for verb in _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
-    ]
+    saga_id = strip_namespace(saga.id)
+    step = _get_step_name(saga, effect)
+    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+    return [format_command(command, verb, saga_id, step, *notes.get(verb, ())) for verb in verbs]
 
 
 def _unresolved_saga_to_json(saga: OpenSaga) -> JsonValue:

@@ -42,20 +42,15 @@ async def _list_workflow_sagas(server: Server, workflow_id: str) -> list[SagaSum
         async with open_ledger(server.ledger) as ledger:
             return await list_workflow_sagas(ledger, await fetch_namespace_id(server.client), workflow_id)
     except (Stopped, RPCError) as error:
-        typer.echo(
-            escape_control_characters(f"Cannot check whether {workflow_id} has already completed: {error}"),
-            err=True,
-        )
+        message = f"Cannot check whether {workflow_id} has already completed: {error}"
+        typer.echo(escape_control_characters(message), err=True)
         return []
 
 
 def select_other_applied_sagas(sagas: list[SagaSummary], excluded_id: str) -> list[SagaSummary]:
     """Return the finished sagas, other than `excluded_id`, that have outstanding effects."""
-    return [
-        saga
-        for saga in sagas
-        if saga.id != excluded_id and saga.standing > 0 and saga.state is not SagaState.OPEN
-    ]
+    others = (saga for saga in sagas if saga.id != excluded_id)
+    return [saga for saga in others if saga.standing > 0 and saga.state is not SagaState.OPEN]
 
 
 def format_other_applied_sagas(others: list[SagaSummary], command: str) -> str:

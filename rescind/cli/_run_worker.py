@@ -105,10 +105,8 @@ async def serve(
     except LedgerError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     except RPCError as error:
-        raise Stopped(
-            f"The Temporal server at {server.where} rejected the worker: {error.message}",
-            ExitCode.UNREACHABLE,
-        ) from None
+        message = f"The Temporal server at {server.where} rejected the worker: {error.message}"
+        raise Stopped(message, ExitCode.UNREACHABLE) from None
     finally:
         stopping.cancel()
     return ExitCode.INTERRUPTED if signals.first_signal is signal.SIGINT else ExitCode.DONE
@@ -130,9 +128,8 @@ class _ShutdownSignals:
         self.event = asyncio.Event()
         self.first_signal: signal.Signals | None = None
         self._console = console
-        self._shutdown_timeout = worker.config(active_config=True).get(
-            "graceful_shutdown_timeout", timedelta()
-        )
+        config = worker.config(active_config=True)
+        self._shutdown_timeout = config.get("graceful_shutdown_timeout", timedelta())
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._handle_signal, number)
 

@@ -108,12 +108,8 @@ def render_steps(report: SagaReport, remarks: Mapping[str, str] | None = None) -
     table.add_column("details", overflow="fold")
     for step in report.steps:
         mark, style = _STATE_SYMBOLS[step.state]
-        table.add_row(
-            Text(mark, style),
-            Text(step.step),
-            Text(format_step_state(step), style),
-            _render_step_details(step, (remarks or {}).get(step.step)),
-        )
+        details = _render_step_details(step, (remarks or {}).get(step.step))
+        table.add_row(Text(mark, style), Text(step.step), Text(format_step_state(step), style), details)
     if report.counts is None:
         return table if report.steps else Text("  no steps have started", "dim")
     counts = report.counts
@@ -162,19 +158,12 @@ def render_report(report: SagaReport) -> RenderableType:
     parts += [Text(""), render_steps(report)]
     if report.left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
-        parts += [
-            Text(
-                f"  {step.step}: {step.summary} is {format_step_state(step)}: "
-                f"{format_step_note(step) or 'reason unknown'}"
-            )
-            for step in report.left
-        ]
+        for step in report.left:
+            note = format_step_note(step) or "reason unknown"
+            parts.append(Text(f"  {step.step}: {step.summary} is {format_step_state(step)}: {note}"))
     if report.beside and report.outcome in _ROLLBACK_OUTCOMES:
-        parts += [
-            Text(""),
-            Text("Untracked calls in the saga block (not undone):", "yellow"),
-            Text(f"  {', '.join(report.beside)}"),
-        ]
+        untracked_heading = Text("Untracked calls in the saga block (not undone):", "yellow")
+        parts += [Text(""), untracked_heading, Text(f"  {', '.join(report.beside)}")]
     return Group(*parts)
 
 

@@ -28,9 +28,5 @@ class Text(text.Text):
 
 def format_command(command: str, *args: str) -> str:
     """Build a shell command that is safe to paste. `args` are quoted; `command` is used verbatim."""
-    return " ".join(
-        (
-            *([command] if command else []),
-            *(arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args),
-        )
-    )
+    quoted = [arg if _SHELL_SAFE_PATTERN.fullmatch(arg) else shlex.quote(arg) for arg in args]
+    return " ".join([command, *quoted] if command else quoted)

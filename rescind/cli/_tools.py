@@ -16,16 +16,8 @@ from rescind.cli._terminal import Text
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import Risk
 from rescind.parsing import nearest
-from rescind.plans import (
-    CatalogueEntry,
-    GradeOf,
-    ToolClass,
-    anthropic_tools,
-    entries,
-    mcp_tools,
-    openai_tools,
-    unverified,
-)
+from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
+from rescind.plans._export import anthropic_tools, mcp_tools, openai_tools
 
 ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""
@@ -97,10 +89,8 @@ def _render_catalogue(catalogue: Sequence[CatalogueEntry]) -> RenderableType:
         check = " Checked before the call." if entry.is_checked else ""
         description = Text(f"{entry.description}{check}", "dim")
         warnings = [Text(f"It has {text}.", "yellow") for text in entry.lacks]
-        parts += [
-            line.append(f"  {_format_undo_support(entry)}"),
-            *(Padding(text, (0, 0, 0, 4)) for text in (description, *warnings)),
-        ]
+        parts.append(line.append(f"  {_format_undo_support(entry)}"))
+        parts.extend(Padding(text, (0, 0, 0, 4)) for text in (description, *warnings))
     return Group(*parts)
 
 

@@ -13,10 +13,10 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, confirm_unpolled_task_types, fetch_namespace_id
+from rescind.cli._connection import Server, ServerConnector, confirm_unpolled_task_types, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger import find_saga, open_ledger
-from rescind.cli._options import HelpPanel, SagaArgument, ServerConnector, WhoOption, get_login_name
+from rescind.cli._options import HelpPanel, SagaArgument, WhoOption, get_login_name
 from rescind.cli._rerun import format_other_applied_sagas, select_other_applied_sagas
 from rescind.cli._tables import render_nothing_to_undo, render_undo_preview
 from rescind.cli._terminal import Text, format_command
@@ -110,9 +110,8 @@ class _UndoCommand:
             view = await find_saga(ledger, self.identifier, namespace)
             others = await list_workflow_sagas(ledger, namespace, self.identifier)
             view = view or self._raise_not_in_namespace(await find_saga(ledger, self.identifier, None))
-        saga = (
-            strip_namespace(view.id) if view.id.startswith(f"{namespace}/") else make_foreign_saga_id(view.id)
-        )
+        in_namespace = view.id.startswith(f"{namespace}/")
+        saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
         queue = (await describe_owner_workflow(server.client, saga)).task_queue
         await _require_workers(server, queue)
         return saga, queue, select_other_applied_sagas(others, view.id)
@@ -120,9 +119,8 @@ class _UndoCommand:
     def _raise_not_in_namespace(self, view: SagaView | None) -> NoReturn:
         """Raise `Stopped`: the saga is unknown, or is in another namespace and must be selected by its full ID."""
         if view is None:
-            raise Stopped(
-                f"The ledger has no saga {self.identifier!r}. Nothing was changed.", ExitCode.BAD_INPUT
-            )
+            message = f"The ledger has no saga {self.identifier!r}. Nothing was changed."
+            raise Stopped(message, ExitCode.BAD_INPUT)
         raise Stopped(
             f"{self.identifier} belongs to another namespace, or the Temporal server was recreated. Nothing was "
             f"changed. If it is no longer running there, undo it by its full ID: {self.command} undo {view.id}",
@@ -214,18 +212,13 @@ class _UndoCommand:
 def _validate_operator_name(who: str) -> str:
     if who.strip() and len(who) <= MAX_OPERATOR_NAME_CHARS:
         return who
-    raise Stopped(
-        f"--who must be a name of 1 to {MAX_OPERATOR_NAME_CHARS} characters. Nothing was changed.",
-        ExitCode.BAD_INPUT,
-    )
+    message = f"--who must be a name of 1 to {MAX_OPERATOR_NAME_CHARS} characters. Nothing was changed."
+    raise Stopped(message, ExitCode.BAD_INPUT)
 
 
 async def _require_workers(server: Server, queue: str | None) -> None:
-    idle = (
-        [OPERATIONS_QUEUE]
-        if "workflow" in await confirm_unpolled_task_types(server.client, OPERATIONS_QUEUE)
-        else []
-    )
+    unpolled = await confirm_unpolled_task_types(server.client, OPERATIONS_QUEUE)
+    idle = [OPERATIONS_QUEUE] if "workflow" in unpolled else []
     if queue and "activity" in await confirm_unpolled_task_types(server.client, queue):
         idle.append(queue)
     if idle:

@@ -30,8 +30,8 @@ from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_root_message
 from rescind.ledger._report import build_report_from_ledger
 from rescind.plans._messages import PLAN_REFUSED
-from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
-from rescind.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport, get_compensation_status
+from rescind.protocol._states import OUTSTANDING_STATES
 from rescind.recovery._history import read_steps_from_history, root_failure_message
 from rescind.saga._saga import QUERY
 
@@ -107,10 +107,9 @@ async def _build_failure_result(
 
 
 def _infer_compensation(step: StepReport) -> Compensation:
-    if step.compensation is Compensation.FAILED or (step.state in OUTSTANDING_STATES and step.changed):
-        return Compensation.FAILED
-    undone = step.state is RecordState.UNDONE and step.changed
-    return Compensation.COMPENSATED if undone else Compensation.NOT_NEEDED
+    is_outstanding = step.state in OUTSTANDING_STATES and step.changed
+    remains = is_outstanding or step.compensation is Compensation.FAILED
+    return get_compensation_status(step.state, changed=step.changed, remains=remains)
 
 
 def _infer_outcome(steps: list[StepReport], cause: BaseException) -> Outcome:
@@ -168,13 +167,8 @@ async def follow_saga(
 ) -> ExitCode:
     """Show a saga until it ends, then print its report.
 
-    Args:
-        server: The Temporal connection.
-        handle: The saga's workflow.
-        console: The console to print to.
-        watch_command: The shell command that resumes watching.
-        closing: Waits for the workflow to close and returns the saga's final state.
-        command: How users invoke the program, for approval hints.
+    `closing` waits for the saga's final state. `watch_command` is the shell command that resumes watching, and
+    `command` is how users invoke the program, for approval hints.
 
     Returns:
         The exit code for the outcome, or 130 after Ctrl-C, which leaves the saga running.
@@ -209,16 +203,10 @@ async def _poll_until_closed(
                 polled_at = time.monotonic()
                 progress = _add_approval_hints(await poll_progress(server, handle), handle.id, command)
                 missed_polls = missed_polls + 1 if progress.stall_reason else 0
-                display.show(
-                    progress
-                    if missed_polls >= MISSED_POLLS_BEFORE_WARNING
-                    else replace(progress, stall_reason=None)
-                )
-                if (
-                    not progress.picked_up
-                    and polled_at - started_at > PICKUP_TIMEOUT_SECONDS
-                    and not result.done()
-                ):
+                is_stalled = missed_polls >= MISSED_POLLS_BEFORE_WARNING
+                display.show(progress if is_stalled else replace(progress, stall_reason=None))
+                is_overdue = polled_at - started_at > PICKUP_TIMEOUT_SECONDS
+                if not progress.picked_up and is_overdue and not result.done():
                     raise _build_pickup_timeout_error(handle.id, watch_command)
                 await asyncio.wait({result}, timeout=_choose_poll_interval(time.monotonic() - started_at))
         return await result
@@ -281,15 +269,10 @@ def _build_pickup_timeout_error(workflow_id: str, watch_command: str) -> Stopped
 
 def _build_watch_error(error: RPCError, workflow_id: str, server: Server, watch_command: str) -> Stopped:
     if error.status is RPCStatusCode.NOT_FOUND:
-        return Stopped(
-            f"There is no workflow {workflow_id!r} at {server.where}. Nothing was started.",
-            ExitCode.BAD_INPUT,
-        )
-    problem = (
-        "stopped responding"
-        if error.status in UNREACHABLE_STATUSES
-        else f"returned an error: {error.message}"
-    )
+        message = f"There is no workflow {workflow_id!r} at {server.where}. Nothing was started."
+        return Stopped(message, ExitCode.BAD_INPUT)
+    is_unreachable = error.status in UNREACHABLE_STATUSES
+    problem = "stopped responding" if is_unreachable else f"returned an error: {error.message}"
     return Stopped(
         f"The Temporal server at {server.where} {problem}. The saga {workflow_id} was started and continues when "
         f"the server is back. To watch it again: {watch_command}",
@@ -354,13 +337,12 @@ async def _diagnose_stall(server: Server, description: WorkflowExecutionDescript
 
 
 def _describe_retries(description: WorkflowExecutionDescription) -> dict[str, str]:
-    return {
-        pending.activity_id.partition("/")[
-            0
-        ]: f"attempt {pending.attempt}: {root_failure_message(pending.last_failure)}"
-        for pending in description.raw_description.pending_activities
-        if pending.attempt > 1 and pending.HasField("last_failure")
-    }
+    retries: dict[str, str] = {}
+    for pending in description.raw_description.pending_activities:
+        if pending.attempt > 1 and pending.HasField("last_failure"):
+            step = pending.activity_id.partition("/")[0]
+            retries[step] = f"attempt {pending.attempt}: {root_failure_message(pending.last_failure)}"
+    return retries
 
 
 class ProgressDisplay(Protocol):
@@ -406,9 +388,6 @@ class _LineDisplay:
 
 
 def _render_progress(progress: SagaProgress) -> RenderableType:
-    warning = (
-        f"\n{progress.stall_reason}; the saga is waiting and no progress is lost"
-        if progress.stall_reason
-        else ""
-    )
+    reason = progress.stall_reason
+    warning = f"\n{reason}; the saga is waiting and no progress is lost" if reason else ""
     return Group(render_steps(progress.report, progress.remarks), Text(warning, "yellow"))

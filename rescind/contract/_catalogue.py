@@ -26,9 +26,8 @@ class Catalogue:
         for declared in tools:
             tool = _revalidate_tool(declared)
             if tool.name in by_name:
-                raise ToolRefused(
-                    tool.name, ["another tool has this name; tool names must be unique in the ledger"]
-                )
+                problem = "another tool has this name; tool names must be unique in the ledger"
+                raise ToolRefused(tool.name, [problem])
             by_name[tool.name] = tool
             _claim_activity_names(tool, activities)
         self._tools: Mapping[str, AnyTool] = MappingProxyType(by_name)

@@ -4,10 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from pydantic import ValidationError
 from pydantic_core import to_json
-from temporalio.exceptions import ActivityError, ApplicationError, FailureError, TemporalError
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    ChildWorkflowError,
+    FailureError,
+    TemporalError,
+)
 
 from rescind.evidence._exception_utils import error_message, iter_causes
+
+TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
 
 
 class RescindError(Exception):
@@ -75,7 +84,7 @@ class SagaTakenOver(ApplicationError):
         super().__init__(
             f"this run no longer owns the saga: {why}. This run stops, and the new owner undoes the saga. To repeat "
             "the work, start a new workflow",
-            type="SagaTakenOver",
+            type=TAKEN_OVER_FAILURE_TYPE,
             non_retryable=True,
         )
 
@@ -100,6 +109,13 @@ def get_failure_type(error: BaseException) -> str | None:
     return cause.type if isinstance(cause, ApplicationError) else None
 
 
+def raise_if_taken_over(error: BaseException) -> None:
+    """Raise `SagaTakenOver` if an activity or child workflow failed because the saga has a new owner."""
+    failure = error.cause if isinstance(error, ChildWorkflowError) else error
+    if failure is not None and get_failure_type(failure) == TAKEN_OVER_FAILURE_TYPE:
+        raise SagaTakenOver(get_root_message(error)) from error
+
+
 _WRAPPER_FAILURE_TYPES = frozenset(
     {"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"}
 )
@@ -114,10 +130,8 @@ def get_root_message(error: BaseException) -> str:
         error = cause
         if not _is_wrapper_error(cause):
             break
-    return (
-        sanitize_message(error.message if isinstance(error, FailureError) else error_message(error))
-        or type(error).__name__
-    )
+    message = error.message if isinstance(error, FailureError) else error_message(error)
+    return sanitize_message(message) or type(error).__name__
 
 
 def _is_wrapper_error(error: BaseException) -> bool:
@@ -135,12 +149,19 @@ _MAX_CAUSE_DEPTH = 50
 def sanitize_message(message: str) -> str:
     """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
     excess = len(message) - _MAX_MESSAGE_CHARS
-    truncated = (
-        f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters omitted)"
-        if excess > _MAX_TRUNCATION_NOTE_CHARS
-        else message
-    )
-    return truncated.encode(errors="backslashreplace").decode()
+    if excess > _MAX_TRUNCATION_NOTE_CHARS:
+        message = f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters omitted)"
+    return message.encode(errors="backslashreplace").decode()
+
+
+def truncate_text(text: str, limit: int) -> str:
+    """Truncate text to `limit` characters, ending in an ellipsis. Approval digests depend on this format."""
+    return text if len(text) <= limit else f"{text[: limit - 1]}…"
+
+
+def format_validation_errors(error: ValidationError, root: str) -> list[str]:
+    """Format each Pydantic error as `path: message`. `root` names the value as a whole."""
+    return [f"{'.'.join(map(str, detail['loc'])) or root}: {detail['msg']}" for detail in error.errors()]
 
 
 def get_serializable_cause(error: BaseException) -> BaseException | None:

@@ -9,24 +9,26 @@ from pydantic import BaseModel, ConfigDict, JsonValue
 from pydantic_core import to_json
 
 
-class Request(BaseModel):
+class FrozenModel(BaseModel):
+    """The base of Rescind's immutable models."""
+
+    model_config = ConfigDict(frozen=True)
+
+
+class Request(FrozenModel, extra="forbid", strict=True):
     """Base class of tool requests. Validation is strict, and unknown fields are rejected.
 
     Requests are stored in the workflow history and the ledger, so they must not contain secrets. Name a connection
     instead, and configure its address and credentials on the worker.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-
-class Result(BaseModel):
+class Result(FrozenModel, extra="forbid", strict=True):
     """Base class of tool results.
 
     Attributes:
         changed: False if the external state already matched the request. Such a step is a no-op and is never undone.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     changed: bool = True
 
@@ -36,7 +38,7 @@ ToolResultT = TypeVar("ToolResultT", bound=Result)
 BeforeImageT = TypeVar("BeforeImageT", bound=BaseModel)
 
 
-class Call(BaseModel, Generic[RequestT]):
+class Call(FrozenModel, Generic[RequestT], extra="forbid"):
     """A request with its idempotency keys, which are stable across attempts, replays and resets.
 
     Attributes:
@@ -45,14 +47,12 @@ class Call(BaseModel, Generic[RequestT]):
         undo_key: A separate idempotency key for the compensation, in the same format.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     request: RequestT
     key: str
     undo_key: str
 
 
-class Receipt(BaseModel, Generic[RequestT, ToolResultT]):
+class Receipt(FrozenModel, Generic[RequestT, ToolResultT], extra="forbid"):
     """The input of a compensation, always loaded from the ledger.
 
     Attributes:
@@ -60,8 +60,6 @@ class Receipt(BaseModel, Generic[RequestT, ToolResultT]):
         before: The before-image that the forward activity saved with `remember`, as JSON.
         result: The result of the call.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     call: Call[RequestT]
     before: JsonValue = None
@@ -76,7 +74,7 @@ class Receipt(BaseModel, Generic[RequestT, ToolResultT]):
         return None if self.before is None else model.model_validate_json(to_json(self.before))
 
 
-class Applied(BaseModel, Generic[ToolResultT]):
+class Applied(FrozenModel, Generic[ToolResultT], extra="forbid"):
     """Lookup result: the call took effect.
 
     Attributes:
@@ -86,23 +84,17 @@ class Applied(BaseModel, Generic[ToolResultT]):
         why: A description of the partial effect, for operators.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     result: ToolResultT
     partial: bool = False
     why: str | None = None
 
 
-class Absent(BaseModel):
+class Absent(FrozenModel, extra="forbid"):
     """Lookup result: the call had no effect. Return it only from a read with read-after-write consistency."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
-
-class Unknown(BaseModel):
+class Unknown(FrozenModel, extra="forbid"):
     """Lookup result: the outcome of the call cannot be determined, for the reason in `why`."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     why: str
 
@@ -117,15 +109,13 @@ class Grade(StrEnum):
     UNVERIFIED = "unverified"
 
 
-class Restoration(BaseModel):
+class Restoration(FrozenModel, extra="forbid"):
     """The result of a compensation. Create one with a class method such as `Restoration.exact()`.
 
     Attributes:
         grade: How well external state was restored.
         detail: What differs or remains. Required for `residue`.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     grade: Grade
     detail: str | None = None

@@ -41,9 +41,8 @@ def strip_computed_fields(model_type: type[BaseModel], data: JsonValue) -> JsonV
 def _find_computed_field_names(model_type: type[BaseModel]) -> frozenset[str]:
     """Return the names that are computed in some nested model and a regular field in none."""
     computed = {name for model in iter_nested_models(model_type) for name in model.model_computed_fields}
-    return frozenset(
-        computed - {name for model in iter_nested_models(model_type) for name in model.model_fields}
-    )
+    declared = {name for model in iter_nested_models(model_type) for name in model.model_fields}
+    return frozenset(computed - declared)
 
 
 def _strip_keys(names: frozenset[str], data: JsonValue) -> JsonValue:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Self
 
-from pydantic import BaseModel, ConfigDict, JsonValue
+from pydantic import BaseModel, JsonValue
 from pydantic_core import to_jsonable_python
 
-from rescind.contract._models import Absent, Unknown
+from rescind.contract._models import Absent, FrozenModel, Unknown
 from rescind.evidence import Conflict
 
 
-class SetFields(BaseModel):
+class SetFields(FrozenModel, extra="forbid"):
     """A before-image of the fields that a call sets, from which the compensation restores them.
 
     ```python
@@ -33,8 +33,6 @@ class SetFields(BaseModel):
         was: The values before the call.
         left: The values that the call sets.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     was: dict[str, JsonValue]
     left: dict[str, JsonValue]
@@ -67,13 +65,11 @@ class SetFields(BaseModel):
         current = _dump_fields(thing)
         conflicts = [name for name in self.was if current.get(name) not in (self.was[name], self.left[name])]
         if conflicts:
-            raise Conflict(
-                "; ".join(
-                    f"{name} is now {current.get(name)!r}, but this step set it to {self.left[name]!r}"
-                    for name in conflicts
-                )
-                + ". Nothing was changed. Decide manually which value to keep"
+            changes = "; ".join(
+                f"{name} is now {current.get(name)!r}, but this step set it to {self.left[name]!r}"
+                for name in conflicts
             )
+            raise Conflict(f"{changes}. Nothing was changed. Decide manually which value to keep")
         return {name: was for name, was in self.was.items() if current[name] != was}
 
     def missing_from(self, thing: BaseModel | Mapping[str, Any]) -> Absent | Unknown | None:

@@ -8,21 +8,16 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeAlias, TypedDict, cast, overload
 
-from pydantic import (
-    BaseModel,
-    ConfigDict,
-    Field,
-    ValidationError,
-    model_validator,
-)
+from pydantic import BaseModel, Field, ValidationError, model_validator
 from temporalio.common import RetryPolicy
 from typing_extensions import Unpack
 
-from rescind.contract._errors import ToolRefused
+from rescind.contract._errors import ToolRefused, format_validation_errors
 from rescind.contract._models import (
     Absent,
     Applied,
     Call,
+    FrozenModel,
     Receipt,
     Repeat,
     RequestT,
@@ -72,7 +67,7 @@ def _resolve_aliases(options: object, **field_by_alias: str) -> object:
     return {field_by_alias.get(name, name): value for name, value in values.items()}
 
 
-class Retries(BaseModel):
+class Retries(FrozenModel, extra="forbid"):
     """The retry limit and backoff of a tool's activity.
 
     The constructor accepts either the attribute name or the name used by Temporal's `RetryPolicy`, but not both.
@@ -82,8 +77,6 @@ class Retries(BaseModel):
         first_wait: `initial_interval`, the delay before the first retry. It doubles with each retry.
         longest_wait: `maximum_interval`, the longest delay between attempts.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     tries: int = Field(ge=1)
     first_wait: timedelta = Field(default=timedelta(milliseconds=500), gt=timedelta(0))
@@ -247,7 +240,8 @@ class Tool(
         try:
             super().__init__(**declared)
         except ValidationError as error:
-            raise ToolRefused(str(declared.get("name", "?")), _format_validation_errors(error)) from None
+            problems = format_validation_errors(error, "options")
+            raise ToolRefused(str(declared.get("name", "?")), problems) from None
 
     @model_validator(mode="before")
     @classmethod
@@ -418,7 +412,3 @@ class ToolOptions(ReadOnlyToolOptions, total=False):
     acts_on: tuple[str, ...]
     stands_if: tuple[str, str] | None
     loses_if: tuple[str, str] | None
-
-
-def _format_validation_errors(error: ValidationError) -> list[str]:
-    return [f"{'.'.join(map(str, detail['loc'])) or 'options'}: {detail['msg']}" for detail in error.errors()]

@@ -11,26 +11,12 @@ from dataclasses import dataclass
 from types import UnionType
 from typing import Any
 
-from pydantic import (
-    BaseModel,
-    Secret,
-    SecretBytes,
-    SecretStr,
-)
+from pydantic import BaseModel, Secret, SecretBytes, SecretStr
 from pydantic.errors import PydanticInvalidForJsonSchema
 
 from rescind._temporal_compat import get_activity_definition
 from rescind.contract._blocking_calls import find_blocking_call
-from rescind.contract._models import (
-    Absent,
-    Applied,
-    Call,
-    Receipt,
-    Request,
-    Restoration,
-    Result,
-    Unknown,
-)
+from rescind.contract._models import Absent, Applied, Call, Receipt, Request, Restoration, Result, Unknown
 from rescind.contract._serialization import find_round_trip_problems
 
 _RESERVED_ACTIVITY_PREFIX = "rescind."
@@ -199,9 +185,7 @@ def _check_payload_model(model: type[BaseModel], role: str) -> Iterator[str]:
 def _has_secret(annotation: Any, seen: set[Any]) -> bool:
     origin = typing.get_origin(annotation)
     if origin is not None:
-        return _is_secret(origin) or any(
-            _has_secret(argument, seen) for argument in typing.get_args(annotation)
-        )
+        return _is_secret(origin) or any(_has_secret(arg, seen) for arg in typing.get_args(annotation))
     if not inspect.isclass(annotation) or annotation in seen:
         return False
     if not issubclass(annotation, BaseModel):
@@ -230,13 +214,9 @@ def read_activity_signature(activity: Callable[..., Any]) -> ActivitySignature:
     parameter = hints.get(parameters[0].name) if single else None
     generic = getattr(parameter, "__pydantic_generic_metadata__", {})
     formatted = ", ".join(_format_parameter(param, hints) for param in parameters)
-    return ActivitySignature(
-        f"({formatted})",
-        parameter,
-        generic.get("origin"),
-        tuple(generic.get("args", ())),
-        hints.get("return"),
-    )
+    origin = generic.get("origin")
+    type_args = tuple(generic.get("args", ()))
+    return ActivitySignature(f"({formatted})", parameter, origin, type_args, hints.get("return"))
 
 
 def format_annotation(annotation: Any) -> str:

@@ -126,19 +126,13 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
     if members != [error]:
         classifications = [classify_error(member, proves) for member in members]
         waits = [member.retry_after for member in classifications if member.retry_after is not None]
-        return Evidence(
-            nothing_happened=False,
-            try_again=all(member.try_again for member in classifications),
-            retry_after=max(waits, default=None),
-        )
+        try_again = all(member.try_again for member in classifications)
+        return Evidence(nothing_happened=False, try_again=try_again, retry_after=max(waits, default=None))
     evidence = _run_classifier(error, proves) if proves else None
     if evidence is None and isinstance(error, ApplicationError):
         wait = error.next_retry_delay
-        return Evidence(
-            nothing_happened=False,
-            try_again=not error.non_retryable,
-            retry_after=None if wait is None else wait.total_seconds(),
-        )
+        retry_after = None if wait is None else wait.total_seconds()
+        return Evidence(nothing_happened=False, try_again=not error.non_retryable, retry_after=retry_after)
     return evidence or UNKNOWN
 
 
@@ -170,7 +164,5 @@ def before_writing(proves: Proves) -> Generator[None, None, None]:
         evidence = classify_error(error, proves)
         if evidence.nothing_happened:
             raise
-        raise NothingHappened(
-            f"{error_message(error) or type(error).__name__}. Nothing was written",
-            retry_after=evidence.retry_after,
-        ) from error
+        message = f"{error_message(error) or type(error).__name__}. Nothing was written"
+        raise NothingHappened(message, retry_after=evidence.retry_after) from error

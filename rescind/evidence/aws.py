@@ -106,9 +106,6 @@ def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:
             continue
         seen.add(id(current))
         yield current
-        inner = (
-            getattr(current, "kwargs", {}).get("error"),
-            getattr(current, "reason", None),
-            current.__cause__,
-        )
+        wrapped = getattr(current, "kwargs", {}).get("error")
+        inner = (wrapped, getattr(current, "reason", None), current.__cause__)
         pending.extend(cause for cause in (*inner, *current.args) if isinstance(cause, BaseException))

@@ -29,19 +29,16 @@ _SOCKET_CONNECT_ERRORS = (FileNotFoundError, ConnectionRefusedError, PermissionE
 def proves(error: BaseException) -> Evidence | None:
     """Classify a Docker SDK error for the request that raised it. Return None if it is inconclusive."""
     if isinstance(error, errors.APIError):
-        return (
-            None
-            if error.response is None
-            else proves_status(error.response.status_code, error.response.headers)
-        )
+        if error.response is None:
+            return None
+        return proves_status(error.response.status_code, error.response.headers)
     if isinstance(error, requests.exceptions.ConnectTimeout):
         return NOTHING
     if isinstance(error, requests.exceptions.ConnectionError):
-        return (
-            NOTHING
-            if any(isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in _iter_wrapped_errors(error))
-            else None
+        never_connected = any(
+            isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in _iter_wrapped_errors(error)
         )
+        return NOTHING if never_connected else None
     if type(error) is errors.DockerException:
         return NOTHING  # raised by the client constructor, which only reads the engine version
     return REFUSED if isinstance(error, _PERMANENT_UNSENT_ERRORS) else None

@@ -42,9 +42,7 @@ from rescind.ledger._results import (
     Unfinished,
     Wait,
 )
-from rescind.ledger._results import (
-    LedgerRefusal as Refused,
-)
+from rescind.ledger._results import LedgerRefusal as Refused
 from rescind.ledger._verify import Difference, Verified
 from rescind.protocol._keys import seal_digest
 from rescind.protocol._states import GateState

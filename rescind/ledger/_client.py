@@ -15,7 +15,7 @@ from rescind.ledger._connection import (
     StoredJson,
     encode_jsonb,
     encode_optional_jsonb,
-    truncate_ledger_text,
+    limit_text,
 )
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerBehind
@@ -64,7 +64,7 @@ _DECODE_STORED_JSON: ResultDecoder[JsonValue] = single_value_decoder(StoredJson)
 _DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
 _DECODE_OUTSTANDING: ResultDecoder[list[Standing]] = single_value_decoder(list[Standing])
-_DECODE_KEYS: ResultDecoder[list[str]] = single_value_decoder(list[str])
+_DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 _DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
     gate=GateAnswer, refused=LedgerRefusal
 )
@@ -107,7 +107,6 @@ _DECODE_UNFINISHED: ResultDecoder[list[Unfinished]] = single_value_decoder(list[
 _DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
 _DECODE_OPTIONAL_STATE: ResultDecoder[RecordState | None] = single_value_decoder(RecordState | None)
 _DECODE_COUNT: ResultDecoder[int | None] = single_value_decoder(int | None)
-_DECODE_NAMESPACES: ResultDecoder[list[str]] = single_value_decoder(list[str])
 
 
 class Ledger(LedgerConnection):
@@ -188,11 +187,9 @@ class Ledger(LedgerConnection):
             late: Seconds in which the provider may still act, if the outcome is unknown.
             error: A human-readable error message.
         """
+        args = (outcome.value, encode_optional_jsonb(result), changed, found, late, limit_text(error))
         return await self._call_function(
-            _DECODE_FINISH,
-            "finish",
-            *(at.saga, at.key, list(at.seq), attempt, outcome.value),
-            *(encode_optional_jsonb(result), changed, found, late, truncate_ledger_text(error)),
+            _DECODE_FINISH, "finish", at.saga, at.key, list(at.seq), attempt, *args
         )
 
     async def fence(self, at: EffectAddress) -> Fenced:
@@ -207,7 +204,7 @@ class Ledger(LedgerConnection):
         The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
         Raises `IllegalTransition` if the effect is not fenced.
         """
-        args = (verdict.value, encode_optional_jsonb(result), truncate_ledger_text(note))
+        args = (verdict.value, encode_optional_jsonb(result), limit_text(note))
         response = await self._call_function(_DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args)
         return response.state if isinstance(response, SettleResult) else response
 
@@ -234,13 +231,13 @@ class Ledger(LedgerConnection):
 
         A return value of `APPLIED` means that the effect was applied twice and must be undone again.
         """
-        args = (outcome.value, encode_optional_jsonb(restoration), truncate_ledger_text(error))
+        args = (outcome.value, encode_optional_jsonb(restoration), limit_text(error))
         return await self._call_function(_DECODE_EFFECT_STATE, "undo_finish", at.saga, at.key, attempt, *args)
 
     async def give_up(self, at: EffectAddress, why: str) -> RecordState:
         """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
         return await self._call_function(
-            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, truncate_ledger_text(why)
+            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, limit_text(why)
         )
 
     async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[Standing]:
@@ -257,7 +254,7 @@ class Ledger(LedgerConnection):
 
     async def missing(self, keys: Iterable[str]) -> list[str]:
         """Return the keys that have no record, for example because the ledger was restored from a backup."""
-        return await self._call_function(_DECODE_KEYS, "missing", list(keys))
+        return await self._call_function(_DECODE_STRINGS, "missing", list(keys))
 
     async def seal(self, saga: str, epoch: int, digest: str) -> Sealed | LedgerRefusal:
         """Seal the saga if the keys of its applied effects match `digest` and no effect is unsettled."""
@@ -302,7 +299,7 @@ class Ledger(LedgerConnection):
             note: The reason for the decision.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        args = (digest, verdict, truncate_ledger_text(who), truncate_ledger_text(note), word)
+        args = (digest, verdict, limit_text(who), limit_text(note), word)
         return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
@@ -341,16 +338,8 @@ class Ledger(LedgerConnection):
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
         """
-        lookup = (
-            None if seen is None else {"words": truncate_ledger_text(seen.words), "disagrees": seen.disagrees}
-        )
-        args = (
-            verdict.value,
-            truncate_ledger_text(who),
-            truncate_ledger_text(note),
-            encode_optional_jsonb(result),
-            word,
-        )
+        lookup = None if seen is None else {"words": limit_text(seen.words), "disagrees": seen.disagrees}
+        args = (verdict.value, limit_text(who), limit_text(note), encode_optional_jsonb(result), word)
         lookup_json = None if lookup is None else to_json(lookup).decode()
         response = await self._call_function(
             _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *args, lookup_json
@@ -389,7 +378,7 @@ class Ledger(LedgerConnection):
             part: With `PART`, the keys of the effects to undo.
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
         """
-        args = (extent.value, truncate_ledger_text(why), list(part), agreed)
+        args = (extent.value, limit_text(why), list(part), agreed)
         return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
@@ -425,7 +414,7 @@ class Ledger(LedgerConnection):
             why: The reason to show to operators.
         """
         return await self._call_function(
-            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, truncate_ledger_text(why)
+            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, limit_text(why)
         )
 
     async def bring_in_step(self, namespace_id: str, who: str) -> bool:
@@ -434,9 +423,7 @@ class Ledger(LedgerConnection):
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
         """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""
-        return await self._call_function(
-            _DECODE_NAMESPACES, "unattended", namespace_id, within.total_seconds()
-        )
+        return await self._call_function(_DECODE_STRINGS, "unattended", namespace_id, within.total_seconds())
 
     async def outline(self, saga: str) -> SagaOutline | None:
         """Return a saga with its effects in order, or None if it does not exist."""

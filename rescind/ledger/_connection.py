@@ -187,7 +187,7 @@ def _to_generic_ledger_error(error: StatementError, statement: str) -> LedgerErr
         )
     return LedgerUnavailable(
         f"The connection to the ledger was lost during {name}: {error.text}. The statement may or may not have been "
-        "committed. It started no effect, and an unreported attempt counts as outcome unknown. Retry the operation.",
+        "committed. It started no effect, and an unreported attempt counts as outcome unknown. Retry the operation."
     )
 
 
@@ -212,11 +212,8 @@ def encode_jsonb(value: JsonValue) -> str:
         text.encode()
     except ValueError:
         return _wrap_as_json_text(value)
-    if (
-        "\\u0000" in text
-        or _LARGE_FLOAT.search(text)
-        or (isinstance(value, dict) and _JSON_WRAPPER_KEY in value)
-    ):
+    looks_wrapped = isinstance(value, dict) and _JSON_WRAPPER_KEY in value
+    if "\\u0000" in text or _LARGE_FLOAT.search(text) or looks_wrapped:
         return _wrap_as_json_text(value)
     return text
 
@@ -237,7 +234,7 @@ StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
 """A field of a ledger result that was written with `encode_jsonb`."""
 
 
-def truncate_ledger_text(text: str | None) -> str | None:
+def limit_text(text: str | None) -> str | None:
     """Truncate a message to 10,000 characters."""
     return None if text is None else text[:10_000]
 

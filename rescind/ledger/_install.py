@@ -51,9 +51,8 @@ _CREATE_VERSION_TABLE_SQL = (
 def load_sql_scripts() -> SqlScripts:
     """Return the ledger's SQL scripts by file name."""
     folder = files("rescind.ledger")
-    return {
-        name: (folder / name).read_text(encoding="utf-8") for name in (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS)
-    }
+    names = (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS)
+    return {name: (folder / name).read_text(encoding="utf-8") for name in names}
 
 
 def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = ()) -> int:
@@ -97,9 +96,8 @@ def install_scripts(
     for group, members in (("rescind_worker", workers), ("rescind_reader", readers)):
         for member in members:
             _create_role(connection, member, login=True)
-            connection.execute(
-                sql.SQL("grant {} to {}").format(sql.Identifier(group), sql.Identifier(member))
-            )
+            grant = sql.SQL("grant {} to {}").format(sql.Identifier(group), sql.Identifier(member))
+            connection.execute(grant)
     return VERSION
 
 
@@ -107,9 +105,8 @@ def _create_role(connection: Connection, name: str, *, login: bool) -> None:
     # Roles are cluster-wide, so an installation in another database may create the same role concurrently.
     if connection.execute("select from pg_roles where rolname = %s", (name,)).fetchone():
         return
-    statement = sql.SQL("create role {} {}").format(
-        sql.Identifier(name), sql.SQL("login" if login else "nologin")
-    )
+    login_option = sql.SQL("login" if login else "nologin")
+    statement = sql.SQL("create role {} {}").format(sql.Identifier(name), login_option)
     try:
         with connection.transaction():
             connection.execute(statement)

@@ -5,7 +5,8 @@ from pydantic import JsonValue, ValidationError
 from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
 from rescind.protocol._formatting import format_step_summary
-from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
+from rescind.protocol._keys import split_saga_id
+from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport, get_compensation_status
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
@@ -18,7 +19,7 @@ def strip_namespace(saga: str) -> str:
 
 def workflow_id_from_ledger_id(saga: str) -> str:
     """Return the workflow ID contained in a saga's ledger ID."""
-    return strip_namespace(saga).rpartition("/")[0]
+    return split_saga_id(strip_namespace(saga))[0]
 
 
 _MAX_SAGAS_PER_WORKFLOW_ID = 1_000
@@ -66,25 +67,18 @@ def _derive_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome
         case SagaState.CLOSED if any(map(_is_resolved_with_residue, view.effects)):
             return Outcome.LEFT
         case SagaState.CLOSED:
-            return (
-                Outcome.CANCELED
-                if stored_report and stored_report.outcome is Outcome.CANCELED
-                else Outcome.UNDONE
-            )
+            was_cancelled = stored_report and stored_report.outcome is Outcome.CANCELED
+            return Outcome.CANCELED if was_cancelled else Outcome.UNDONE
         case SagaState.UNWINDING:
-            return (
-                Outcome.INCOMPLETE if stored_report or _has_only_unresolved_effects(view) else Outcome.RUNNING
-            )
+            needs_operator = stored_report or _has_only_unresolved_effects(view)
+            return Outcome.INCOMPLETE if needs_operator else Outcome.RUNNING
 
 
 def _has_only_unresolved_effects(view: SagaView) -> bool:
     """Return True if the remaining effects all wait for an operator rather than for an undo."""
-    outstanding = [
-        effect.state for effect in view.effects if effect.state in OUTSTANDING_STATES and effect.changed
-    ]
-    return any(effect.state in _UNRESOLVED_STATES for effect in view.effects) and set(outstanding) <= {
-        *_UNRESOLVED_STATES
-    }
+    outstanding = (effect for effect in view.effects if effect.state in OUTSTANDING_STATES and effect.changed)
+    has_unresolved = any(effect.state in _UNRESOLVED_STATES for effect in view.effects)
+    return has_unresolved and all(effect.state in _UNRESOLVED_STATES for effect in outstanding)
 
 
 def _build_step_report(
@@ -119,10 +113,8 @@ def _is_resolved_with_residue(effect: EffectView) -> bool:
 
 
 def _derive_compensation_status(effect: EffectView) -> Compensation:
-    if (effect.state in OUTSTANDING_STATES and effect.changed) or _is_resolved_with_residue(effect):
-        return Compensation.FAILED
-    undone = effect.state is RecordState.UNDONE and effect.changed
-    return Compensation.COMPENSATED if undone else Compensation.NOT_NEEDED
+    remains = (effect.state in OUTSTANDING_STATES and effect.changed) or _is_resolved_with_residue(effect)
+    return get_compensation_status(effect.state, changed=effect.changed, remains=remains)
 
 
 def _parse_stored_report(report: JsonValue) -> SagaReport | None:

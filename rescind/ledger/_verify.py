@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, cast
 
+from rescind.contract._errors import truncate_text
+
 LedgerRow = dict[str, Any]
 
 _DEFAULT_EFFECT_ROW: LedgerRow = {
@@ -172,5 +174,4 @@ def _normalize_column(name: str, value: Any) -> Any:
 
 
 def _truncated_repr(value: object) -> str:
-    text = repr(str(value) if isinstance(value, datetime) else value)
-    return text if len(text) <= 200 else f"{text[:199]}…"
+    return truncate_text(repr(str(value) if isinstance(value, datetime) else value), 200)

@@ -11,6 +11,7 @@ from pydantic import BaseModel
 from pydantic.errors import PydanticUserError
 from pydantic_core import ErrorDetails
 
+from rescind.contract._errors import truncate_text
 from rescind.parsing._schema_walker import Schema, walk_schemas
 from rescind.parsing._source_map import ValuePath
 from rescind.parsing._suggestions import nearest as _nearest
@@ -48,13 +49,7 @@ class ErrorExplanation(NamedTuple):
 def explain_validation_error(
     model: type[BaseModel], error: ErrorDetails, nearest: Callable[[str, Iterable[str]], str] = _nearest
 ) -> ErrorExplanation:
-    """Explain one Pydantic validation error.
-
-    Args:
-        model: The model that failed validation.
-        error: An entry of `ValidationError.errors()`.
-        nearest: Suggests similar names for an unknown field.
-    """
+    """Explain one Pydantic validation error. `nearest` suggests similar names for an unknown field."""
     path, kind = error["loc"], error["type"]
     if kind == "extra_forbidden":
         suggestion = nearest(str(path[-1]), _find_field_names(model, path[:-1])).rstrip(".")
@@ -76,10 +71,8 @@ def _explain_invalid_value(error: ErrorDetails, example: str) -> ErrorExplanatio
     kind, value = error["type"], error["input"]
     remedy = f"Example: {example}" if example else ""
     if kind in _TYPE_ERROR_MESSAGES:
-        return ErrorExplanation(
-            f"{_TYPE_ERROR_MESSAGES[kind]}{_format_actual_value(value)}",
-            _suggest_conversion(kind, value) or remedy,
-        )
+        problem = f"{_TYPE_ERROR_MESSAGES[kind]}{_format_actual_value(value)}"
+        return ErrorExplanation(problem, _suggest_conversion(kind, value) or remedy)
     if kind == "string_pattern_mismatch" and example:
         return ErrorExplanation(f"invalid format{_format_actual_value(value)}", remedy)
     message = error["msg"]
@@ -92,8 +85,7 @@ def format_input_value(given: object) -> str:
         return "an object"
     if isinstance(given, list):
         return "a list"
-    text = json.dumps(given, ensure_ascii=False, default=str)
-    return text if len(text) <= _MAX_VALUE_CHARS else f"{text[: _MAX_VALUE_CHARS - 1]}…"
+    return truncate_text(json.dumps(given, ensure_ascii=False, default=str), _MAX_VALUE_CHARS)
 
 
 def _format_actual_value(value: object) -> str:

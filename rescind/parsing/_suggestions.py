@@ -16,12 +16,8 @@ def nearest(name: str, known: Iterable[str]) -> str:
     """Return a sentence that lists similar names, or all names if none is similar and there are few. May be empty."""
     names = sorted(known)
     by_casefold = {candidate.casefold(): candidate for candidate in names}
-    matches = get_close_matches(
-        name[:100].casefold(),
-        _shortlist_candidates(name[:100].casefold(), list(by_casefold)),
-        n=3,
-        cutoff=0.5,
-    )
+    folded = name[:100].casefold()
+    matches = get_close_matches(folded, _shortlist_candidates(folded, list(by_casefold)), n=3, cutoff=0.5)
     if matches:
         return f" Nearest: {', '.join(by_casefold[candidate] for candidate in matches)}."
     return f" Known: {', '.join(names)}." if 0 < len(names) <= _MAX_LISTED_NAMES else ""

@@ -13,20 +13,8 @@ from temporalio import activity
 from rescind.contract._tool import Tool
 from rescind.planner._agent_turn import request_model_turn
 from rescind.planner._llm import InvalidModelResponseError, request_draft
-from rescind.plans import (
-    ASK_MODEL,
-    Answer,
-    CatalogueEntry,
-    Checked,
-    Fault,
-    Plan,
-    Problem,
-    Question,
-    Step,
-    check,
-    entries,
-)
-from rescind.plans._messages import PlanProgress
+from rescind.plans import CatalogueEntry, Checked, Fault, Plan, Problem, Step, check, entries
+from rescind.plans._messages import ASK_MODEL, PlanDraftResult, PlanProgress, Question
 from rescind.plans._preview import validate_replan
 from rescind.plans._redaction import redact_secrets
 from rescind.worker._heartbeats import auto_heartbeat
@@ -42,7 +30,7 @@ def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., An
     catalogue = list(tools)
 
     @activity.defn(name=ASK_MODEL)
-    async def ask_model(params: Question) -> Answer:
+    async def ask_model(params: Question) -> PlanDraftResult:
         allowed = [tool for tool in catalogue if tool.name in params.ask.tools]
         metadata = entries(allowed)
         try:
@@ -71,19 +59,19 @@ _MAX_DECLINE_REASON_CHARS = 500
 
 def validate_draft(
     draft: Mapping[str, JsonValue], params: Question, allowed: Iterable[Tool[Any, Any]]
-) -> Answer:
+) -> PlanDraftResult:
     """Validate the model's draft. The model can set only the steps; the goal comes from the user."""
     if violations := list(_check_draft_limits(draft)):
-        return Answer(problems=violations)
+        return PlanDraftResult(problems=violations)
     reason = draft.get("declined")
     if isinstance(reason, str) and reason.strip() and not draft.get("steps"):
-        return Answer(declined=reason.strip()[:_MAX_DECLINE_REASON_CHARS])
+        return PlanDraftResult(declined=reason.strip()[:_MAX_DECLINE_REASON_CHARS])
     problems = list(_check_extra_fields(draft))
     checked = _validate_draft_steps(draft.get("steps"), params, allowed)
     problems += checked.problems
     if problems or checked.plan is None:
-        return Answer(draft=dict(draft), problems=problems[:MAX_DRAFT_PROBLEMS])
-    return Answer(plan=checked.plan)
+        return PlanDraftResult(draft=dict(draft), problems=problems[:MAX_DRAFT_PROBLEMS])
+    return PlanDraftResult(plan=checked.plan)
 
 
 def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[Tool[Any, Any]]) -> Checked:
@@ -93,10 +81,10 @@ def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[
     return check({"goal": request.goal, "steps": steps}, allowed, pre_approved=request.pre_approved)
 
 
-def report_invalid_response(message: str) -> Answer:
+def report_invalid_response(message: str) -> PlanDraftResult:
     """Return the result for a response that contains no plan."""
     remedy = "Call the tool propose_plan once, with steps"
-    return Answer(
+    return PlanDraftResult(
         problems=[_make_draft_problem(Fault.NOT_A_PLAN, "", f"the response is not a plan: {message}", remedy)]
     )
 
@@ -191,12 +179,9 @@ def build_user_prompt(params: Question, allowed: Iterable[CatalogueEntry]) -> st
 
 
 def _serialize_progress(progress: PlanProgress) -> JsonValue:
+    done = (item for item in progress.executed if not item.skipped)
     return {
-        "done": [
-            {**_serialize_step(item.step), "result": item.result}
-            for item in progress.executed
-            if not item.skipped
-        ],
+        "done": [{**_serialize_step(item.step), "result": item.result} for item in done],
         "skipped": [item.step.id for item in progress.executed if item.skipped],
         "failed": [{**_serialize_step(item.step), "error": item.error} for item in progress.failed],
         "not_begun": [_serialize_step(item) for item in progress.not_begun],

@@ -54,11 +54,9 @@ async def request_model_turn(params: ModelTurnInput) -> ModelTurnResult:
     try:
         with auto_heartbeat():
             async with open_model(params.model, params.patience) as model:
-                response = await model_request(
-                    model,
-                    _build_messages(params),
-                    model_request_parameters=_build_request_parameters(params.functions),
-                )
+                messages = _build_messages(params)
+                parameters = _build_request_parameters(params.functions)
+                response = await model_request(model, messages, model_request_parameters=parameters)
     except InvalidModelResponseError as error:
         raise ApplicationError(f"Invalid response from {params.model}: {error}", type=MODEL_FAILED) from None
     (serialized,) = ModelMessagesTypeAdapter.dump_python([response], mode="json")
@@ -81,10 +79,8 @@ def _build_messages(params: ModelTurnInput) -> list[ModelMessage]:
         ModelRequest(parts=[SystemPromptPart(AGENT_PROMPT), UserPromptPart(params.goal)])
     ]
     for turn in params.turns:
-        messages += [
-            _deserialize_response(turn.said),
-            ModelRequest(parts=[_to_request_part(result) for result in turn.heard]),
-        ]
+        messages.append(_deserialize_response(turn.said))
+        messages.append(ModelRequest(parts=[_to_request_part(result) for result in turn.heard]))
     return messages
 
 
@@ -101,14 +97,13 @@ def _to_request_part(result: ToolCallResult) -> ModelRequestPart:
 
 
 def _build_request_parameters(functions: Sequence[Function]) -> ModelRequestParameters:
-    return ModelRequestParameters(
-        function_tools=[
-            ToolDefinition(
-                name=function.name,
-                description=function.description,
-                parameters_json_schema=function.parameters,
-                strict=function.strict or None,
-            )
-            for function in functions
-        ]
-    )
+    definitions = [
+        ToolDefinition(
+            name=function.name,
+            description=function.description,
+            parameters_json_schema=function.parameters,
+            strict=function.strict or None,
+        )
+        for function in functions
+    ]
+    return ModelRequestParameters(function_tools=definitions)

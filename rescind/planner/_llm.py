@@ -14,7 +14,7 @@ from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError, UnexpectedMode
 from pydantic_ai.models import Model, infer_model
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import RescindError
+from rescind.contract._errors import RescindError, truncate_text
 from rescind.parsing import Unreadable, parse_document
 from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
 from rescind.plans._redaction import redact_secrets_in_text
@@ -138,5 +138,4 @@ def _model_failed_error(message: str, *, retryable: bool, wait: float | None = N
 
 def _sanitize_error(error: object) -> str:
     """Reduce an error to one short line without secrets, because it is stored in the workflow history."""
-    message = redact_secrets_in_text(" ".join(str(error).split()))
-    return message if len(message) <= _MAX_ERROR_CHARS else message[: _MAX_ERROR_CHARS - 1] + "…"
+    return truncate_text(redact_secrets_in_text(" ".join(str(error).split())), _MAX_ERROR_CHARS)

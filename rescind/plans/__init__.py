@@ -31,9 +31,7 @@ from rescind.plans._messages import (
     StepDone,
     StepStatus,
 )
-from rescind.plans._messages import (
-    PlanDraftResult as Answer,
-)
+from rescind.plans._messages import PlanDraftResult as Answer
 from rescind.plans._plan import Fault, Plan, Problem, Retry, Skip, Step, Substitute
 from rescind.plans._preview import Left, StepPreview, preview
 from rescind.plans._validate import Checked, check

@@ -27,12 +27,12 @@ from rescind.plans._validate import Checked, check
 from rescind.worker._runtime import WorkerRuntime
 
 
-def plan_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any]]:
+def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that `ExecutePlan` needs."""
 
     @activity.defn(name=VALIDATE_PLAN.name)
     async def check_plan(params: ExecutePlanInput) -> PlanValidationResult:
-        return _to_validation_result(check(params.plan, _get_plan_tools(toolbox)))
+        return _to_validation_result(check(params.plan, _get_plan_tools(runtime)))
 
     @activity.defn(name=REDACT_PROGRESS.name)
     async def redact(progress: PlanProgress) -> PlanProgress:
@@ -40,22 +40,21 @@ def plan_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any]]:
 
     @activity.defn(name=VALIDATE_REPLAN.name)
     async def check_replan(params: ValidateReplanInput) -> PlanValidationResult:
-        allowed = [tool for tool in _get_plan_tools(toolbox) if tool.name in params.ask.tools]
+        allowed = [tool for tool in _get_plan_tools(runtime) if tool.name in params.ask.tools]
         steps: JsonValue = params.plan.model_dump(mode="json")["steps"]
         approved = params.ask.pre_approved
         checked = validate_replan(steps, params.stand, allowed, pre_approved=approved)
         if checked.problems:
             return _to_validation_result(checked)
-        return _to_validation_result(
-            checked, format_replan(checked, params.stand, allowed, pre_approved=approved)
-        )
+        dry_run = format_replan(checked, params.stand, allowed, pre_approved=approved)
+        return _to_validation_result(checked, dry_run)
 
     return [check_plan, redact, check_replan]
 
 
-def _get_plan_tools(toolbox: WorkerRuntime) -> list[AnyTool]:
+def _get_plan_tools(runtime: WorkerRuntime) -> list[AnyTool]:
     """Return the tools that a plan may use. The replan tool is excluded: a plan cannot extend itself."""
-    return [tool for tool in toolbox.catalogue if tool.name != REPLAN_TOOL.name]
+    return [tool for tool in runtime.catalogue if tool.name != REPLAN_TOOL.name]
 
 
 def _to_validation_result(checked: Checked, dry_run: str = "") -> PlanValidationResult:

@@ -9,12 +9,13 @@ from functools import cache
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from rescind.adapters._undoable import get_declaration_warnings
 from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._grade import CertifiedGrade
+from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.plans._schema import copy_model_schema
 from rescind.protocol._certificate import certified_grades, read_certificates
@@ -53,7 +54,7 @@ def unverified(_: str) -> CertifiedGrade:
     return CertifiedGrade.UNVERIFIED
 
 
-class CatalogueEntry(BaseModel):
+class CatalogueEntry(FrozenModel):
     """Metadata for one tool.
 
     Attributes:
@@ -72,8 +73,6 @@ class CatalogueEntry(BaseModel):
         result: JSON Schema of the result.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     name: str
     description: str
     tool_class: ToolClass = Field(serialization_alias="class")
@@ -84,7 +83,7 @@ class CatalogueEntry(BaseModel):
     grade: CertifiedGrade | None
     undo_within: timedelta | None
     timeout: timedelta
-    lacks: list[str] = []
+    lacks: list[str] = Field(default=[])
     request: dict[str, Any]
     result: dict[str, Any]
 

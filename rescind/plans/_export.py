@@ -178,11 +178,8 @@ class UnsupportedSchemaError(Exception):
 
 def to_strict_schema(schema: dict[str, Any]) -> dict[str, Any]:
     """Convert a schema to strict mode, in which every field is required and null means omitted."""
-    strict = {
-        keyword: value
-        for keyword, value in schema.items()
-        if keyword in _STRUCTURE_KEYWORDS | _CONSTRAINT_KEYWORDS
-    }
+    supported = _STRUCTURE_KEYWORDS | _CONSTRAINT_KEYWORDS
+    strict = {keyword: value for keyword, value in schema.items() if keyword in supported}
     if "$defs" in strict:
         strict["$defs"] = {name: to_strict_schema(child) for name, child in strict["$defs"].items()}
     if "anyOf" in strict:
@@ -223,11 +220,8 @@ def _make_nullable(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 def _describe_dropped_keywords(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
-    hints = [
-        template.format(schema[keyword])
-        for keyword, template in _KEYWORD_HINTS.items()
-        if schema.get(keyword) is not None and keyword not in strict
-    ]
+    dropped = (key for key in _KEYWORD_HINTS if schema.get(key) is not None and key not in strict)
+    hints = [_KEYWORD_HINTS[key].format(schema[key]) for key in dropped]
     if hints:
         strict["description"] = " ".join(filter(None, [strict.get("description"), f"({', '.join(hints)})"]))
     return strict

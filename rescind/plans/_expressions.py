@@ -144,20 +144,13 @@ def _find_in_object(
 
 
 def _find_in_join_part(part: JsonValue, path: ValuePath, target: ValuePath) -> Iterator[LocatedExpression]:
-    if (
-        part is None
-        or isinstance(part, list)
-        or (isinstance(part, dict) and not _is_joinable_expression(part))
-    ):
+    is_other_object = isinstance(part, dict) and "$ref" not in part and "$join" not in part
+    if part is None or isinstance(part, list) or is_other_object:
         yield LocatedExpression(
             path, target, "$join accepts only strings, numbers, references and other joins"
         )
     else:
         yield from find_expressions(part, path, target, in_join=True)
-
-
-def _is_joinable_expression(part: dict[str, JsonValue]) -> bool:
-    return "$ref" in part or "$join" in part
 
 
 def unwrap_literals(value: JsonValue) -> JsonValue:
@@ -199,11 +192,9 @@ def _map_expressions(
         expression = parse_expression(value)
     except InvalidExpressionError:
         return value
-    return (
-        transform(expression, value)
-        if expression
-        else {key: _map_expressions(item, transform) for key, item in value.items()}
-    )
+    if expression:
+        return transform(expression, value)
+    return {key: _map_expressions(item, transform) for key, item in value.items()}
 
 
 def resolve_expressions(value: JsonValue, results: Mapping[str, JsonValue]) -> JsonValue:

@@ -107,14 +107,6 @@ def _classify_step(alternatives: Sequence[tuple[ValuePath, AnyTool, Arguments]])
     )
 
 
-def _is_write_tool(tool: AnyTool) -> bool:
-    return not tool.read_only
-
-
-def _is_undoable(tool: AnyTool) -> bool:
-    return tool.is_reversible
-
-
 ResourcePath: TypeAlias = tuple[str, ...]
 """A hierarchical resource name. A container's path (a bucket) is a prefix of its contents' paths (objects)."""
 
@@ -151,11 +143,9 @@ class _GraphValidator:
 
     def check_resource_conflicts(self, schedule: Sequence[Sequence[int]]) -> Iterator[Problem]:
         """Report unordered writes to one resource, and irreversible writes that break an earlier step's undo."""
-        writes, undoable, earlier = (
-            ResourceConflicts(self._collect_resources(_is_write_tool)),
-            ResourceConflicts(self._collect_resources(_is_undoable)),
-            0,
-        )
+        writes = ResourceConflicts(self._collect_resources(lambda tool: not tool.read_only))
+        undoable = ResourceConflicts(self._collect_resources(lambda tool: tool.is_reversible))
+        earlier = 0
         irreversible = self._collect_resources(is_irreversible)
         for stage in schedule:
             same_stage = to_bitset(stage)
@@ -399,10 +389,8 @@ _FIELD_PLACEHOLDER = re.compile(r"\{(\w+)\}")
 def expand_resource_paths(tool: AnyTool, arguments: Arguments) -> Iterator[ResourcePath]:
     """Expand the tool's `acts_on` patterns. Identical references count as the same resource."""
     for pattern in tool.acts_on:
-        values = {
-            name: _format_resource_segment(tool, arguments, name)
-            for name in _FIELD_PLACEHOLDER.findall(pattern)
-        }
+        names = _FIELD_PLACEHOLDER.findall(pattern)
+        values = {name: _format_resource_segment(tool, arguments, name) for name in names}
         if None not in values.values():
             yield tuple(part.format_map(values) for part in pattern.split("/"))
 

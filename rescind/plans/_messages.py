@@ -7,10 +7,12 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, Field, JsonValue
+from pydantic import Field, JsonValue
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
+from rescind.contract._errors import truncate_text
+from rescind.contract._models import FrozenModel
 from rescind.plans._plan import Plan, PlanOptions, Problem, Step
 from rescind.protocol._activity_spec import ActivitySpec
 
@@ -26,7 +28,7 @@ DEFAULT_MODEL_TIMEOUT_SECONDS = 120.0
 """Large models can take over a minute to respond."""
 
 
-class PlanRequest(BaseModel):
+class PlanRequest(FrozenModel, extra="forbid"):
     """A request for a model to write a plan.
 
     Attributes:
@@ -37,20 +39,14 @@ class PlanRequest(BaseModel):
         patience: Timeout for one model response, in seconds.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     goal: str = Field(min_length=1, max_length=2_000)
     model: str = Field(min_length=1, max_length=200)
     tools: list[str] = Field(min_length=1)
-    pre_approved: list[str] = []
+    pre_approved: list[str] = Field(default=[])
     patience: float = Field(default=DEFAULT_MODEL_TIMEOUT_SECONDS, gt=0, le=3_600)
 
 
-class _FrozenModel(BaseModel):
-    model_config = ConfigDict(frozen=True)
-
-
-class ExecutedStep(_FrozenModel):
+class ExecutedStep(FrozenModel):
     """A completed or skipped step.
 
     Attributes:
@@ -63,14 +59,14 @@ class ExecutedStep(_FrozenModel):
     result: JsonValue = None
 
 
-class FailedStep(_FrozenModel):
+class FailedStep(FrozenModel):
     """A step that failed with no effect, and the provider's error message."""
 
     step: Step
     error: str
 
 
-class PlanProgress(_FrozenModel):
+class PlanProgress(FrozenModel):
     """The state of a plan after a failure.
 
     Attributes:
@@ -85,7 +81,7 @@ class PlanProgress(_FrozenModel):
     not_begun: list[Step]
 
 
-class Question(BaseModel):
+class Question(FrozenModel):
     """The input of one model request.
 
     Attributes:
@@ -95,15 +91,13 @@ class Question(BaseModel):
         problems: Validation errors in the previous draft.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     ask: PlanRequest
     stand: PlanProgress | None = None
     last: JsonValue = None
-    problems: list[Problem] = []
+    problems: list[Problem] = Field(default=[])
 
 
-class PlanDraftResult(BaseModel):
+class PlanDraftResult(FrozenModel):
     """The validated result of one model request.
 
     Attributes:
@@ -113,15 +107,13 @@ class PlanDraftResult(BaseModel):
         problems: The first validation errors.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     plan: Plan | None = None
     declined: str | None = None
     draft: JsonValue = None
-    problems: list[Problem] = []
+    problems: list[Problem] = Field(default=[])
 
 
-class Proposal(BaseModel):
+class Proposal(FrozenModel):
     """The outcome of planning: a valid plan, the model's reason for declining, or validation errors.
 
     Attributes:
@@ -131,11 +123,9 @@ class Proposal(BaseModel):
         answers: Number of model responses used.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     plan: Plan | None = None
     declined: str | None = None
-    problems: list[Problem] = []
+    problems: list[Problem] = Field(default=[])
     answers: int
 
 
@@ -146,7 +136,7 @@ PLAN_REFUSED = "PlanRefused"
 MAX_REPORTED_PROBLEMS = 100
 
 
-class ReplanOptions(BaseModel):
+class ReplanOptions(FrozenModel, extra="forbid"):
     """Replanning options: after a step fails, continue with steps that a model proposes.
 
     Attributes:
@@ -156,15 +146,13 @@ class ReplanOptions(BaseModel):
         approved: Whether replans are pre-approved. If not, each waits for an `approve` or `reject` Update.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     ask: PlanRequest
     task_queue: str = Field(min_length=1)
     times: int = Field(default=1, ge=1, le=10)
     approved: bool = False
 
 
-class ExecutePlanInput(BaseModel):
+class ExecutePlanInput(FrozenModel, extra="forbid"):
     """The input of `ExecutePlan`.
 
     Attributes:
@@ -175,31 +163,25 @@ class ExecutePlanInput(BaseModel):
         continuing: Replanning options. If None, a failure undoes the saga.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     plan: Plan
-    pre_approved: list[str] = []
+    pre_approved: list[str] = Field(default=[])
     approval_within: timedelta = timedelta(days=1)
     continuing: ReplanOptions | None = None
 
 
-class ValidateReplanInput(BaseModel):
+class ValidateReplanInput(FrozenModel):
     """The new steps to validate (`plan`) and the progress so far (`stand`)."""
-
-    model_config = ConfigDict(frozen=True)
 
     plan: Plan
     stand: PlanProgress
     ask: PlanRequest
 
 
-class PlanValidationResult(BaseModel):
+class PlanValidationResult(FrozenModel):
     """The first validation errors and their total count (`found`), or the stages of a valid plan.
 
     `dry_run` describes the steps for approvers. It is set only when replanning.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     problems: list[Problem]
     found: int
@@ -214,7 +196,7 @@ class StepStatus(StrEnum):
     SKIPPED = "skipped"
 
 
-class StepDone(BaseModel):
+class StepDone(FrozenModel):
     """The outcome of one step.
 
     Attributes:
@@ -225,8 +207,6 @@ class StepDone(BaseModel):
         error: The error of the last alternative that failed.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     became: StepStatus
     tool: str
     tries: int = 1
@@ -234,10 +214,8 @@ class StepDone(BaseModel):
     error: str | None = None
 
 
-class PlanDone(BaseModel):
+class PlanDone(FrozenModel):
     """The result of `ExecutePlan`. Every step was applied, or skipped as the plan allowed."""
-
-    model_config = ConfigDict(frozen=True)
 
     steps: dict[str, StepDone]
 
@@ -270,25 +248,21 @@ def truncate_results(results: Sequence[JsonValue]) -> list[JsonValue]:
 
 def truncate_error(message: str, limit: int = _MAX_OUTPUT_LENGTH) -> str:
     """Truncate an error message. Keep the output stable: it is hashed into replan approval digests."""
-    return message if len(message) <= limit else message[: limit - 1] + "…"
+    return truncate_text(message, limit)
 
 
 def redact_progress(progress: PlanProgress, redact: Callable[[JsonValue], JsonValue]) -> PlanProgress:
     """Apply `redact` to all arguments, results and errors."""
-    return PlanProgress(
-        frame=progress.frame,
-        executed=[
-            ExecutedStep(
-                step=_redact_step(item.step, redact), skipped=item.skipped, result=redact(item.result)
-            )
-            for item in progress.executed
-        ],
-        failed=[
-            FailedStep(step=_redact_step(item.step, redact), error=str(redact(item.error)))
-            for item in progress.failed
-        ],
-        not_begun=[_redact_step(item, redact) for item in progress.not_begun],
-    )
+    executed = [
+        ExecutedStep(step=_redact_step(item.step, redact), skipped=item.skipped, result=redact(item.result))
+        for item in progress.executed
+    ]
+    failed = [
+        FailedStep(step=_redact_step(item.step, redact), error=str(redact(item.error)))
+        for item in progress.failed
+    ]
+    not_begun = [_redact_step(item, redact) for item in progress.not_begun]
+    return PlanProgress(frame=progress.frame, executed=executed, failed=failed, not_begun=not_begun)
 
 
 def _redact_step(step: Step, redact: Callable[[JsonValue], JsonValue]) -> Step:

@@ -50,11 +50,8 @@ def parse_plan(data: JsonValue) -> ParsedPlan:
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):
-        return ParsedPlan(
-            problems=[
-                _report_malformed((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')
-            ]
-        )
+        problem = _report_malformed((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')
+        return ParsedPlan(problems=[problem])
     options = {name: value for name, value in data.items() if name != "steps"}
     parsed.frame = _parse_model(PlanOptions, options, (), parsed.problems, suggest)
     steps = data.get("steps")
@@ -115,9 +112,8 @@ def _report_field_error(
     location: ValuePath = tuple(item for item in error["loc"] if item not in ("retry", "substitute", "skip"))
     explanation = explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
     name = str(location[-1]) if location else ""
-    return _report_malformed(
-        (*path, *location), explanation.about(name), explanation.remedy or "Correct the value"
-    )
+    remedy = explanation.remedy or "Correct the value"
+    return _report_malformed((*path, *location), explanation.about(name), remedy)
 
 
 def _report_malformed(path: ValuePath, message: str, remedy: str) -> Problem:

@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias
 
-from pydantic import BaseModel, ConfigDict, Field, JsonValue
+from pydantic import Field, JsonValue
+
+from rescind.contract._models import FrozenModel
 
 MAX_STEPS = 1_000
 """This many steps and their undos produce about 8,000 history events. Temporal warns at 10,000."""
@@ -27,8 +29,8 @@ Arguments: TypeAlias = dict[str, JsonValue]
 ToolName: TypeAlias = Annotated[str, Field(min_length=1, max_length=200)]
 
 
-class _StrictModel(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
+class _StrictModel(FrozenModel, extra="forbid", strict=True):
+    """Rejects unknown fields and does not coerce values."""
 
 
 class Retry(_StrictModel):
@@ -70,7 +72,7 @@ class Step(_StrictModel):
 
     id: StepId
     tool: ToolName
-    arguments: Arguments = {}
+    arguments: Arguments = Field(default={})
     needs: list[StepId] = Field(default=[], max_length=MAX_STEPS)
     timeout: float | None = Field(default=None, gt=0, le=MAX_STEP_TIMEOUT_SECONDS)
     on_failure: list[Alternative] = Field(default=[], max_length=MAX_ALTERNATIVES)
@@ -140,7 +142,7 @@ class Fault(StrEnum):
     UNFILLED = "unfilled"
 
 
-class Problem(BaseModel):
+class Problem(FrozenModel):
     """A validation error or warning.
 
     Attributes:
@@ -149,8 +151,6 @@ class Problem(BaseModel):
         message: What is wrong.
         remedy: How to fix it.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     fault: Fault
     place: str

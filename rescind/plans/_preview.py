@@ -6,12 +6,14 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 from datetime import timedelta
 
-from pydantic import BaseModel, ConfigDict, JsonValue
+from pydantic import JsonValue
 from pydantic_core import to_json
 
 from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool, get_activity_names
+from rescind.contract._errors import truncate_text
 from rescind.contract._grade import CertifiedGrade
+from rescind.contract._models import FrozenModel
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
 from rescind.plans._messages import PlanProgress
@@ -20,16 +22,14 @@ from rescind.plans._validate import Checked, check
 from rescind.protocol._formatting import escape_control_characters
 
 
-class Left(BaseModel):
+class Left(FrozenModel):
     """A step whose effect would fully or partly remain after a failure, and the reason."""
-
-    model_config = ConfigDict(frozen=True)
 
     step: str
     why: str
 
 
-class StepPreview(BaseModel):
+class StepPreview(FrozenModel):
     """The dry run of one step.
 
     Attributes:
@@ -51,8 +51,6 @@ class StepPreview(BaseModel):
         undone_count: Total number of such steps.
         left: Effects that would remain after a failure.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     step: str
     stage: int
@@ -130,9 +128,8 @@ def preview(
     """
     if checked.plan is None or checked.problems:
         raise ValueError("Cannot preview an invalid plan. Fix the errors in `checked.problems` first")
-    return _DryRun(
-        [*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of
-    ).preview_steps()
+    dry_run = _DryRun([*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of)
+    return dry_run.preview_steps()
 
 
 class _DryRun:
@@ -203,9 +200,8 @@ class _DryRun:
         step = self._by_id[name]
         tool = self._tools[step.tool]
         if tool.stands(step.arguments):
-            yield Left(
-                step=name, why=f"{tool.name} is not undone with these arguments; an operator is notified"
-            )
+            reason = f"{tool.name} is not undone with these arguments; an operator is notified"
+            yield Left(step=name, why=reason)
         elif tool.loses(step.arguments):
             yield Left(step=name, why=f"{tool.name} permanently destroys data with these arguments")
         elif is_irreversible(tool):
@@ -225,11 +221,7 @@ def _format_fallback(alternative: object) -> str:
 
 def _summarize_arguments(arguments: Arguments) -> str:
     summary = ", ".join(f"{name}={_format_argument(value)}" for name, value in arguments.items())
-    return (
-        summary
-        if len(summary) <= _MAX_ARGUMENT_SUMMARY_CHARS
-        else summary[: _MAX_ARGUMENT_SUMMARY_CHARS - 1] + "…"
-    )
+    return truncate_text(summary, _MAX_ARGUMENT_SUMMARY_CHARS)
 
 
 def _format_argument(value: object) -> str:
@@ -243,9 +235,8 @@ def validate_replan(
 ) -> Checked:
     """Validate a replan's steps against the original plan's options and finished steps."""
     data: JsonValue = {**progress.frame.model_dump(mode="json"), "steps": steps}
-    return check(
-        data, tools, pre_approved=pre_approved, done=[executed.step for executed in progress.executed]
-    )
+    done = [executed.step for executed in progress.executed]
+    return check(data, tools, pre_approved=pre_approved, done=done)
 
 
 def format_replan(
@@ -266,9 +257,7 @@ def format_replan(
 
 def _format_step_json(step: JsonValue) -> list[str]:
     """Format a step as JSON lines, omitting the ID and tool that its heading shows."""
-    fields = (
-        {name: value for name, value in step.items() if name not in ("id", "tool")}
-        if isinstance(step, dict)
-        else step
-    )
+    fields = step
+    if isinstance(step, dict):
+        fields = {name: value for name, value in step.items() if name not in ("id", "tool")}
     return json.dumps(fields, indent=2, ensure_ascii=False).splitlines()

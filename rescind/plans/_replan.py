@@ -158,9 +158,8 @@ class Replanner:
                 raise
             return _make_empty_replan(_explain_request_failure(error))
         if validation.found:
-            return _make_empty_replan(
-                f"the worker rejected the new plan: {_format_problems(validation.problems)}"
-            )
+            problems = _format_problems(validation.problems)
+            return _make_empty_replan(f"the worker rejected the new plan: {problems}")
         steps = proposal.plan.steps
         # The error is hashed into the approval digest, and a deploy may reword it, so prefer the history's copy.
         # The digest covers the unredacted text, which a redacted copy cannot provide.

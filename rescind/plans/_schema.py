@@ -114,10 +114,8 @@ def get_type_at_path(parent: SchemaType, path: Iterable[str]) -> SchemaType:
 
 def without_null(source: SchemaType) -> SchemaType:
     """Remove null from a union."""
-    return SchemaType(
-        tuple(alternative for alternative in source.alternatives if alternative.get("type") != "null"),
-        source.definitions,
-    )
+    non_null = tuple(alternative for alternative in source.alternatives if alternative.get("type") != "null")
+    return SchemaType(non_null, source.definitions)
 
 
 def is_assignable(source: SchemaType, target: SchemaType, depth: int = MAX_SCHEMA_DEPTH) -> bool:

@@ -7,10 +7,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
-from pydantic import BaseModel, ConfigDict, JsonValue, ValidationError
+from pydantic import Field, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
 from rescind.contract._catalogue import AnyTool
+from rescind.contract._models import FrozenModel
 from rescind.parsing import Nearest, explain_validation_error, validate_new_input
 from rescind.plans._expressions import (
     LocatedExpression,
@@ -56,18 +57,14 @@ def check_arguments(
         unresolved = [item for item in expressions if not _has_otherwise(item)]
         reported = {item.place for item in problems}
         with_defaults = unwrap_literals(apply_reference_defaults(arguments))
-        problems += [
-            item
-            for item in _check_request_model(tool, with_defaults, path, unresolved, suggest)
-            if item.place not in reported
-        ]
+        model_problems = _check_request_model(tool, with_defaults, path, unresolved, suggest)
+        problems += [item for item in model_problems if item.place not in reported]
     return problems[:MAX_ARGUMENT_PROBLEMS]
 
 
 def _has_otherwise(located: LocatedExpression) -> bool:
-    return (
-        isinstance(located.expression, Reference) and located.expression.has_otherwise and not located.in_join
-    )
+    expression = located.expression
+    return isinstance(expression, Reference) and expression.has_otherwise and not located.in_join
 
 
 def _check_request_model(
@@ -134,7 +131,7 @@ def _get_child_value(value: JsonValue, name: str | int) -> list[JsonValue]:
     return []
 
 
-class Checked(BaseModel):
+class Checked(FrozenModel):
     """The result of validating a plan.
 
     Attributes:
@@ -145,12 +142,10 @@ class Checked(BaseModel):
             Empty if the plan is invalid.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     plan: Plan | None
     problems: list[Problem]
-    warnings: list[Problem] = []
-    stages: list[list[str]] = []
+    warnings: list[Problem] = Field(default=[])
+    stages: list[list[str]] = Field(default=[])
 
 
 def check(
@@ -169,9 +164,8 @@ def check(
         done: Finished steps, when replanning. New steps run after them and may refer to them. Cross-step rules
             apply to both sets, but the returned problems and stages cover only the new steps.
     """
-    parsed = parse_plan(
-        plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain
-    )
+    document = plain.model_dump(mode="json", exclude_unset=True) if isinstance(plain, Plan) else plain
+    parsed = parse_plan(document)
     plan = parsed.plan
     parsed.steps = {index - len(done): step for index, step in enumerate(done)} | parsed.steps
     by_name = {tool.name: tool for tool in tools}
@@ -188,12 +182,11 @@ def check(
         [*problems, *analysis.problems, *(issue for issue, names_step in placeholders if names_step)]
     )
     new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
+    warnings = [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
     return Checked(
         plan=plan,
         problems=problems,
-        warnings=_exclude_finished_steps(
-            [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
-        ),
+        warnings=_exclude_finished_steps(warnings),
         stages=[] if problems else [stage for stage in new if stage],
     )
 
@@ -240,11 +233,8 @@ def _check_steps(
 
 def _find_malformed_step_ids(parsed: ParsedPlan, data: JsonValue | Plan) -> frozenset[str]:
     raw = data.get("steps") if isinstance(data, dict) else None
-    ids = (
-        {str(item.get("id")) for item in raw if isinstance(item, dict)}
-        if isinstance(raw, list)
-        else set[str]()
-    )
+    items = raw if isinstance(raw, list) else []
+    ids = {str(item.get("id")) for item in items if isinstance(item, dict)}
     return frozenset(ids - {step.id for step in parsed.steps.values()})
 
 
@@ -339,23 +329,15 @@ def _resolve_source_types(
 ) -> list[SchemaType] | Problem:
     """Return the reference's possible types: one for the referenced step's tool and one per substitute."""
     if expression.step == step:
-        return make_problem(
-            Fault.BAD_REFERENCE,
-            located.path,
-            f"{expression} refers to its own step",
-            "Refer to an earlier step",
-        )
+        message = f"{expression} refers to its own step"
+        return make_problem(Fault.BAD_REFERENCE, located.path, message, "Refer to an earlier step")
     referenced = scope.steps.get(expression.step)
     if expression.step in scope.malformed_ids:
         return []
     if referenced is None:
         message = f"there is no step {expression.step!r}"
-        return make_problem(
-            Fault.UNKNOWN_STEP,
-            located.path,
-            message,
-            f"Refer to a step of this plan.{scope.suggest(expression.step, scope.steps)}",
-        )
+        remedy = f"Refer to a step of this plan.{scope.suggest(expression.step, scope.steps)}"
+        return make_problem(Fault.UNKNOWN_STEP, located.path, message, remedy)
     if referenced.can_be_skipped and not expression.has_otherwise:
         message = f"{expression} may be missing because step {expression.step} can be skipped"
         return make_problem(Fault.MAY_BE_MISSING, located.path, message, 'Add a default with "otherwise"')
@@ -386,9 +368,8 @@ def _check_reference_types(
 
 
 def _get_result_type(tool: AnyTool, expression: Reference) -> SchemaType:
-    return get_type_at_path(
-        to_schema_type(get_model_schema(tool.result_type, "serialization")), expression.path
-    )
+    result_type = to_schema_type(get_model_schema(tool.result_type, "serialization"))
+    return get_type_at_path(result_type, expression.path)
 
 
 def _get_argument_type(tool: AnyTool, path: ValuePath) -> SchemaType | None:

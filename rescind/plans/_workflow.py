@@ -66,17 +66,10 @@ async def _validate_plan(params: ExecutePlanInput) -> list[list[str]]:
     )
     if validation.found:
         listed = "; ".join(map(str, validation.problems[:_MAX_PROBLEMS_IN_MESSAGE]))
-        more = (
-            f"; and {validation.found - _MAX_PROBLEMS_IN_MESSAGE} more"
-            if validation.found > _MAX_PROBLEMS_IN_MESSAGE
-            else ""
-        )
-        raise ApplicationError(
-            f"the plan is invalid, so no step was started: {listed}{more}",
-            *validation.problems,
-            type=PLAN_REFUSED,
-            non_retryable=True,
-        )
+        omitted = validation.found - _MAX_PROBLEMS_IN_MESSAGE
+        more = f"; and {omitted} more" if omitted > 0 else ""
+        message = f"the plan is invalid, so no step was started: {listed}{more}"
+        raise ApplicationError(message, *validation.problems, type=PLAN_REFUSED, non_retryable=True)
     return validation.stages
 
 

@@ -56,11 +56,9 @@ def with_pydantic_support(converter: DataConverter | None) -> DataConverter:
     base = converter.payload_converter_class
     if base is DefaultPayloadConverter:
         return replace(converter, payload_converter_class=MixedPayloadConverter)
-    return (
-        converter
-        if supports_pydantic(base())
-        else replace(converter, payload_converter_class=_wrap_converter_class(base))
-    )
+    if supports_pydantic(base()):
+        return converter
+    return replace(converter, payload_converter_class=_wrap_converter_class(base))
 
 
 def is_replaced_by_plugins(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
@@ -81,12 +79,9 @@ class MixedPayloadConverter(CompositePayloadConverter):
 
     def __init__(self) -> None:
         json = _MixedJsonConverter()
-        super().__init__(
-            *(
-                json if isinstance(default, JSONPlainPayloadConverter) else default
-                for default in DefaultPayloadConverter.default_encoding_payload_converters
-            )
-        )
+        defaults = DefaultPayloadConverter.default_encoding_payload_converters
+        converters = (json if isinstance(item, JSONPlainPayloadConverter) else item for item in defaults)
+        super().__init__(*converters)
 
 
 class _MixedJsonConverter(EncodingPayloadConverter):

@@ -35,9 +35,7 @@ class SystemWorker:
     """A worker on the operations task queue that runs as long as any worker of the client.
 
     The SDK allows one worker per client and task queue, so the client's workers share this one.
-
-    Args:
-        sweeping: Settings for the sweeper's schedule; None leaves the schedule to other workers.
+    If `sweeping` is None, the sweeper's schedule is left to other workers.
     """
 
     def __init__(self, sweeping: Sweeping | None) -> None:

@@ -35,14 +35,8 @@ UNLIMITED_RETRY_POLICY = RetryPolicy(
 class ActivitySpec(Generic[InputT, ResultT]):
     """An internal activity's definition, shared by the workflow and the worker.
 
-    Args:
-        name: The activity type. It is stored in histories and must never change.
-        input_type: The type of the argument.
-        result_type: The type of the result, or None.
-        start_to_close: The timeout of one attempt.
-        retry_policy: The retry policy.
-        heartbeats: Whether the activity sends heartbeats.
-        wait_for_cancellation: Whether cancellation waits for the running attempt.
+    `name` is the activity type, which is stored in histories and must never change. With `wait_for_cancellation`,
+    cancellation waits for the running attempt.
     """
 
     def __init__(
@@ -58,11 +52,9 @@ class ActivitySpec(Generic[InputT, ResultT]):
     ) -> None:
         del input_type  # only binds the type variable
         self.name, self.result_type, self.start_to_close = name, result_type, start_to_close
-        self.retry_policy, self.heartbeats, self.wait_for_cancellation = (
-            retry_policy,
-            heartbeats,
-            wait_for_cancellation,
-        )
+        self.retry_policy = retry_policy
+        self.heartbeats = heartbeats
+        self.wait_for_cancellation = wait_for_cancellation
 
 
 def truncate_summary(summary: str) -> str:

@@ -7,10 +7,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Self
 
-from pydantic import BaseModel, ConfigDict
-
 from rescind.contract._errors import RescindError
 from rescind.contract._grade import CertifiedGrade
+from rescind.contract._models import FrozenModel
 from rescind.protocol._formatting import escape_markdown
 
 
@@ -43,7 +42,7 @@ class LawVerdict(StrEnum):
     NOT_APPLICABLE = "not applicable"
 
 
-class LawOutcome(BaseModel):
+class LawOutcome(FrozenModel):
     """The result of one conformance check.
 
     Attributes:
@@ -52,14 +51,12 @@ class LawOutcome(BaseModel):
         why: The observed behavior, or the reason for the failure.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     law: Law
     verdict: LawVerdict
     why: str
 
 
-class Certificate(BaseModel):
+class Certificate(FrozenModel, extra="forbid"):
     """A tool's conformance report. Checking the same tool against the same `World` yields an equal report.
 
     Attributes:
@@ -73,8 +70,6 @@ class Certificate(BaseModel):
         left: The difference or residue that undo reported. None if undo is exact or unverified.
         laws: The result of each check.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     tool: str
     version: int
@@ -115,23 +110,22 @@ class Certificate(BaseModel):
         ]
         made_on = f" Tested against {escape_markdown(self.made_on)}." if self.made_on else ""
         residue = [f"Remains after undo: {escape_markdown(self.left)}.", ""] if self.left else []
-        return "\n".join(
-            [
-                f"# {self.tool}{f', {self.case}' if self.case else ''}",
-                "",
-                self.description,
-                "",
-                f"**{self.grade.value}.** {self.grade.sentence}",
-                "",
-                *residue,
-                f"Compared: {self.compared}. Schema version {self.version}.{made_on}",
-                "",
-                "| Check | Result | Observed |",
-                "|---|---|---|",
-                *rows,
-                "",
-            ]
-        )
+        lines = [
+            f"# {self.tool}{f', {self.case}' if self.case else ''}",
+            "",
+            self.description,
+            "",
+            f"**{self.grade.value}.** {self.grade.sentence}",
+            "",
+            *residue,
+            f"Compared: {self.compared}. Schema version {self.version}.{made_on}",
+            "",
+            "| Check | Result | Observed |",
+            "|---|---|---|",
+            *rows,
+            "",
+        ]
+        return "\n".join(lines)
 
     def write(self, folder: Path) -> None:
         """Write the JSON and Markdown files to `folder`, replacing existing ones."""

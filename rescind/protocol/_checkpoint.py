@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import Field
 from temporalio.api.common.v1 import Payload
 
 from rescind.contract._errors import SagaRefused
+from rescind.contract._models import FrozenModel
 from rescind.protocol._messages import SagaRef
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 
@@ -22,7 +23,7 @@ NumberRanges = tuple[tuple[int, int], ...]
 """Ascending, inclusive `(first, last)` ranges."""
 
 
-class ParentContext(BaseModel):
+class ParentContext(FrozenModel):
     """The position of a child saga in its root saga.
 
     Attributes:
@@ -33,8 +34,6 @@ class ParentContext(BaseModel):
         undoable_only: Whether the root rejects calls that have no undo.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     saga: str
     epoch: int
     step: str
@@ -42,7 +41,7 @@ class ParentContext(BaseModel):
     undoable_only: bool = False
 
 
-class SagaCheckpoint(BaseModel):
+class SagaCheckpoint(FrozenModel):
     """A compact summary of the steps of earlier runs: a count per step name, plus the exceptions.
 
     Its size depends only on the number of names and exceptions. An unwind loads everything else from the ledger.
@@ -57,13 +56,11 @@ class SagaCheckpoint(BaseModel):
         under: The position in the root saga, if this is a child saga.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     steps: int = 0
-    numbers: dict[str, int] = {}
-    gone: dict[str, NumberRanges] = {}
-    idle: dict[str, NumberRanges] = {}
-    parts: dict[str, SagaCheckpoint] = {}
+    numbers: dict[str, int] = Field(default={})
+    gone: dict[str, NumberRanges] = Field(default={})
+    idle: dict[str, NumberRanges] = Field(default={})
+    parts: dict[str, SagaCheckpoint] = Field(default={})
     beside: tuple[str, ...] = ()
     under: ParentContext | None = None
 
@@ -78,12 +75,8 @@ class SagaCheckpoint(BaseModel):
     def changes(self) -> set[str]:
         """Return the applied steps, excluding no-ops."""
         idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _expand_ranges(ranges)}
-        inner = {
-            f"{step}/{child_step}" for step, child in self.parts.items() for child_step in child.standing()
-        }
-        changing = {
-            f"{step}/{child_step}" for step, child in self.parts.items() for child_step in child.changes()
-        }
+        inner = {f"{step}/{name}" for step, child in self.parts.items() for name in child.standing()}
+        changing = {f"{step}/{name}" for step, child in self.parts.items() for name in child.changes()}
         return set(self.standing()) - idle - (inner - changing)
 
     def and_then(
@@ -105,15 +98,8 @@ class SagaCheckpoint(BaseModel):
             _extend_ranges(
                 gone, name, (number for number, record in by_number.items() if not (record and record.stands))
             )
-            _extend_ranges(
-                idle,
-                name,
-                (
-                    n
-                    for n, record in by_number.items()
-                    if record and record.stands and has_no_outstanding_effect(record)
-                ),
-            )
+            applied = ((n, record) for n, record in by_number.items() if record and record.stands)
+            _extend_ranges(idle, name, (n for n, record in applied if has_no_outstanding_effect(record)))
         return SagaCheckpoint(
             steps=self.steps + len(by_step),
             numbers=dict(numbers),

@@ -3,9 +3,10 @@
 import re
 import unicodedata
 from collections.abc import Iterable
-from typing import Any, cast
 
-from pydantic import JsonValue
+from pydantic import BaseModel, JsonValue
+
+from rescind.contract._errors import truncate_text
 
 _CELL_PADDING = "\u00a0\u00a0\u00a0"
 """Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
@@ -44,21 +45,19 @@ _MAX_CELL_CHARS = 200
 
 def table_row(cells: Iterable[str]) -> str:
     """Format a Markdown table row, truncating and escaping each cell."""
-    return "| " + " | ".join(escape_markdown(_truncate_cell(cell)) + _CELL_PADDING for cell in cells) + " |"
-
-
-def _truncate_cell(cell: str) -> str:
-    text = " ".join(cell.split())
-    return text if len(text) <= _MAX_CELL_CHARS else text[: _MAX_CELL_CHARS - 1] + "…"
+    truncated = (truncate_text(" ".join(cell.split()), _MAX_CELL_CHARS) for cell in cells)
+    return "| " + " | ".join(escape_markdown(cell) + _CELL_PADDING for cell in truncated) + " |"
 
 
 _MAX_SUMMARY_FIELD_CHARS = 40
 
 
-def format_step_summary(tool: str, request: JsonValue) -> str:
-    """Return the tool name followed by the short fields of a JSON request."""
-    fields: dict[str, Any] = cast("dict[str, Any]", request) if isinstance(request, dict) else {}
-    pairs = (f"{name}={value}" for name, value in fields.items() if is_summary_value(value))
+def format_step_summary(tool: str, request: BaseModel | JsonValue) -> str:
+    """Return the tool name followed by the request's short fields. Long ones are visible in the activity input."""
+    if not isinstance(request, BaseModel | dict):
+        return tool
+    fields = request.items() if isinstance(request, dict) else request
+    pairs = (f"{name}={value}" for name, value in fields if is_summary_value(value))
     return " ".join((tool, *pairs))
 
 

@@ -29,11 +29,9 @@ def shorten_id(text: str, limit: int = MAX_ID_BYTES) -> str:
 def shorten_activity_id(full_id: str) -> str:
     """Shorten the step name in an activity ID if necessary, keeping the suffix."""
     parts = _STEP_ACTIVITY_ID_PATTERN.fullmatch(full_id)
-    return (
-        f"{shorten_id(parts[1], MAX_ID_BYTES - _MAX_ID_SUFFIX_BYTES)}{parts[2] or ''}"
-        if parts
-        else shorten_id(full_id)
-    )
+    if parts:
+        return f"{shorten_id(parts[1], MAX_ID_BYTES - _MAX_ID_SUFFIX_BYTES)}{parts[2] or ''}"
+    return shorten_id(full_id)
 
 
 _FOREIGN_SAGA_PREFIX = "elsewhere:"
@@ -46,24 +44,20 @@ def make_foreign_saga_id(saga_id: str) -> str:
 
 def get_foreign_namespace_id(saga: str) -> str | None:
     """Return the namespace ID of a foreign saga, or None for a saga in the worker's namespace."""
-    return (
-        saga.removeprefix(_FOREIGN_SAGA_PREFIX).partition("/")[0]
-        if saga.startswith(_FOREIGN_SAGA_PREFIX)
-        else None
-    )
+    if saga.startswith(_FOREIGN_SAGA_PREFIX):
+        return saga.removeprefix(_FOREIGN_SAGA_PREFIX).partition("/")[0]
+    return None
+
+
+def split_saga_id(saga: str) -> tuple[str, str]:
+    """Return a saga ID's workflow ID, which may itself contain slashes, and its first run ID."""
+    workflow_id, _, run_id = saga.rpartition("/")
+    return workflow_id, run_id
 
 
 def make_step_key(saga: str, step: str) -> str:
-    """Return a step's effect key, which never includes the namespace."""
+    """Return a step's effect key, which omits the namespace and survives retries, resets and continue-as-new."""
     return f"{saga.partition('/')[2] if get_foreign_namespace_id(saga) else saga}/{step}"
-
-
-def effect_key(saga: str, step: str, number: int) -> str:
-    """Return an effect's key, which is stable across retries, replays, resets and continue-as-new.
-
-    `number` counts the steps with the same name, starting at 1.
-    """
-    return f"{saga}/{step}#{number}"
 
 
 def provider_key(key: str) -> str:

@@ -2,19 +2,15 @@
 
 from typing import Any, cast
 
-from pydantic import BaseModel, ConfigDict, JsonValue, RootModel, model_validator
+from pydantic import Field, JsonValue, RootModel, model_validator
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
-from rescind.contract._models import Restoration
+from rescind.contract._models import FrozenModel, Restoration
 from rescind.protocol._keys import make_step_key
 from rescind.protocol._states import RecordState
 
 GENERIC_SETTLE_ACTIVITY = "rescind.settle"
 """The activity that settles a step of any tool without a lookup."""
-
-
-class FrozenModel(BaseModel):
-    model_config = ConfigDict(frozen=True)
 
 
 class UndoSpec(FrozenModel):
@@ -195,7 +191,7 @@ class BeginUnwindResult(FrozenModel):
     """
 
     standing: list[OutstandingEffect]
-    lost: list[str] = []
+    lost: list[str] = Field(default=[])
     more: bool = False
     shown: bool = False
 

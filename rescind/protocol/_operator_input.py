@@ -9,6 +9,8 @@ from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import to_json
 from temporalio.exceptions import ApplicationError
 
+from rescind.contract._errors import format_validation_errors
+
 UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
 
 MAX_OPERATOR_NAME_CHARS = 200
@@ -29,9 +31,7 @@ def parse_update_input(
     try:
         return model.model_validate_json(to_json(argument))
     except ValidationError as error:
-        problems = "; ".join(
-            f"{'.'.join(map(str, detail['loc'])) or 'argument'}: {detail['msg']}" for detail in error.errors()
-        )
+        problems = "; ".join(format_validation_errors(error, "argument"))
         raise make_error(
             f'{update} takes one JSON object, {{"step": "...", "who": "...", "note": "..."}}; {problems}'
         ) from None

@@ -127,25 +127,25 @@ class SagaReport(BaseModel):
         """The step counts by status, including unlisted steps."""
         if self.counts is not None:
             return self.counts
+        grades = [step.restoration.grade for step in self.steps if step.restoration is not None]
         return StepCounts(
             steps=len(self.steps),
             standing=len(self.left),
             undone=sum(step.state is RecordState.UNDONE and step.changed for step in self.steps),
-            residue=sum(
-                step.restoration is not None and step.restoration.grade is Grade.RESIDUE
-                for step in self.steps
-            ),
+            residue=grades.count(Grade.RESIDUE),
         )
 
 
 def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     """Convert a step record to its report entry."""
+    remains = not has_no_outstanding_effect(record)
+    compensation = get_compensation_status(record.state, changed=record.changed, remains=remains)
     return StepReport(
         step=record.step,
         tool=record.tool,
         summary=record.summary,
         state=record.state,
-        compensation=_get_compensation_status(record) if unwound else None,
+        compensation=compensation if unwound else None,
         restoration=record.restoration,
         changed=record.changed,
         recovered_by_lookup=record.recovered,
@@ -155,11 +155,8 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     )
 
 
-def _get_compensation_status(record: Record) -> Compensation:
-    if not has_no_outstanding_effect(record):
+def get_compensation_status(state: RecordState, *, changed: bool, remains: bool) -> Compensation:
+    """Return a step's status after an unwind. `remains` means that its effect is, or may be, still in place."""
+    if remains:
         return Compensation.FAILED
-    return (
-        Compensation.COMPENSATED
-        if record.state is RecordState.UNDONE and record.changed
-        else Compensation.NOT_NEEDED
-    )
+    return Compensation.COMPENSATED if state is RecordState.UNDONE and changed else Compensation.NOT_NEEDED

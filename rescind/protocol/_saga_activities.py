@@ -24,7 +24,4 @@ HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
     "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
 )
 
-TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
-"""The failure type that means this run no longer owns its saga."""
-
 SEAL_ACTIVITY_NAME = "rescind.seal"

@@ -48,13 +48,7 @@ class OperatorAction(StrEnum):
 
 
 OUTSTANDING_STATES = frozenset(
-    {
-        RecordState.INTENDED,
-        RecordState.APPLIED,
-        RecordState.UNDOING,
-        RecordState.STUCK,
-        RecordState.IN_DOUBT,
-    }
+    {RecordState.INTENDED, RecordState.APPLIED, RecordState.UNDOING, RecordState.STUCK, RecordState.IN_DOUBT}
 )
 """States in which an effect is, or may be, applied."""
 
@@ -96,10 +90,7 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
         None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"
     ),
     _make_record_transition(
-        None,
-        "in_doubt",
-        "finish mistrust",
-        "an attempt has no recorded start: the ledger lost rows",
+        None, "in_doubt", "finish mistrust", "an attempt has no recorded start: the ledger lost rows"
     ),
     _make_record_transition(
         "intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"

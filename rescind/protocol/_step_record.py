@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from pydantic import BaseModel, ConfigDict, JsonValue
+from pydantic import BaseModel, JsonValue
 
-from rescind.contract._models import Grade, Restoration
+from rescind.contract._models import FrozenModel, Grade, Restoration
 from rescind.protocol._messages import UndoSpec
 from rescind.protocol._states import CLEARED_STATES, RecordState
 
 
-class StepCounts(BaseModel):
+class StepCounts(FrozenModel):
     """Step counts by status.
 
     Attributes:
@@ -20,8 +20,6 @@ class StepCounts(BaseModel):
         undone: Undone steps, excluding no-ops.
         residue: Undone steps whose compensation left part of the effect behind.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     steps: int = 0
     standing: int = 0

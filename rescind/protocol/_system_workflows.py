@@ -7,10 +7,11 @@ from datetime import datetime
 
 from pydantic import BaseModel, Field
 
+from rescind.contract._errors import truncate_text
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
-from rescind.protocol._keys import MAX_ID_BYTES
-from rescind.protocol._messages import FrozenModel
+from rescind.protocol._keys import MAX_ID_BYTES, split_saga_id
 from rescind.protocol._operator_input import OperatorName
 
 OPERATIONS_QUEUE = "rescind-operations"
@@ -62,11 +63,7 @@ class ReconciliationProgress(BaseModel):
     def close(self, step: str, resolution: str) -> None:
         """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""
         self.closed.pop(step, None)
-        self.closed[step] = (
-            resolution
-            if len(resolution) <= _MAX_RESOLUTION_CHARS
-            else f"{resolution[: _MAX_RESOLUTION_CHARS - 1]}…"
-        )
+        self.closed[step] = truncate_text(resolution, _MAX_RESOLUTION_CHARS)
         if len(self.closed) > _MAX_CLOSED_STEPS:
             del self.closed[next(iter(self.closed))]
 
@@ -107,14 +104,13 @@ def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
 
 def format_reconciliation_summary(params: ReconcileInput) -> str:
     """Return the static summary for the Web UI."""
-    return truncate_summary(
-        escape_markdown(f"{params.reference or params.saga.rpartition('/')[0]} needs an operator")
-    )
+    reference = params.reference or split_saga_id(params.saga)[0]
+    return truncate_summary(escape_markdown(f"{reference} needs an operator"))
 
 
 def format_static_reconciliation_details(saga: str) -> str:
     """Return the static details, which the Web UI shows even without a running worker."""
-    workflow_id, _, run = saga.rpartition("/")
+    workflow_id, run = split_saga_id(saga)
     return (
         f"The saga of workflow {escape_markdown(workflow_id)}, run `{run}`, could not be undone completely. The "
         "current details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "

@@ -12,7 +12,7 @@ from pydantic_core import to_json
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import sanitize_message
+from rescind.contract._errors import format_validation_errors, sanitize_message
 from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectAddress, HowOpen, OpenEffect, Refused, Seen, TakenOver, Wait
 from rescind.ledger._report import build_report_from_ledger
@@ -38,12 +38,7 @@ from rescind.worker._attempt import AttemptContext, reject_before_image
 from rescind.worker._call import build_call
 from rescind.worker._failures import sanitized_message
 from rescind.worker._result import serialize_result
-from rescind.worker._runtime import (
-    LookupResult,
-    WorkerRuntime,
-    compute_attempt_deadline,
-    run_shielded_with_heartbeat,
-)
+from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 from rescind.worker._search_attributes import has_state_attribute
 
 _MAX_ERROR_CHARS = 600
@@ -61,13 +56,11 @@ def create_reconciliation_activities(
 
     @activity.defn(name=OPERATOR_ACTION_ACTIVITY.name)
     async def take_word(params: OperatorActionInput) -> OperatorActionResult:
-        return await run_shielded_with_heartbeat(OperatorActionHandler(runtime, params).run())
+        return await shield_attempt(OperatorActionHandler(runtime, params).run())
 
     @activity.defn(name=SEND_ALERT_ACTIVITY.name)
     async def alert(params: SendAlertInput) -> None:
-        channel = next(
-            (candidate for candidate in alerting.channels if candidate.name == params.channel), None
-        )
+        channel = next((known for known in alerting.channels if known.name == params.channel), None)
         if channel is None:  # a worker of another application, or of another deployment
             raise ApplicationError(
                 f"this worker has no alert channel {params.channel!r}", type="NoSuchChannel"
@@ -163,11 +156,9 @@ class OperatorActionHandler:
         if saga is None:
             raise action_rejected_error(f"the ledger has no saga {self.params.saga}")
         effect = next((candidate for candidate in saga.effects if candidate.key == self.params.key), None)
-        lookup_result = (
-            await self._run_lookup(effect)
-            if effect and self.params.verb in _ACTIONS_CHECKED_BY_LOOKUP
-            else None
-        )
+        lookup_result = None
+        if effect and self.params.verb in _ACTIONS_CHECKED_BY_LOOKUP:
+            lookup_result = await self._run_lookup(effect)
         address = EffectAddress(saga.id, saga.epoch, self.params.key, self.params.seq)
         return await self._record_decision(address, lookup_result)
 
@@ -229,9 +220,8 @@ class OperatorActionHandler:
             )
         supplied = self.params.word.result
         if supplied is None and isinstance(lookup_result, Applied):
-            return serialize_result(
-                self.tool, lookup_result.result
-            ).value  # if not serializable, the undo looks it up
+            # If the result is not serializable, the undo looks it up.
+            return serialize_result(self.tool, lookup_result.result).value
         if supplied is None:
             raise action_rejected_error(
                 f"confirm needs the result of {self.params.step} because no lookup found it; pass it as JSON with "
@@ -241,10 +231,7 @@ class OperatorActionHandler:
             result = self.tool.result_type.model_validate_json(to_json(supplied))
         except ValidationError as error:
             name = self.tool.result_type.__name__
-            problems = "; ".join(
-                f"{'.'.join(map(str, detail['loc'])) or 'result'}: {detail['msg']}"
-                for detail in error.errors()
-            )
+            problems = "; ".join(format_validation_errors(error, "result"))
             raise action_rejected_error(f"the result is not a valid {name}: {problems}") from None
         return serialize_result(self.tool, result).value
 

@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
-from pydantic import BaseModel, ConfigDict
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind.contract._errors import get_root_message
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._keys import provider_key
+from rescind.protocol._keys import provider_key, split_saga_id
 from rescind.protocol._system_workflows import ReconcileInput, ReconciliationProgress
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
 from rescind.reconciliation._messages import (
@@ -26,10 +26,8 @@ from rescind.reconciliation._messages import (
 AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
 
 
-class SendAlertInput(BaseModel):
+class SendAlertInput(FrozenModel):
     """Input of the activity that sends one alert to one channel."""
-
-    model_config = ConfigDict(frozen=True)
 
     channel: str
     alert: Alert
@@ -104,7 +102,7 @@ class AlertDispatcher:
             key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
             number=number,
             severity=get_alert_severity(status),
-            reference=params.reference or params.saga.rpartition("/")[0],
+            reference=params.reference or split_saga_id(params.saga)[0],
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,

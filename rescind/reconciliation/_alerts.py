@@ -7,8 +7,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
+from rescind.contract._models import FrozenModel
 from rescind.protocol._system_workflows import format_undo_reason
 
 MAX_ALERT_ITEMS = 30
@@ -22,7 +23,7 @@ class Severity(StrEnum):
     CRITICAL = "critical"
 
 
-class OpenLine(BaseModel):
+class OpenLine(FrozenModel):
     """An unresolved step in an alert.
 
     Attributes:
@@ -34,8 +35,6 @@ class OpenLine(BaseModel):
         to_do: The suggested action.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     step: str
     summary: str
     how: str
@@ -44,7 +43,7 @@ class OpenLine(BaseModel):
     to_do: str
 
 
-class SweepQuestion(BaseModel):
+class SweepQuestion(FrozenModel):
     """A sweep finding: a problem that the sweeper cannot resolve automatically.
 
     Attributes:
@@ -53,8 +52,6 @@ class SweepQuestion(BaseModel):
         world: The resulting state of the external systems.
         to_do: The suggested action.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     key: str
     what: str
@@ -67,7 +64,7 @@ class SweepQuestion(BaseModel):
         return f"{self.what}\n state: {self.world}\n action: {self.to_do}"
 
 
-class Alert(BaseModel):
+class Alert(FrozenModel):
     """A notification about a saga that needs an operator, or about sweep findings.
 
     Attributes:
@@ -84,8 +81,6 @@ class Alert(BaseModel):
         closed: One line for each step that has been resolved.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     key: str
     number: int
     severity: Severity
@@ -94,9 +89,9 @@ class Alert(BaseModel):
     error: str | None = None
     failed_at: str | None = None
     total: int = 0
-    effects: list[OpenLine] = []
-    questions: list[SweepQuestion] = []
-    closed: list[str] = []
+    effects: list[OpenLine] = Field(default=[])
+    questions: list[SweepQuestion] = Field(default=[])
+    closed: list[str] = Field(default=[])
 
     @property
     def headline(self) -> str:
@@ -126,9 +121,8 @@ class Alert(BaseModel):
             lines += ["", f"And {more} more."]
         if self.closed:
             lines += ["", *(f"- {line}" for line in self.closed)]
-        return "\n".join(
-            [*lines, "", f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"]
-        )
+        footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
+        return "\n".join([*lines, "", footer])
 
 
 @runtime_checkable
@@ -153,7 +147,7 @@ class AlertChannel(Protocol):
 ScheduleDelay: TypeAlias = Annotated[timedelta, Field(ge=timedelta(milliseconds=100))]
 
 
-class Pace(BaseModel):
+class Pace(FrozenModel, extra="forbid"):
     """The alert and retry schedule of a reconciliation.
 
     The first alert is sent immediately. By default, reminders follow after 15 minutes, after another hour and then
@@ -167,8 +161,6 @@ class Pace(BaseModel):
         retry_every: The delay between retries once `retries` is exhausted.
         alert_for: How long to retry the delivery of one alert on a failing channel.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     alerts: tuple[ScheduleDelay, ...] = (timedelta(minutes=15), timedelta(hours=1))
     alert_every: ScheduleDelay = timedelta(days=1)

@@ -6,6 +6,7 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind.protocol._keys import split_saga_id
 from rescind.protocol._system_workflows import (
     OPERATIONS_QUEUE,
     RECONCILE_WORKFLOW,
@@ -23,17 +24,13 @@ async def ensure_reconciliation(
 ) -> WorkflowHandle[object, Reconciled]:
     """Start a saga's reconciliation, or signal the running one to reload its unresolved steps.
 
-    Args:
-        client: A client for the saga's namespace, with the plugin or the Pydantic data converter.
-        saga: The saga ID, `<workflow ID>/<first run ID>`.
-        reference: A business reference to show in alerts.
+    The client needs the plugin or the Pydantic data converter. `reference` is a business reference for alerts.
 
     Raises:
         temporalio.service.RPCError: The server is unavailable.
     """
-    params = ReconcileInput(
-        saga=saga, task_queue=await get_saga_task_queue(client, saga), reference=reference
-    )
+    task_queue = await get_saga_task_queue(client, saga)
+    params = ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
     return await client.start_workflow(
         RECONCILE_WORKFLOW,
         params,
@@ -50,7 +47,7 @@ async def ensure_reconciliation(
 
 async def get_saga_task_queue(client: Client, saga: str) -> str | None:
     """Return the task queue of the saga's workflow, or None if Temporal no longer has the workflow."""
-    workflow_id, _, run_id = saga.rpartition("/")
+    workflow_id, run_id = split_saga_id(saga)
     try:
         description = await client.get_workflow_handle(workflow_id, run_id=run_id).describe()
     except RPCError as error:

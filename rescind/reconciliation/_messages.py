@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from datetime import datetime
 from enum import StrEnum
 
-from pydantic import BaseModel, ConfigDict, JsonValue
+from pydantic import Field, JsonValue
 from temporalio.exceptions import ApplicationError
 
+from rescind.contract._models import FrozenModel
 from rescind.ledger import HowOpen
 from rescind.protocol._messages import StepRef, UndoSpec
 from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
@@ -26,11 +27,7 @@ class Action(StrEnum):
     ABSENT = "absent"
 
 
-class _ReconciliationMessage(BaseModel):
-    model_config = ConfigDict(frozen=True)
-
-
-class UnresolvedStep(_ReconciliationMessage):
+class UnresolvedStep(FrozenModel):
     """A step that needs an operator.
 
     Attributes:
@@ -87,7 +84,7 @@ class UnresolvedStep(_ReconciliationMessage):
         return (Action.RETRY, *actions) if can_retry else actions
 
 
-class ReconciliationStatus(_ReconciliationMessage):
+class ReconciliationStatus(FrozenModel):
     """A saga's unresolved steps and the alert settings of the worker that read them.
 
     Attributes:
@@ -107,13 +104,13 @@ class ReconciliationStatus(_ReconciliationMessage):
     error: str | None = None
     failed_at: str | None = None
     total: int = 0
-    steps: list[UnresolvedStep] = []
-    channels: list[str] = []
+    steps: list[UnresolvedStep] = Field(default=[])
+    channels: list[str] = Field(default=[])
     pace: Pace = Pace()
     shown: bool = False
 
 
-class OperatorInput(BaseModel):
+class OperatorInput(FrozenModel, extra="forbid", strict=True):
     """An operator's decision on one step: the argument of every reconciliation Update.
 
     Attributes:
@@ -123,15 +120,13 @@ class OperatorInput(BaseModel):
         result: For `confirm`, the tool's result as JSON. Defaults to the lookup's result.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
-
     step: StepName
     who: OperatorName
     note: OperatorNote | None = None
     result: JsonValue = None
 
 
-class Answer(_ReconciliationMessage):
+class Answer(FrozenModel):
     """The result of a reconciliation Update.
 
     Attributes:
@@ -154,7 +149,7 @@ class OperatorActionInput(StepRef):
     word: OperatorInput
 
 
-class OperatorActionResult(_ReconciliationMessage):
+class OperatorActionResult(FrozenModel):
     """The step's state after a decision. `seen` is the lookup's finding, if a lookup ran."""
 
     state: RecordState

@@ -11,12 +11,13 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 from temporalio.workflow import ActivityHandle
 
-from rescind.contract._errors import get_failure_type, get_root_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_failure_type, get_root_message
 from rescind.contract._models import Restoration
 from rescind.ledger import HowOpen
 from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._keys import split_saga_id
 from rescind.protocol._messages import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
-from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY, TAKEN_OVER_FAILURE_TYPE
+from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import ReconcileInput
@@ -138,9 +139,8 @@ class Reconciler:
             ApplicationError: The action is not allowed. Nothing was changed.
         """
         async with self._locks[decision.step]:
-            step = find_step_for_action(
-                action, decision, (await self.refresh_status()).steps, self.progress.closed
-            )
+            status = await self.refresh_status()
+            step = find_step_for_action(action, decision, status.steps, self.progress.closed)
             recorded = await self._record_action(step, action, decision)
             state, message = recorded.state, format_action_outcome(action, decision, recorded.state)
             if action in (Action.RETRY, Action.CONFIRM):
@@ -231,7 +231,7 @@ class Reconciler:
         return step in self._locks and self._locks[step].locked()
 
     def _update_ui(self, status: ReconciliationStatus) -> None:
-        reference = self._params.reference or self._params.saga.rpartition("/")[0]
+        reference = self._params.reference or split_saga_id(self._params.saga)[0]
         workflow.set_current_details(
             format_reconciliation_details(status, self.progress, reference, self._alerts.delivery_errors)
         )
@@ -239,11 +239,8 @@ class Reconciler:
             self._severity = get_alert_severity(status)
             saga = self._params.saga.encode()[:MAX_KEYWORD_BYTES].decode(errors="ignore")
             attributes = [SAGA_ATTRIBUTE.value_set(saga), SEVERITY_ATTRIBUTE.value_set(self._severity.value)]
-            state = (
-                [STATE_ATTRIBUTE.value_set(StateAttributeValue.NEEDS_PERSON)]
-                if _can_set_state_attribute(status)
-                else []
-            )
+            needs_operator = STATE_ATTRIBUTE.value_set(StateAttributeValue.NEEDS_PERSON)
+            state = [needs_operator] if _can_set_state_attribute(status) else []
             workflow.upsert_search_attributes([*attributes, *state])
 
 
@@ -255,9 +252,8 @@ def _raise_unwrapped(error: ActivityError) -> NoReturn:
     """Raise the cause of an activity failure without the ActivityError wrapper."""
     if is_cancelled_exception(error):
         raise error
-    raise ApplicationError(
-        get_root_message(error), type=get_failure_type(error), non_retryable=True
-    ) from error
+    failure_type = get_failure_type(error)
+    raise ApplicationError(get_root_message(error), type=failure_type, non_retryable=True) from error
 
 
 InputT = TypeVar("InputT")
@@ -282,9 +278,8 @@ class ReconciliationActivities:
         self, step: UnresolvedStep, action: Action, decision: OperatorInput, epoch: int
     ) -> ActivityHandle[OperatorActionResult]:
         """Check an operator's decision against the lookup and record it."""
-        params = OperatorActionInput(
-            **self._build_step_ref(step, epoch).model_dump(), verb=action, word=decision
-        )
+        step_ref = self._build_step_ref(step, epoch)
+        params = OperatorActionInput(**step_ref.model_dump(), verb=action, word=decision)
         summary = f"{action} by {decision.who}: {decision.note or ''}"
         within = timedelta(seconds=10 + (step.reversal.start_to_close if step.reversal else 0))
         return self._start_activity(
@@ -298,18 +293,13 @@ class ReconciliationActivities:
 
         The lookup is skipped after a conflict, because it does not compare state the way a compensation does.
         """
-        params = UndoInput(
-            **self._build_step_ref(step, epoch).model_dump(),
-            last_try=step.undo_try + tries,
-            look_first=step.how is HowOpen.FAILED,
-        )
-        activity_id, summary, name = (
-            self._next_activity_id(f"{step.step}/undo"),
-            f"undo: {step.summary}",
-            reversal.compensate,
-        )
+        step_ref = self._build_step_ref(step, epoch).model_dump()
+        params = UndoInput(**step_ref, last_try=step.undo_try + tries, look_first=step.how is HowOpen.FAILED)
+        activity_id = self._next_activity_id(f"{step.step}/undo")
+        summary = f"undo: {step.summary}"
+        name = str(reversal.compensate)
         return _step_activities.start_from_undo_spec(
-            str(name),
+            name,
             params,
             Restoration,
             activity_id,
@@ -343,12 +333,8 @@ class ReconciliationActivities:
 
     def store_report(self) -> ActivityHandle[None]:
         """Store the saga's current report in the ledger."""
-        return self._start_activity(
-            CLOSE_RECONCILIATION_ACTIVITY,
-            SagaRef(saga=self._saga, epoch=0),
-            "close",
-            "store the final report",
-        )
+        params = SagaRef(saga=self._saga, epoch=0)
+        return self._start_activity(CLOSE_RECONCILIATION_ACTIVITY, params, "close", "store the final report")
 
     def _build_step_ref(self, step: UnresolvedStep, epoch: int) -> StepRef:
         return StepRef(saga=self._saga, epoch=epoch, step=step.step, seq=step.seq, tool=step.tool)

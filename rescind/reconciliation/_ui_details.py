@@ -28,22 +28,15 @@ def format_reconciliation_details(
         where = f" at {escape_markdown(status.failed_at)}" if status.failed_at else ""
         lines += [f"The saga failed{where}: {escape_markdown(status.error)}", ""]
     if status.steps:
-        lines += [
-            "| step | summary | state | since (UTC) | details | action |",
-            "|---|---|---|---|---|---|",
-        ]
+        lines += ["| step | summary | state | since (UTC) | details | action |", "|---|---|---|---|---|---|"]
         lines += [_format_step_row(step) for step in status.steps[:MAX_ALERT_ITEMS]]
     if status.total > MAX_ALERT_ITEMS:
         lines += ["", f"and {status.total - MAX_ALERT_ITEMS} more"]
     if status.steps:
         lines += ["", *_format_next_due(status.steps, progress)]
     if progress.closed:
-        lines += [
-            "",
-            "Closed:",
-            "",
-            *(f"- {escape_markdown(f'{step}: {message}')}" for step, message in progress.closed.items()),
-        ]
+        lines += ["", "Closed:", ""]
+        lines += [f"- {escape_markdown(f'{step}: {message}')}" for step, message in progress.closed.items()]
     lines += [
         f"\nAlert not delivered to {escape_markdown(f'{channel}: {reason}')}"
         for channel, reason in delivery_errors.items()
@@ -53,16 +46,8 @@ def format_reconciliation_details(
 
 def _format_step_row(step: UnresolvedStep) -> str:
     since = f"{step.since:%Y-%m-%d %H:%M}"
-    return table_row(
-        (
-            step.step,
-            step.summary,
-            format_unresolved_cause(step.how),
-            since,
-            step.known,
-            get_suggested_action(step.how),
-        )
-    )
+    cause = format_unresolved_cause(step.how)
+    return table_row((step.step, step.summary, cause, since, step.known, get_suggested_action(step.how)))
 
 
 def _format_next_due(steps: Sequence[UnresolvedStep], progress: ReconciliationProgress) -> list[str]:

@@ -21,7 +21,7 @@ from rescind.recovery._preview_activity import UndoPreviewBuilder
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_ACTIVITY, PreviewUndoInput, SagaUndoPreview
 from rescind.recovery._sweep_activity import SweepRun
 from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
-from rescind.worker._runtime import WorkerRuntime, run_shielded_with_heartbeat
+from rescind.worker._runtime import WorkerRuntime, shield_attempt
 from rescind.worker._search_attributes import has_state_attribute
 
 _DELETE_TIMEOUT = timedelta(seconds=5)
@@ -38,7 +38,7 @@ def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) ->
     @activity.defn(name=SWEEP_ACTIVITY.name)
     async def sweep(params: SweepInput) -> SweepResult:
         client, info = activity.client(), activity.info()
-        result = await run_shielded_with_heartbeat(SweepRun(runtime, client, params, alerting).run())
+        result = await shield_attempt(SweepRun(runtime, client, params, alerting).run())
         if params.quiet:
             await _delete_idle_sweep(client, params.quiet)
         if not result.is_idle or info.workflow_id is None or info.workflow_run_id is None:

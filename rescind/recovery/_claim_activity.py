@@ -13,7 +13,7 @@ from temporalio.service import RPCError
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
 from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver
-from rescind.protocol._keys import make_step_key
+from rescind.protocol._keys import make_step_key, split_saga_id
 from rescind.protocol._messages import build_undo_spec
 from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_records, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
@@ -52,13 +52,10 @@ class SagaClaimAttempt:
 
     async def _query_untracked_calls(self) -> list[str]:
         """Query the workflow, even if closed, for calls that ran in the saga's block without an undo."""
-        workflow_id = self.params.saga.rpartition("/")[0]
+        workflow_id = split_saga_id(self.params.saga)[0]
         try:
-            report = await (
-                activity.client()
-                .get_workflow_handle(workflow_id)
-                .query(QUERY, result_type=SagaReport, rpc_timeout=_REPORT_QUERY_TIMEOUT)
-            )
+            handle = activity.client().get_workflow_handle(workflow_id)
+            report = await handle.query(QUERY, result_type=SagaReport, rpc_timeout=_REPORT_QUERY_TIMEOUT)
         except (RPCError, WorkflowQueryFailedError):
             return []
         return report.beside if report.saga == self.params.saga else []
@@ -106,26 +103,14 @@ class SagaClaimAttempt:
         """Claim the saga and return the new epoch, or None if approval is required first."""
         params = self.params
         required_digest = undo_approval_digest(params, critical) if critical else None
-        extent = (
-            Extent.PART
-            if params.steps is not None
-            else Extent.WHOLE
-            if params.committed
-            else Extent.UNFINISHED
-        )
-        reason, step_keys = (
-            f"{params.who}: {params.why}",
-            [make_step_key(params.saga, step) for step in params.steps or ()],
-        )
+        full_extent = Extent.WHOLE if params.committed else Extent.UNFINISHED
+        extent = full_extent if params.steps is None else Extent.PART
+        reason = f"{params.who}: {params.why}"
+        step_keys = [make_step_key(params.saga, step) for step in params.steps or ()]
         try:
+            claimant = undo_id(params.saga)
             claim = await self.runtime.ledger.claim(
-                self.saga,
-                outline.epoch,
-                undo_id(params.saga),
-                extent,
-                why=reason,
-                part=step_keys,
-                agreed=required_digest,
+                self.saga, outline.epoch, claimant, extent, why=reason, part=step_keys, agreed=required_digest
             )
         except TakenOver as error:
             raise ApplicationError(f"{error}; the claim will be retried", type="ClaimedMeanwhile") from error
@@ -158,11 +143,8 @@ class SagaClaimAttempt:
             raise taken_over_error(TakenOver(self.saga, outline.owner, outline.epoch))
         records = self._to_records(self._select_requested_effects(outline))
         below = self.params.below
-        remaining = [
-            record
-            for record in records
-            if not has_no_outstanding_effect(record) and (below is None or record.seq < below)
-        ]
+        uncleared = (record for record in records if not has_no_outstanding_effect(record))
+        remaining = [record for record in uncleared if below is None or record.seq < below]
         page = remaining[-(self.params.page or self.runtime.undo_page_size) :]
         return self._build_result(epoch, records, page, more=len(remaining) > len(page))
 
@@ -218,12 +200,8 @@ def expired_undo_windows(
     expired: list[str] = []
     for effect in effects:
         remaining = undo_window_seconds_left(catalogue, saga, effect)
-        if (
-            remaining is not None
-            and remaining < 0
-            and effect.state in OUTSTANDING_STATES
-            and not effect.no_op
-        ):
+        is_outstanding = effect.state in OUTSTANDING_STATES and not effect.no_op
+        if is_outstanding and remaining is not None and remaining < 0:
             step = effect.key.rpartition("/")[2]
             expired.append(f"{step} ({effect.tool}) could be undone until {format_duration(-remaining)} ago")
     return expired

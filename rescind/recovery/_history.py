@@ -105,12 +105,9 @@ class _HistoryParser:
         result = marker.details["result"].payloads if "result" in marker.details else ()
         step_result = await self._decode_model(result, StepResult)
         if step_result and step_result.order:
+            fields = _report_fields_from_result(step_result)
             await self._add_step(
-                event,
-                step_result.order,
-                step_result.state,
-                _QUICK_STEP_TIMEOUT_SECONDS,
-                **_report_fields_from_result(step_result),
+                event, step_result.order, step_result.state, _QUICK_STEP_TIMEOUT_SECONDS, **fields
             )
         elif "data" in marker.details and not step_result:
             marker_data = json.loads(marker.details["data"].payloads[0].data)
@@ -122,19 +119,12 @@ class _HistoryParser:
                 if restoration:
                     self._set_step_state(undone.params, RecordState.UNDONE, restoration=restoration)
             elif failed_attempt and failed_attempt.state in CLEARED_STATES:
-                params = StepRef(
-                    saga="",
-                    epoch=0,
-                    step=marker_data["activity_id"],
-                    seq=(),
-                    tool=marker_data["activity_type"],
-                )
+                activity_id = marker_data["activity_id"]
+                tool = marker_data["activity_type"]
+                params = StepRef(saga="", epoch=0, step=activity_id, seq=(), tool=tool)
+                error = root_failure_message(marker.failure)
                 await self._add_step(
-                    event,
-                    params,
-                    RecordState.ABSENT,
-                    _QUICK_STEP_TIMEOUT_SECONDS,
-                    error=root_failure_message(marker.failure),
+                    event, params, RecordState.ABSENT, _QUICK_STEP_TIMEOUT_SECONDS, error=error
                 )
 
     async def _on_completed(self, scheduled: int, result: Sequence[Payload]) -> None:

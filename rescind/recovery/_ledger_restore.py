@@ -29,10 +29,7 @@ async def reconcile_restored_ledger(
     effect. The scan covers running workflows and those that closed after the ledger's newest saga started. It skips
     completed workflows, whose effects are wanted, and steps that the history shows as undone or without effect.
 
-    Args:
-        client: A client for the namespace, with the application's data converter.
-        ledger: The restored ledger.
-        namespace_id: The namespace ID.
+    The client needs the application's data converter.
 
     Returns:
         The new state by effect key: `in_doubt` needs an operator, and `intended` is settled like a lost response.
@@ -42,9 +39,8 @@ async def reconcile_restored_ledger(
         rescind.ledger.LedgerError: The ledger is unavailable. Steps marked so far stay marked.
     """
     marked: dict[str, RecordState] = {}
-    async for history_step in _iter_possibly_lost_steps(
-        client, await _find_restore_cutoff(ledger, namespace_id)
-    ):
+    cutoff = await _find_restore_cutoff(ledger, namespace_id)
+    async for history_step in _iter_possibly_lost_steps(client, cutoff):
         step_ref = history_step.params
         address = EffectAddress(f"{namespace_id}/{step_ref.saga}", step_ref.epoch, step_ref.key, step_ref.seq)
         state = await ledger.mistrust(address, late=history_step.start_to_close, why=_RESTORED_LEDGER_MESSAGE)
@@ -65,9 +61,8 @@ async def _iter_possibly_lost_steps(client: Client, since: datetime) -> AsyncIte
     async for run in client.list_workflows(query):
         handle = client.get_workflow_handle(run.id, run_id=run.run_id)
         history_steps = await read_steps_from_history(handle, client.data_converter)
-        steps = [
-            step for step in history_steps if step.report.state not in CLEARED_STATES
-        ]  # all from the workflow's single saga
+        # All steps belong to the workflow's single saga.
+        steps = [step for step in history_steps if step.report.state not in CLEARED_STATES]
         running = run.status is WorkflowExecutionStatus.RUNNING
         if running or (
             steps

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import Field
 from temporalio.exceptions import ApplicationError
 
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import UndoSagaInput
@@ -20,16 +21,11 @@ MAX_PREVIEW_STEPS = 1500
 
 def undo_rejected_error(reason: str) -> ApplicationError:
     """Build the failure for an undo that was rejected before it started."""
-    return ApplicationError(
-        f"not undone: {reason}. Nothing was changed", type=UNDO_REFUSED, non_retryable=True
-    )
+    message = f"not undone: {reason}. Nothing was changed"
+    return ApplicationError(message, type=UNDO_REFUSED, non_retryable=True)
 
 
-class _RecoveryMessage(BaseModel):
-    model_config = ConfigDict(frozen=True)
-
-
-class ClaimSagaResult(_RecoveryMessage):
+class ClaimSagaResult(FrozenModel):
     """A claimed saga, or the steps that need approval before it can be claimed.
 
     Attributes:
@@ -49,9 +45,9 @@ class ClaimSagaResult(_RecoveryMessage):
     beyond: StepCounts = StepCounts()
     take_back: list[str]
     more: bool = False
-    critical: list[str] = []
+    critical: list[str] = Field(default=[])
     seen: int = 0
-    beside: list[str] = []
+    beside: list[str] = Field(default=[])
     shown: bool = False
 
 

@@ -58,14 +58,11 @@ class UndoPreviewBuilder:
         if not outstanding:
             return await self._preview_already_undone(saga)
         rejection = await self._get_rejection_reason(saga, outstanding)
-        steps = await asyncio.gather(
-            *(
-                self._preview_step(
-                    saga, effect, run_lookup=number < _MAX_PREVIEW_LOOKUPS and rejection is None
-                )
-                for number, effect in enumerate(reversed(outstanding[-MAX_PREVIEW_STEPS:]))
-            )
+        previews = (
+            self._preview_step(saga, effect, run_lookup=number < _MAX_PREVIEW_LOOKUPS and rejection is None)
+            for number, effect in enumerate(reversed(outstanding[-MAX_PREVIEW_STEPS:]))
         )
+        steps = await asyncio.gather(*previews)
         others = [
             self._get_step_id(effect)
             for effect in saga.effects
@@ -81,11 +78,8 @@ class UndoPreviewBuilder:
         key = make_step_key(self.params.saga, str(self.params.step))
         if all(effect.key != key for effect in saga.effects):
             names = ", ".join(self._get_step_id(effect) for effect in saga.effects[:50])
-            raise ApplicationError(
-                f"the saga has no step {self.params.step}; it has {names or 'none'}",
-                type="NoSuchStep",
-                non_retryable=True,
-            )
+            message = f"the saga has no step {self.params.step}; it has {names or 'none'}"
+            raise ApplicationError(message, type="NoSuchStep", non_retryable=True)
         chosen = set(find_step_and_dependents(saga.effects, key))
         return [effect for effect in saga.effects if effect.key in chosen]
 
@@ -219,24 +213,16 @@ def find_step_and_dependents(steps: Sequence[StepPayloads], key: str) -> list[st
     chosen = {key}
     for index, step in enumerate(steps):
         if step.key in chosen:
-            values = _result_identifiers(step) - _collect_identifiers(steps[:index])
+            values = set(_identifier_values(step.result)) - _collect_identifiers(steps[:index])
             chosen |= {
                 later.key for later in steps[index + 1 :] if values and _mentions_any(later.request, values)
             }
     return [step.key for step in steps if step.key in chosen]
 
 
-def _result_identifiers(step: StepPayloads) -> set[str]:
-    return set(_identifier_values(step.result))
-
-
 def _collect_identifiers(steps: Iterable[StepPayloads]) -> set[str]:
-    return {
-        value
-        for step in steps
-        for payload in (step.request, step.result)
-        for value in _identifier_values(payload)
-    }
+    payloads = (payload for step in steps for payload in (step.request, step.result))
+    return {value for payload in payloads for value in _identifier_values(payload)}
 
 
 def _identifier_values(value: JsonValue) -> Iterator[str]:

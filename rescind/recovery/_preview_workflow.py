@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import Field
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
+from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._report import SagaReport
@@ -19,17 +20,15 @@ PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 _PREVIEW_TIMEOUT = timedelta(minutes=2)
 
 
-class PreviewUndoInput(BaseModel):
+class PreviewUndoInput(FrozenModel):
     """Selects what to preview: a whole saga, or one step and the steps that depend on it."""
-
-    model_config = ConfigDict(frozen=True)
 
     saga: str
     step: str | None = None
     task_queue: str | None = None
 
 
-class StepUndoPreview(BaseModel):
+class StepUndoPreview(FrozenModel):
     """One step that would be undone.
 
     Attributes:
@@ -46,8 +45,6 @@ class StepUndoPreview(BaseModel):
         stays: Whether the step is applied and irreversible.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     step: str
     tool: str
     summary: str
@@ -61,7 +58,7 @@ class StepUndoPreview(BaseModel):
     stays: bool = False
 
 
-class SagaUndoPreview(BaseModel):
+class SagaUndoPreview(FrozenModel):
     """The dry run of an undo.
 
     Attributes:
@@ -72,12 +69,10 @@ class SagaUndoPreview(BaseModel):
         already: The saga's report, if none of the requested steps is outstanding.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     state: SagaState
     refused: str | None = None
-    steps: list[StepUndoPreview] = []
-    untouched: list[str] = []
+    steps: list[StepUndoPreview] = Field(default=[])
+    untouched: list[str] = Field(default=[])
     already: SagaReport | None = None
 
     @property

@@ -110,9 +110,8 @@ class SweepRun:
                 self.runtime.namespace_id, params.looks, is_look=True
             )
         except LedgerBehind as error:
-            behind = SweepResult(
-                looks=params.looks or 0, next_after=params.after
-            )  # preserve Temporal's count
+            # Preserve Temporal's count.
+            behind = SweepResult(looks=params.looks or 0, next_after=params.after)
             self.tally.findings.append(ledger_behind_finding(error))
             return self._add_alert_state(behind, round_over=False)
         next_after = await self._sweep_pages(params.after)
@@ -179,18 +178,13 @@ class SweepRun:
                 return await work(saga)
 
         results = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
-        failed = {
-            saga: result for saga, result in zip(sagas, results, strict=True) if isinstance(result, Exception)
-        }
+        by_saga = list(zip(sagas, results, strict=True))
+        failed = {saga: result for saga, result in by_saga if isinstance(result, Exception)}
         if len(failed) > 1 and len(failed) == len(sagas) and all(map(_is_transient, failed.values())):
             raise next(iter(failed.values()))
         for saga, error in failed.items():
             self._record_failure(saga, error)
-        return {
-            saga: result
-            for saga, result in zip(sagas, results, strict=True)
-            if not isinstance(result, BaseException)
-        }
+        return {saga: result for saga, result in by_saga if not isinstance(result, BaseException)}
 
     def _record_failure(self, saga: Unfinished, error: Exception) -> None:
         """Leave a saga to the next sweep, and add a finding unless the error is transient."""
@@ -225,13 +219,11 @@ class SweepRun:
         self.tally.running += 1
         if owner.task_failures >= self.params.sweeping.stalled_after:
             self.tally.stalled.append(strip_namespace(saga.saga))
-            self.tally.findings.append(
-                stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
-            )
+            finding = stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
+            self.tally.findings.append(finding)
         elif owner.blocked_reason:
-            self.tally.findings.append(
-                blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
-            )
+            finding = blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
+            self.tally.findings.append(finding)
 
     async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
         if saga.state is SagaState.SEALED:
@@ -314,10 +306,9 @@ class SweepRun:
         if alert is not None:
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
         channels = [channel.name for channel in self.alerting.channels]
-        return result.model_copy(
-            update={
-                "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
-                "asking": alert_state,
-                "ask": alert and SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
-            }
-        )
+        update = {
+            "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
+            "asking": alert_state,
+            "ask": alert and SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
+        }
+        return result.model_copy(update=update)

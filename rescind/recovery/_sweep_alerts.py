@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import Field
 from temporalio import workflow
 from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind.contract._errors import get_root_message
+from rescind.contract._models import FrozenModel
 from rescind.ledger import LedgerBehind
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
@@ -27,10 +28,8 @@ SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
 """A fixed ID, so that only one alert is sent at a time."""
 
 
-class SweepAlertInput(BaseModel):
+class SweepAlertInput(FrozenModel):
     """An alert, the channels to send it to, and how long to retry each channel."""
-
-    model_config = ConfigDict(frozen=True)
 
     alert: Alert
     channels: list[str]
@@ -44,10 +43,8 @@ class SendSweepAlert:
     @workflow.run
     async def run(self, params: SweepAlertInput) -> list[str]:
         """Return the names of the channels that failed."""
-        failed_channels = await asyncio.gather(
-            *(_send_to_channel(params, channel) for channel in params.channels)
-        )
-        return [channel for channel in failed_channels if channel is not None]
+        failed = await asyncio.gather(*(_send_to_channel(params, channel) for channel in params.channels))
+        return [channel for channel in failed if channel is not None]
 
 
 async def start_sweep_alert(params: SweepAlertInput) -> bool:
@@ -69,10 +66,8 @@ async def start_sweep_alert(params: SweepAlertInput) -> bool:
 
 async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
     try:
-        alert, summary = (
-            SendAlertInput(channel=channel, alert=params.alert),
-            f"{channel}: {params.alert.headline}",
-        )
+        alert = SendAlertInput(channel=channel, alert=params.alert)
+        summary = f"{channel}: {params.alert.headline}"
         await start_internal_activity(
             SEND_ALERT_ACTIVITY, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit
         )
@@ -88,7 +83,7 @@ _MAX_OPEN_FINDINGS = 100
 """Further findings are reported once earlier ones are resolved."""
 
 
-class SweepAlertState(BaseModel):
+class SweepAlertState(FrozenModel):
     """Alert state that the schedule carries from one sweep to the next.
 
     Attributes:
@@ -98,10 +93,8 @@ class SweepAlertState(BaseModel):
         next_alert: When the next alert is due. None means at the next sweep.
     """
 
-    model_config = ConfigDict(frozen=True)
-
-    open: list[SweepQuestion] = []
-    seen: list[str] = []
+    open: list[SweepQuestion] = Field(default=[])
+    seen: list[str] = Field(default=[])
     alerts: int = 0
     next_alert: datetime | None = None
 
@@ -194,9 +187,7 @@ def sealed_and_gone_finding(saga: str) -> SweepQuestion:
     """Report a sealed saga whose workflow is no longer known to Temporal."""
     return SweepQuestion(
         key=f"sealed-and-gone/{saga}",
-        what=(
-            f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified"
-        ),
+        what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
         world="its steps are still applied; nothing was undone",
         to_do="keep the effects or run `rescind undo SAGA`; set workflow retention longer than any sweeper downtime",
     )

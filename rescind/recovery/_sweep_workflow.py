@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.recovery._sweep_alerts import SweepAlertInput, SweepAlertState, start_sweep_alert
 from rescind.saga._start_activity import start_internal_activity
 
 
-class Sweeping(BaseModel):
+class Sweeping(FrozenModel, extra="forbid"):
     """Sweeper settings.
 
     Attributes:
@@ -28,8 +29,6 @@ class Sweeping(BaseModel):
             take about 15 seconds.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     every: timedelta = Field(default=timedelta(minutes=1), ge=timedelta(seconds=1))
     limit: int = Field(default=500, ge=1, le=5000)
     grace: timedelta = timedelta(minutes=10)
@@ -37,16 +36,14 @@ class Sweeping(BaseModel):
     stalled_after: int = Field(default=5, ge=1)
 
 
-class IdleSweepRef(BaseModel):
+class IdleSweepRef(FrozenModel):
     """A sweep that had nothing to report. The next sweep deletes it to keep the workflow list short."""
-
-    model_config = ConfigDict(frozen=True)
 
     workflow_id: str
     run_id: str
 
 
-class SweepInput(BaseModel):
+class SweepInput(FrozenModel):
     """Input of the sweep activity.
 
     Attributes:
@@ -57,8 +54,6 @@ class SweepInput(BaseModel):
         quiet: The previous sweep, if it was idle and should be deleted.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     sweeping: Sweeping
     after: str
     looks: int | None = None
@@ -66,7 +61,7 @@ class SweepInput(BaseModel):
     quiet: IdleSweepRef | None = None
 
 
-class SweepResult(BaseModel):
+class SweepResult(FrozenModel):
     """The result of one sweep. Lists hold at most 50 entries.
 
     Attributes:
@@ -85,18 +80,16 @@ class SweepResult(BaseModel):
         quiet: This sweep, if it was idle.
     """
 
-    model_config = ConfigDict(frozen=True)
-
     looks: int = 0
     next_after: str = ""
     looked_at: int = 0
     running: int = 0
     promoted: int = 0
     closed: int = 0
-    undoing: list[str] = []
-    reconciling: list[str] = []
-    stalled: list[str] = []
-    questions: list[str] = []
+    undoing: list[str] = Field(default=[])
+    reconciling: list[str] = Field(default=[])
+    stalled: list[str] = Field(default=[])
+    questions: list[str] = Field(default=[])
     asking: SweepAlertState = SweepAlertState()
     ask: SweepAlertInput | None = None
     quiet: IdleSweepRef | None = None

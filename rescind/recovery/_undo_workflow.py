@@ -14,22 +14,22 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from rescind.approvals._decisions import ApprovalDecision
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
-    SagaTakenOver,
     StepFailed,
     UndoIncomplete,
     get_failure_type,
     get_root_message,
+    raise_if_taken_over,
 )
 from rescind.contract._models import Grade, Restoration
 from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown, format_step_summary
-from rescind.protocol._keys import approval_digest, make_step_key
+from rescind.protocol._keys import approval_digest, make_step_key, split_saga_id
 from rescind.protocol._messages import UndoInput
 from rescind.protocol._operator_input import MAX_NOTE_CHARS
 from rescind.protocol._report import Compensation, Outcome, SagaReport
-from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY, TAKEN_OVER_FAILURE_TYPE
+from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
@@ -84,11 +84,8 @@ def _is_critical(catalogue: Catalogue, name: str) -> bool:
 
 def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
     """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
-    return approval_digest(
-        _UNDO_APPROVAL_TOOL,
-        _build_approval_request(params, critical),
-        make_step_key(params.saga, _UNDO_APPROVAL_STEP),
-    )
+    key = make_step_key(params.saga, _UNDO_APPROVAL_STEP)
+    return approval_digest(_UNDO_APPROVAL_TOOL, _build_approval_request(params, critical), key)
 
 
 def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[str, JsonValue]:
@@ -102,7 +99,7 @@ def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[
     }
 
 
-async def wait_for_undo_approval(stack: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
+async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
     """Wait until an approver other than the requester sends the `approve` Update.
 
     Raises:
@@ -110,7 +107,7 @@ async def wait_for_undo_approval(stack: SagaContext, params: UndoSagaInput, crit
         SagaTakenOver: Another workflow has claimed the saga.
         asyncio.CancelledError: The undo was cancelled. Nothing was changed.
     """
-    approvals = ApprovalCoordinator(stack, _APPROVAL_TIMEOUT)
+    approvals = ApprovalCoordinator(context, _APPROVAL_TIMEOUT)
     approvals.register_update_handlers()
     record = Record(
         step=_UNDO_APPROVAL_STEP,
@@ -120,7 +117,7 @@ async def wait_for_undo_approval(stack: SagaContext, params: UndoSagaInput, crit
         request=_build_approval_request(params, critical),
         started=workflow.now(),
     )
-    stack.records.append(record)
+    context.records.append(record)
     asked_by = ApprovalDecision(
         step=_UNDO_APPROVAL_STEP, who=params.who, note=params.why[:MAX_NOTE_CHARS].strip() or None
     )
@@ -129,7 +126,7 @@ async def wait_for_undo_approval(stack: SagaContext, params: UndoSagaInput, crit
             record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS, requester=asked_by
         )
     except StepFailed as failed:
-        stack.set_headline(f"not undone: {record.error}")
+        context.set_headline(f"not undone: {record.error}")
         raise undo_rejected_error(str(record.error)) from failed
 
 
@@ -157,7 +154,7 @@ async def start_undo(
         result_type=SagaReport,
         id_conflict_policy=conflict,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        static_summary=truncate_summary(escape_markdown(f"undo {order.saga.rpartition('/')[0]}{scope}")),
+        static_summary=truncate_summary(escape_markdown(f"undo {split_saga_id(order.saga)[0]}{scope}")),
         static_details=escape_markdown(f"{order.who}: {order.why}"),
     )
 
@@ -172,7 +169,7 @@ class UndoSagaWorkflow:
     """
 
     def __init__(self) -> None:
-        self._stack: SagaContext | None = None
+        self._context: SagaContext | None = None
 
     @workflow.run
     async def run(self, params: UndoSagaInput) -> SagaReport:
@@ -189,42 +186,37 @@ class UndoSagaWorkflow:
     @workflow.query(name=QUERY)
     def report(self) -> SagaReport:
         """Return the progress of the undo."""
-        if self._stack is None:
+        if self._context is None:
             return SagaReport(saga="", outcome=Outcome.RUNNING)
-        return self._stack.build_report(Outcome.RUNNING)
+        return self._context.build_report(Outcome.RUNNING)
 
     async def _wait_for_approval(self, params: UndoSagaInput, claim: ClaimSagaResult) -> None:
-        self._stack = SagaContext.from_claimed_saga(
+        self._context = SagaContext.from_claimed_saga(
             params.saga, claim.seen, [], whole=False, queue=params.task_queue
         )
-        await wait_for_undo_approval(self._stack, params, claim.critical)
+        await wait_for_undo_approval(self._context, params, claim.critical)
 
     async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
         whole = params.steps is None
-        stack = SagaContext.from_claimed_saga(
+        context = SagaContext.from_claimed_saga(
             params.saga, claim.epoch or 0, claim.records, whole=whole, queue=params.task_queue
         )
-        stack.unlisted_counts, stack.untracked_calls, stack.has_state_attribute = (
-            claim.beyond,
-            claim.beside,
-            claim.shown,
-        )
-        self._stack = stack
-        stack.set_headline("being undone")
-        to_undo = [record for record in stack.newest_first() if record.step in claim.take_back]
-        to_waive = [
-            candidate
-            for candidate in to_undo
-            if candidate.step in params.let_stand and candidate.state is RecordState.APPLIED
-        ]
+        context.unlisted_counts = claim.beyond
+        context.untracked_calls = claim.beside
+        context.has_state_attribute = claim.shown
+        self._context = context
+        context.set_headline("being undone")
+        to_undo = [record for record in context.newest_first() if record.step in claim.take_back]
+        applied = (record for record in to_undo if record.state is RecordState.APPLIED)
+        to_waive = [record for record in applied if record.step in params.let_stand]
         if to_waive and not workflow.patched("rescind-lets-stand"):  # older histories did not waive
             to_waive = []
-        await undo_steps(stack, [candidate for candidate in to_undo if candidate not in to_waive])
+        await undo_steps(context, [candidate for candidate in to_undo if candidate not in to_waive])
         for record in to_waive:
-            await _waive_irreversible_step(stack, params, record)
+            await _waive_irreversible_step(context, params, record)
         if claim.more:
             return params.model_copy(update={"epoch": claim.epoch, "below": to_undo[-1].seq})
-        return await _finish_undo(stack, params, claimed=claim.epoch is not None)
+        return await _finish_undo(context, params, claimed=claim.epoch is not None)
 
 
 async def _claim_saga(params: UndoSagaInput) -> ClaimSagaResult:
@@ -233,54 +225,47 @@ async def _claim_saga(params: UndoSagaInput) -> ClaimSagaResult:
             CLAIM_SAGA_ACTIVITY, params, "take-over", f"take over {params.saga}", queue=params.task_queue
         )
     except ActivityError as error:
-        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-            raise SagaTakenOver(get_root_message(error)) from error
-        raise _unwrap_activity_error(error) from error
+        raise_if_taken_over(error)
+        failure_type = get_failure_type(error)
+        raise ApplicationError(get_root_message(error), type=failure_type, non_retryable=True) from error
 
 
-def _unwrap_activity_error(error: ActivityError) -> ApplicationError:
-    return ApplicationError(get_root_message(error), type=get_failure_type(error), non_retryable=True)
-
-
-async def _waive_irreversible_step(stack: SagaContext, params: UndoSagaInput, record: Record) -> None:
+async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, record: Record) -> None:
     """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
-    effect, queue = stack.make_step_ref(record).model_dump(), stack.task_queue
-    decision = OperatorInput(
-        step=record.step, who=params.who, note=params.why[:MAX_NOTE_CHARS].strip() or None
-    )
+    effect, queue = context.make_step_ref(record).model_dump(), context.task_queue
+    note = params.why[:MAX_NOTE_CHARS].strip() or None
+    decision = OperatorInput(step=record.step, who=params.who, note=note)
     summary = f"waived by {params.who}: {record.summary}"
     try:
         await start_internal_activity(
             MARK_STUCK_ACTIVITY, UndoInput(**effect), f"{record.step}/give-up", summary, queue=queue
         )
-        stack.set_state(record, RecordState.STUCK, error="the step is irreversible")
+        context.set_state(record, RecordState.STUCK, error="the step is irreversible")
         waived = OperatorActionInput(**effect, verb=Action.WAIVE, word=decision)
         await start_internal_activity(
             OPERATOR_ACTION_ACTIVITY, waived, f"{record.step}/waive", summary, queue=queue
         )
     except ActivityError as error:
-        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-            raise SagaTakenOver(get_root_message(error)) from error
+        raise_if_taken_over(error)
         workflow.logger.error("%s needs an operator: %s", record.step, get_root_message(error))
-        stack.set_state(record, RecordState.STUCK, error=get_root_message(error))
+        context.set_state(record, RecordState.STUCK, error=get_root_message(error))
         return
     # Same wording as the detail that the ledger's SQL function `resolve` stores.
-    record.restoration = Restoration(
-        grade=Grade.RESIDUE, detail=f"left standing, says {params.who}: {params.why}"
-    )
-    stack.set_state(record, RecordState.RESOLVED)
+    detail = f"left standing, says {params.who}: {params.why}"
+    record.restoration = Restoration(grade=Grade.RESIDUE, detail=detail)
+    context.set_state(record, RecordState.RESOLVED)
 
 
-async def _finish_undo(stack: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
-    report = await _report_undo_outcome(stack, params, claimed=claimed)
+async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    report = await _report_undo_outcome(context, params, claimed=claimed)
     waived_steps = {
         record.step: record.summary
-        for record in stack.records
+        for record in context.records
         if record.step in params.let_stand and record.state is RecordState.RESOLVED
     }
     if not waived_steps:
         return report
-    stack.set_state_attribute(StateAttributeValue.NOT_CLEAN)
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
     summary = "; ".join(waived_steps.values())
     steps = [
         step.model_copy(update={"compensation": Compensation.FAILED}) if step.step in waived_steps else step
@@ -292,21 +277,21 @@ async def _finish_undo(stack: SagaContext, params: UndoSagaInput, *, claimed: bo
     )
 
 
-async def _report_undo_outcome(stack: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
     cause = ApplicationError(f"{REQUESTED_UNDO_PREFIX}{params.who}: {params.why}", non_retryable=True)
-    if claimed and stack.is_full_undo:
-        report = await finish_unwind(stack, cause)
+    if claimed and context.is_full_undo:
+        report = await finish_unwind(context, cause)
         if report.outcome is Outcome.INCOMPLETE:
             raise_unwind_outcome(report, cause, cause)
         return report
-    unresolved = [record for record in stack.records if not has_no_outstanding_effect(record)]
-    report = stack.build_report(
+    unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
+    report = context.build_report(
         Outcome.INCOMPLETE if unresolved else Outcome.UNDONE, error=cause.message, unwound=True
     )
-    stack.set_headline("NOT clean: needs an operator" if unresolved else "undone")
-    stack.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
+    context.set_headline("NOT clean: needs an operator" if unresolved else "undone")
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
     if unresolved:
-        await open_reconciliation(stack.saga, task_queue=stack.task_queue, reference=None)
+        await open_reconciliation(context.saga, task_queue=context.task_queue, reference=None)
         raise UndoIncomplete(_format_incomplete_undo(unresolved), report)
     return report
 

@@ -31,17 +31,10 @@ from rescind.approvals._messages import (
     RequestApprovalInput,
 )
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import (
-    SagaRefused,
-    SagaTakenOver,
-    StepFailed,
-    get_failure_type,
-    get_root_message,
-)
+from rescind.contract._errors import SagaRefused, StepFailed, get_root_message, raise_if_taken_over
 from rescind.contract._tool import Risk
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import approval_digest
-from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, StateAttributeValue
 from rescind.protocol._states import GateState, RecordState
 from rescind.protocol._step_record import PendingApproval, Record
@@ -103,8 +96,7 @@ class ApprovalCoordinator:
                 self._clear_pending(record, _CANCELLED_MESSAGE)
                 raise asyncio.CancelledError from error
             self._clear_pending(record, get_root_message(error))
-            if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-                raise SagaTakenOver(get_root_message(error)) from error
+            raise_if_taken_over(error)
             _raise_approval_failure(record, error)
         except asyncio.CancelledError:
             raise_if_evicted()
@@ -114,9 +106,8 @@ class ApprovalCoordinator:
             self._clear_pending(record)
             return
         self._clear_pending(record, str(status.why))
-        _raise_approval_failure(
-            record, ApplicationError(str(status.why), type=NOT_APPROVED, non_retryable=True)
-        )
+        rejection = ApplicationError(str(status.why), type=NOT_APPROVED, non_retryable=True)
+        _raise_approval_failure(record, rejection)
 
     async def _request_and_wait(
         self, record: Record, risk: Risk, approvers: int, requester: ApprovalDecision | None

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any, NoReturn, TypeVar, get_type_hints
 
-from pydantic import BaseModel, ConfigDict, JsonValue, TypeAdapter
+from pydantic import JsonValue, TypeAdapter
 from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
@@ -22,14 +22,15 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowHandle
 
 from rescind._temporal_compat import get_workflow_name
-from rescind.contract._errors import SagaTakenOver, StepFailed, get_failure_type, get_root_message
+from rescind.contract._errors import StepFailed, get_failure_type, get_root_message, raise_if_taken_over
+from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._checkpoint import ParentContext, SagaCheckpoint
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import shorten_id
 from rescind.protocol._messages import ChildWorkflowRef
 from rescind.protocol._report import SagaReport
-from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY, TAKEN_OVER_FAILURE_TYPE
+from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga._concurrency import await_shielded
@@ -47,10 +48,8 @@ pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.Conte
 """The header for the child workflow that is being started; the interceptor adds it."""
 
 
-class ChildSagaResult(BaseModel):
+class ChildSagaResult(FrozenModel):
     """A child workflow's own `result`, with the checkpoint of its applied steps in `part`."""
-
-    model_config = ConfigDict(frozen=True)
 
     result: JsonValue
     part: SagaCheckpoint
@@ -97,10 +96,9 @@ async def _execute_child_step(
         seq=record.seq,
         undoable_only=context.undoable_only,
     )
+    header = SagaCheckpoint(under=parent).payload()
     task = asyncio.ensure_future(
-        _execute_child_workflow(
-            SagaCheckpoint(under=parent).payload(), workflow_type, arg, child_id, record.summary
-        )
+        _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
     )
     try:
         return await context.in_flight.wait_for_step(record.step, task)
@@ -131,16 +129,14 @@ async def _execute_child_workflow(
 
 def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:
     """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
+    raise_if_taken_over(error)
     cause: BaseException | None = error.cause
     failure_type = get_failure_type(cause) if cause else None
-    if failure_type == TAKEN_OVER_FAILURE_TYPE:
-        raise SagaTakenOver(get_root_message(error)) from error
     if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
         context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
-    context.set_state(
-        record, RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT, error=get_root_message(error)
-    )
+    state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
+    context.set_state(record, state, error=get_root_message(error))
 
 
 def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
@@ -148,9 +144,8 @@ def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
         raise asyncio.CancelledError from error
     absent = record.state is RecordState.ABSENT
     outcome = "no effects remain" if absent else "effects may remain, so this saga cannot continue"
-    raise StepFailed(
-        f"{record.step} failed: {record.error} ({outcome})", step=record.step, absent=absent
-    ) from error
+    message = f"{record.step} failed: {record.error} ({outcome})"
+    raise StepFailed(message, step=record.step, absent=absent) from error
 
 
 _INITIAL_POLL_INTERVAL = timedelta(seconds=30)

@@ -8,19 +8,18 @@ from datetime import timedelta
 from enum import Enum
 from typing import TypeAlias
 
-from pydantic import BaseModel, ConfigDict
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ActivityCancellationType
 
-from rescind.contract._errors import SagaTakenOver, get_failure_type, get_root_message
+from rescind.contract._errors import SagaTakenOver, get_root_message, raise_if_taken_over
+from rescind.contract._models import FrozenModel
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import provider_key, seal_digest
 from rescind.protocol._messages import SealInput
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.saga import _step_activities
 from rescind.saga._state import SagaContext
 
@@ -61,11 +60,8 @@ def unwrap_taken_over(error: BaseException | None) -> None:
 
 
 def _make_not_committed_error() -> ApplicationError:
-    return ApplicationError(
-        "the saga block exited without a commit; call `await saga.commit()` at the end of the block",
-        type="NotCommitted",
-        non_retryable=True,
-    )
+    message = "the saga block exited without a commit; call `await saga.commit()` at the end of the block"
+    return ApplicationError(message, type="NotCommitted", non_retryable=True)
 
 
 _AGENT_STOP_ERRORS = {
@@ -97,7 +93,7 @@ _NOTICE_SCHEDULE_TO_CLOSE = timedelta(seconds=60)
 """Limits how long a notice keeps the workflow open. The report is already in the ledger by then."""
 
 
-class FailureNotice(BaseModel):
+class FailureNotice(FrozenModel):
     """The input of a saga's `on_failure` activities.
 
     Attributes:
@@ -105,8 +101,6 @@ class FailureNotice(BaseModel):
         key: An idempotency key that is stable across attempts, in the format of `Call.key`.
         report: The saga's report, without step results.
     """
-
-    model_config = ConfigDict(frozen=True)
 
     reference: str
     key: str
@@ -167,7 +161,6 @@ async def seal_saga(context: SagaContext) -> ExitAction | BaseException:
         await _step_activities.start_seal_activity(params, f"done: {len(keys)} steps applied")
     # A local activity's failure is not wrapped in an ActivityError.
     except (ActivityError, ApplicationError) as error:
-        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-            raise SagaTakenOver(get_root_message(error)) from error
+        raise_if_taken_over(error)
         return error
     return ExitAction.LEAVE

@@ -7,11 +7,7 @@ from typing import NoReturn
 
 from temporalio.exceptions import is_cancelled_exception
 
-from rescind.contract._errors import (
-    SagaUndone,
-    UndoIncomplete,
-    get_serializable_cause,
-)
+from rescind.contract._errors import SagaUndone, UndoIncomplete, get_serializable_cause
 from rescind.contract._models import Grade
 from rescind.protocol._report import Outcome, SagaReport
 
@@ -21,10 +17,7 @@ _MAX_LISTED_STEPS = 10
 def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
     """Raise the error that ends the workflow, or return to let the original cancellation propagate.
 
-    Args:
-        report: The saga's report.
-        error: The error that caused the unwind.
-        raised: The exception that left the block: `error`, a group containing it, or None if the commit was missing.
+    `error` caused the unwind. `raised` left the block: `error`, a group containing it, or None for a missing commit.
     """
     if report.outcome is Outcome.CANCELED:
         if raised is not None and is_cancelled_exception(raised):
@@ -77,7 +70,5 @@ def _format_residue(report: SagaReport) -> str:
         if step.restoration and step.restoration.grade is Grade.RESIDUE
     ]
     more = report.tally.residue - len(residue[:_MAX_LISTED_STEPS])
-    return (
-        ", but residue remains: "
-        f"{'; '.join(residue[:_MAX_LISTED_STEPS])}{f'; and from {more} more steps' if more else ''}"
-    )
+    suffix = f"; and from {more} more steps" if more else ""
+    return f", but residue remains: {'; '.join(residue[:_MAX_LISTED_STEPS])}{suffix}"

@@ -48,10 +48,8 @@ def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequenc
     for param, value in zip(parameters, args, strict=False):
         if _is_model(param.annotation) and not isinstance(value, param.annotation):
             actual = "null" if value is None else f"a {type(value).__name__}"
-            return (
-                f"{name} was given {actual} for `{param.name}`, which must be a JSON object of "
-                f"{_format_parameter_type(param)}"
-            )
+            type_name = _format_parameter_type(param)
+            return f"{name} was given {actual} for `{param.name}`, which must be a JSON object of {type_name}"
     return ""
 
 

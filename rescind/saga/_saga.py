@@ -19,6 +19,7 @@ from rescind.contract._errors import SagaRefused, StepFailed, sanitize_message
 from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
+from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._messages import ForwardInput, build_undo_spec
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.saga import _step_activities
@@ -37,7 +38,7 @@ from rescind.saga._exit import (
 from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._savepoint import Mark, Savepoint, roll_back_to_mark, undo_abandoned_steps
 from rescind.saga._state import SagaContext, get_inherited_checkpoint
-from rescind.saga._step import execute_step, format_request_summary, get_default_step_name, raise_if_cancelled
+from rescind.saga._step import execute_step, get_default_step_name, raise_if_cancelled
 from rescind.saga._unwind import unwind_child_saga, unwind_saga
 from rescind.saga._validation import (
     prepare_request,
@@ -109,9 +110,8 @@ class Saga:
         if on_failure and tell:
             raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
-        self._reference = (
-            None if reference is None else sanitize_message(str(reference))
-        )  # callers may pass a number
+        # Callers may pass a number.
+        self._reference = None if reference is None else sanitize_message(str(reference))
         self._on_failure, self._once = tuple(on_failure or tell), once
         self._context = SagaContext(earlier=get_inherited_checkpoint())
         self._context.reference = self._reference
@@ -178,7 +178,7 @@ class Saga:
             await self._context.local_activities.yield_workflow_task(force=approvers > 0)
         name = name or get_default_step_name(tool.name)
         request_json = await prepare_request(self._context, tool, request, name)
-        summary = format_request_summary(tool.name, request)
+        summary = format_step_summary(tool.name, request)
         if tool.read_only:
             self._has_read_only_step = True
             ref = self._context.make_read_only_ref(name, tool.name)
@@ -384,9 +384,8 @@ class Saga:
         raise_unwind_outcome(await run_shielded(self._unwind(action)), action, error)
 
     async def _unwind(self, error: BaseException) -> SagaReport:
-        return await (unwind_saga if self._context.parent is None else unwind_child_saga)(
-            self._context, error
-        )
+        unwind = unwind_saga if self._context.parent is None else unwind_child_saga
+        return await unwind(self._context, error)
 
     async def _seal_if_root(self) -> ExitAction | BaseException:
         """Seal a root saga. A child saga is sealed with its root."""

@@ -11,9 +11,7 @@ from typing import Literal, Self
 
 from temporalio import workflow
 
-from rescind.contract._errors import (
-    RollbackIncomplete,
-)
+from rescind.contract._errors import RollbackIncomplete
 from rescind.protocol._report import sort_newest_first
 from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
@@ -72,9 +70,8 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
         )
         if unresolved:
-            failure = RollbackIncomplete(
-                {record.step: _format_unresolved_state(record) for record in unresolved}
-            )
+            states = {record.step: _format_unresolved_state(record) for record in unresolved}
+            failure = RollbackIncomplete(states)
             self._context.stop_reason = failure.message
             raise failure from cause
         raise_if_cancelled()

@@ -80,9 +80,7 @@ class SavepointScope:
         return self.outer is not None and self.outer.is_rolled_back
 
 
-_current_scope: contextvars.ContextVar[SavepointScope | None] = contextvars.ContextVar(
-    "rescind_part", default=None
-)
+_current_scope = contextvars.ContextVar[SavepointScope | None]("rescind_part", default=None)
 
 
 def get_current_scope() -> SavepointScope | None:
@@ -146,11 +144,9 @@ class SagaContext:
         self.records: list[Record] = []
         self._abandoned: list[Record] = []
         self.committed = self.final = self.closed = False
-        self.in_flight, self.throttle, self.local_activities = (
-            InFlightTasks(),
-            StepThrottle(),
-            LocalActivityPolicy(),
-        )
+        self.in_flight = InFlightTasks()
+        self.throttle = StepThrottle()
+        self.local_activities = LocalActivityPolicy()
         self.undo_lock = asyncio.Lock()
         self.open_savepoints = 0
         self.untracked_calls = list(self.inherited.beside)

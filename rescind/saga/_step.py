@@ -9,11 +9,8 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import SagaTakenOver, StepFailed, get_failure_type, get_root_message
-from rescind.contract._models import Request
-from rescind.protocol._formatting import is_summary_value
+from rescind.contract._errors import StepFailed, get_failure_type, get_root_message, raise_if_taken_over
 from rescind.protocol._messages import UNKNOWN_TOOL_UNDO_SPEC, ForwardInput, StepResult
-from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
@@ -77,8 +74,7 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     """Record the outcome of a failed activity. Return only if the step turns out to have succeeded."""
     message = get_root_message(error)
     record.error = message
-    if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-        raise SagaTakenOver(message) from error
+    raise_if_taken_over(error)
     if _get_state_from_failure(error) in CLEARED_STATES:
         context.set_state(record, RecordState.ABSENT, error=message)
         _raise_step_failure(record, error)
@@ -86,9 +82,8 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     record.error = message if result.why is None else f"{message}; {result.why}"
     if result.state is not RecordState.APPLIED or result.result is None or _is_contract_violation(error):
         context.set_headline("running")
-        _raise_step_failure(
-            record, error, unusable=result.state is RecordState.APPLIED and result.why is not None
-        )
+        unusable = result.state is RecordState.APPLIED and result.why is not None
+        _raise_step_failure(record, error, unusable=unusable)
     record.error = None
 
 
@@ -96,8 +91,7 @@ async def _settle_after_failure(context: SagaContext, record: Record, error: Act
     try:
         return await settle_step(context, record)
     except ActivityError as settle_error:
-        if get_failure_type(settle_error) == TAKEN_OVER_FAILURE_TYPE:
-            raise SagaTakenOver(get_root_message(settle_error)) from settle_error
+        raise_if_taken_over(settle_error)
         _raise_step_failure(record, error)
 
 
@@ -114,11 +108,8 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
     if unusable:
         cause = ApplicationError(str(record.error), type=get_failure_type(error))
         cause.__cause__ = error
-    raise StepFailed(
-        f"{record.step} failed: {record.error} ({outcome})",
-        step=record.step,
-        absent=record.state is RecordState.ABSENT,
-    ) from cause
+    message = f"{record.step} failed: {record.error} ({outcome})"
+    raise StepFailed(message, step=record.step, absent=record.state is RecordState.ABSENT) from cause
 
 
 def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
@@ -140,9 +131,3 @@ def _is_contract_violation(error: ActivityError) -> bool:
 def get_default_step_name(tool: str) -> str:
     """Return the last component of a dotted tool name."""
     return tool.rpartition(".")[2]
-
-
-def format_request_summary(tool: str, request: Request) -> str:
-    """Return the tool name and the request's short fields. Long fields are visible in the activity input."""
-    fields = (f"{name}={value}" for name, value in request if is_summary_value(value))
-    return " ".join((tool, *fields))

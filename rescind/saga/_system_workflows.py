@@ -15,12 +15,11 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from rescind.contract._errors import SagaTakenOver, get_root_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_root_message
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import MAX_ID_BYTES
 from rescind.protocol._report import SagaReport, StepReport, count_records
-from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import (
@@ -87,15 +86,14 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
         epoch=context.epoch,
     )
     try:
+        summary = truncate_summary(escape_markdown(f"undo the steps of {workflow.info().workflow_id}"))
         child = await workflow.start_child_workflow(
             UNDO_SAGA_WORKFLOW,
             params,
             id=_choose_workflow_id(undo_id, context.saga),
             task_queue=OPERATIONS_QUEUE,
             result_type=SagaReport,
-            static_summary=truncate_summary(
-                escape_markdown(f"undo the steps of {workflow.info().workflow_id}")
-            ),
+            static_summary=summary,
         )
         report: SagaReport = await wait_for_child(child)
     except WorkflowAlreadyStartedError:
@@ -119,11 +117,8 @@ def _merge_report(context: SagaContext, report: SagaReport) -> None:
     """Replace the records with the report's steps, keeping the summaries that this run already has."""
     by_step = {record.step: record for record in context.records}
     listed = {step.step for step in report.steps}
-    unlisted = [
-        record
-        for record in context.records
-        if record.step not in listed and record.state in _WORKFLOW_ONLY_STATES
-    ]
+    workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
+    unlisted = [record for record in workflow_only if record.step not in listed]
     context.records = [_merge_step_report(by_step.get(step.step), step) for step in report.steps] + unlisted
     context.unlisted_counts = report.tally - count_records(context.records)
 
@@ -155,11 +150,7 @@ async def open_reconciliation(saga: str, *, task_queue: str | None, reference: s
     """Start a saga's reconciliation from a workflow, or signal the running one to reload the ledger.
 
     This neither waits for the reconciliation nor fails the caller. If the start fails, the sweeper starts it later.
-
-    Args:
-        saga: The saga ID, `workflow_id/first_execution_run_id`.
-        task_queue: The task queue that has the saga's tools, or None if unknown.
-        reference: The saga's business reference.
+    `task_queue` has the saga's tools, or is None if unknown.
     """
     params = ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
     for _ in range(_MAX_START_ATTEMPTS):

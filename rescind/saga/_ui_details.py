@@ -58,33 +58,21 @@ def _render_approval_request(record: Record, pending: PendingApproval) -> list[s
         for name, value in list(fields)[:MAX_TABLE_ROWS]
     ]
     undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
+    approved_by = f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}"
     facts = [
         ("tool", f"{record.tool} (risk {pending.risk}, {undo})"),
         *(fact for fact in values if fits_in_table_cell(fact[1])),
-        (
-            "approved by",
-            f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}",
-        ),
+        ("approved by", approved_by),
         ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
         ("digest", pending.digest),
     ]
     example = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
-    return [
-        *("", f"**{escape_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"),
-        *(table_row(fact) for fact in facts),
-        *(
-            line
-            for name, text in values
-            if not fits_in_table_cell(text)
-            for line in _render_long_field(name, text)
-        ),
-        *("", f"Send the Update `approve` or `reject` with `{example}`"),
-    ]
-
-
-def _render_long_field(name: str, text: str) -> list[str]:
-    """Render a field that does not fit in a cell, because approvers must see all of it."""
-    return ["", f"{escape_markdown(name)}:", *format_code_block(text)]
+    lines = ["", f"**{escape_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"]
+    lines += [table_row(fact) for fact in facts]
+    for name, text in values:
+        if not fits_in_table_cell(text):  # approvers must see all of it
+            lines += ["", f"{escape_markdown(name)}:", *format_code_block(text)]
+    return [*lines, "", f"Send the Update `approve` or `reject` with `{example}`"]
 
 
 def _render_step_row(record: Record) -> str:
@@ -92,12 +80,8 @@ def _render_step_row(record: Record) -> str:
     if record.restoration:
         state = f"{state}: {record.restoration.grade.value}"
     note = _format_step_note(record)
-    cells = (
-        f"{_STATE_SYMBOLS[record.state]} {record.step}",
-        state,
-        f"{record.summary}; {note}" if note else record.summary,
-    )
-    return table_row(cells)
+    details = f"{record.summary}; {note}" if note else record.summary
+    return table_row((f"{_STATE_SYMBOLS[record.state]} {record.step}", state, details))
 
 
 def _format_step_note(record: Record) -> str:

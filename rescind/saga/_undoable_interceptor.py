@@ -74,12 +74,8 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
             handle.started.set_result(started := await super().start_child_workflow(call))
             return started
         saga = saga_of_this_workflow()
-        if (
-            saga is None
-            or not saga.takes_steps
-            or pending_child_header.get() is not None
-            or _is_internal_call(input)
-        ):
+        is_child_saga = pending_child_header.get() is not None
+        if saga is None or not saga.takes_steps or is_child_saga or _is_internal_call(input):
             return await super().start_child_workflow(input)
         if input.workflow not in CHILD_SAGA_WORKFLOWS:
             saga.run_beside(input.workflow)

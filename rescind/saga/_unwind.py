@@ -14,8 +14,8 @@ from rescind.contract._errors import (
     RollbackIncomplete,
     SagaTakenOver,
     StepFailed,
-    get_failure_type,
     get_root_message,
+    raise_if_taken_over,
 )
 from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._messages import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
@@ -25,7 +25,6 @@ from rescind.protocol._saga_activities import (
     BEGIN_UNWIND_ACTIVITY,
     MARK_STUCK_ACTIVITY,
     STORE_REPORT_ACTIVITY,
-    TAKEN_OVER_FAILURE_TYPE,
 )
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState
@@ -63,12 +62,9 @@ async def begin_child_unwind(context: SagaContext, step: str, seq: tuple[int, ..
     """Load the outstanding effects of a child saga and its descendants from the ledger."""
     params = BeginChildUnwindInput(saga=context.saga, epoch=context.epoch, place=seq)
     try:
+        summary = f"begin undoing {step}"
         result = await start_internal_activity(
-            BEGIN_CHILD_UNWIND_ACTIVITY,
-            params,
-            f"{step}/unwind",
-            f"begin undoing {step}",
-            queue=context.task_queue,
+            BEGIN_CHILD_UNWIND_ACTIVITY, params, f"{step}/unwind", summary, queue=context.task_queue
         )
     except ActivityError as error:
         raise SagaTakenOver(get_root_message(error)) from error
@@ -81,11 +77,8 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
     """Update the step records from the ledger, adding any effects that this run has no record of."""
     by_step = {record.step: record for record in context.records}
     inherited = set(context.inherited.standing())
-    child_steps = {
-        f"{step}/{child_step}"
-        for step, child in context.child_checkpoints.items()
-        for child_step in child.standing()
-    }
+    checkpoints = context.child_checkpoints.items()
+    child_steps = {f"{step}/{child_step}" for step, child in checkpoints for child_step in child.standing()}
     for effect in outstanding:
         if record := by_step.get(effect.step):
             record.state, record.changed = effect.state, effect.changed  # the ledger is authoritative
@@ -94,9 +87,8 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
             origin = "from an earlier run or a child saga" if is_expected else "known to the ledger only"
             context.records.append(_make_record_from_effect(effect, origin))
     steps = {effect.step for effect in outstanding}
-    context.unlisted_counts = StepCounts(steps=context.inherited.steps) - StepCounts(
-        steps=len(inherited & steps)
-    )
+    listed_counts = StepCounts(steps=len(inherited & steps))
+    context.unlisted_counts = StepCounts(steps=context.inherited.steps) - listed_counts
     for record in by_step.values():
         if record.state is RecordState.APPLIED and not record.changed and record.step not in steps:
             record.state = RecordState.UNDONE
@@ -162,9 +154,8 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
     async with context.undo_lock:
         await cancel_and_wait(context, context.records)
         clear_child_placeholders(context.records)
-        outstanding = {
-            record.step: record for record in await begin_child_unwind(context, parent.step, parent.seq)
-        }
+        child_records = await begin_child_unwind(context, parent.step, parent.seq)
+        outstanding = {record.step: record for record in child_records}
         for record in context.records:
             if recorded := outstanding.pop(record.step, None):
                 record.state, record.changed = recorded.state, recorded.changed
@@ -174,10 +165,9 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
         await undo_steps(context, context.newest_first())
         report = _build_unwind_report(context, error)
         context.set_headline(_format_outcome_headline(report))
+        incomplete = report.outcome is Outcome.INCOMPLETE
         context.set_state_attribute(
-            StateAttributeValue.NOT_CLEAN
-            if report.outcome is Outcome.INCOMPLETE
-            else StateAttributeValue.UNDONE
+            StateAttributeValue.NOT_CLEAN if incomplete else StateAttributeValue.UNDONE
         )
         return report
 
@@ -207,8 +197,7 @@ async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> Non
                 context, record, UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
             )
     except ActivityError as error:
-        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
-            raise SagaTakenOver(get_root_message(error)) from error
+        raise_if_taken_over(error)
         context.set_state(record, _get_state_after_failure(record), error=get_root_message(error))
     _log_undo_result(record)
 
@@ -295,9 +284,8 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
 def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaReport:
     message = "cancelled" if is_cancelled_exception(error) else get_root_message(error)
     outcome = _determine_outcome(context, error)
-    return context.build_report(
-        outcome, failed_at=_find_failed_step(context, error), error=message, unwound=True
-    )
+    failed_at = _find_failed_step(context, error)
+    return context.build_report(outcome, failed_at=failed_at, error=message, unwound=True)
 
 
 def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:

@@ -9,9 +9,7 @@ from rescind.protocol._certificate import (
     certified_grades,
     read_certificates,
 )
-from rescind.protocol._certificate import (
-    LawVerdict as Verdict,
-)
+from rescind.protocol._certificate import LawVerdict as Verdict
 from rescind.testing._check_tool import check_tool
 from rescind.testing._harness import NoTestLedger
 from rescind.testing._postgres import own_database

@@ -72,9 +72,9 @@ async def check_tool(
     with ExitStack() as stack:
         dsn = ledger if ledger else await asyncio.to_thread(stack.enter_context, own_database())
         await asyncio.to_thread(install, dsn)
-        toolbox = create_crashing_runtime(Catalogue([tool]), dsn)
-        async with toolbox.open_for_worker("rescind-testing"):
-            trial = ToolTrial(tool, toolbox, world, _to_request_factory(request))
+        runtime = create_crashing_runtime(Catalogue([tool]), dsn)
+        async with runtime.open_for_worker("rescind-testing"):
+            trial = ToolTrial(tool, runtime, world, _to_request_factory(request))
             laws = [await _run_check(law, trial) for law in _CHECKS]
     return _build_certificate(trial, laws, case, made_on)
 

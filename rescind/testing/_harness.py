@@ -160,9 +160,8 @@ class CrashingRuntime(WorkerRuntime):
         self, function: Callable[[Any], Any], argument: object, attempt: AttemptContext, *, limit: timedelta
     ) -> Any:
         """Run a tool function with its full timeout."""
-        attempt.deadline = max(
-            attempt.deadline, time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
-        )
+        deadline = time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
+        attempt.deadline = max(attempt.deadline, deadline)
         self.last_result = await super().run_tool_function(function, argument, attempt, limit=limit)
         return self.last_result
 
@@ -170,8 +169,8 @@ class CrashingRuntime(WorkerRuntime):
 class StepHarness:
     """Runs one step in its own saga. Methods raise `SimulatedCrash` at an injected crash."""
 
-    def __init__(self, tool: AnyTool, toolbox: CrashingRuntime, request: Request) -> None:
-        self.tool, self.runtime = tool, toolbox
+    def __init__(self, tool: AnyTool, runtime: CrashingRuntime, request: Request) -> None:
+        self.tool, self.runtime = tool, runtime
         short_name = tool.name.rpartition(".")[2]
         self.params = ForwardInput(
             saga=f"rescind-laws-{uuid.uuid4()}/run",
@@ -207,9 +206,11 @@ class StepHarness:
 
     async def settle(self) -> StepResult:
         """Fence the step, expire in-flight attempts, and run the lookup if there is one."""
-        make_activity = create_settle_activity if self.tool.lookup else _make_generic_settle_activity
+        if self.tool.lookup:
+            activity = create_settle_activity(self.tool, self.runtime)
+        else:
+            activity = create_generic_settle_activity(self.runtime)
         params = UndoInput(**self._get_step_address())
-        activity = make_activity(self.tool, self.runtime)
 
         async def attempt(number: int) -> StepResult:
             result: StepResult = await _run_as_activity(activity, params, number)
@@ -222,9 +223,8 @@ class StepHarness:
         activity = create_undo_activity(self.tool, self.runtime)
 
         async def attempt(number: int) -> Restoration:
-            result: Restoration = await _run_as_activity(
-                activity, UndoInput(**self._get_step_address()), number
-            )
+            params = UndoInput(**self._get_step_address())
+            result: Restoration = await _run_as_activity(activity, params, number)
             return result
 
         return await self._retry_until_final(attempt, self.tool.undo_retries)
@@ -305,10 +305,6 @@ class StepHarness:
                 await asyncio.sleep(min(error.next_retry_delay or wait, max_wait).total_seconds())
                 wait *= 2
         raise AssertionError("unreachable")
-
-
-def _make_generic_settle_activity(_: AnyTool, toolbox: CrashingRuntime) -> Any:
-    return create_generic_settle_activity(toolbox)
 
 
 async def _run_as_activity(function: Callable[[Any], Any], argument: BaseModel | None, number: int) -> Any:

@@ -41,9 +41,9 @@ class ToolTrial:
     """
 
     def __init__(
-        self, tool: AnyTool, toolbox: CrashingRuntime, world: World, request: Callable[[], Request]
+        self, tool: AnyTool, runtime: CrashingRuntime, world: World, request: Callable[[], Request]
     ) -> None:
-        self.tool, self.runtime, self.world = tool, toolbox, world
+        self.tool, self.runtime, self.world = tool, runtime, world
         self._make_request = request
         self.grade = CertifiedGrade.UNVERIFIED
         self.residue: str | None = None
@@ -61,9 +61,8 @@ class ToolTrial:
         except ValidationError as error:
             raise CheckFailed(f"the request cannot be deserialized from its own JSON: {error}") from error
         if step.call.request != request:
-            raise CheckFailed(
-                f"the request {_ROUND_TRIP_MESSAGE}: {_format_field_diff(request, step.call.request)}"
-            )
+            diff = _format_field_diff(request, step.call.request)
+            raise CheckFailed(f"the request {_ROUND_TRIP_MESSAGE}: {diff}")
         return step
 
     async def snapshot(self) -> Any:
@@ -81,9 +80,8 @@ class ToolTrial:
         if isinstance(returned, Result):
             decoded = self.tool.result_type.model_validate_json(to_json(outcome.result))
             if decoded != returned:
-                raise CheckFailed(
-                    f"the result {_ROUND_TRIP_MESSAGE}: {_format_field_diff(returned, decoded)}"
-                )
+                diff = _format_field_diff(returned, decoded)
+                raise CheckFailed(f"the result {_ROUND_TRIP_MESSAGE}: {diff}")
         return outcome
 
     async def apply_and_crash(self, step: StepHarness) -> None:
@@ -128,10 +126,8 @@ class ToolTrial:
             case Grade.NOTHING:
                 raise CheckFailed("the undo reported nothing to undo, but the call had taken effect")
             case Grade.RESIDUE:
-                raise CheckFailed(
-                    "the undo reported residue, but "
-                    + ("did not describe it" if before != after else "the snapshot shows none")
-                )
+                problem = "did not describe it" if before != after else "the snapshot shows none"
+                raise CheckFailed(f"the undo reported residue, but {problem}")
             case grade:
                 raise CheckFailed(
                     f"the undo reported {grade.value!r}, but the external state "
@@ -201,11 +197,8 @@ async def check_crash_before_call(trial: ToolTrial) -> str:
                 break  # the tool stores no before-image
             if await trial.snapshot() != before:
                 raise CheckFailed("the worker crashed before the call, but the external state changed")
-            await (
-                _verify_settled_without_effect(trial, step, before)
-                if settled
-                else _verify_retry(trial, step, before)
-            )
+            verify = _verify_settled_without_effect if settled else _verify_retry
+            await verify(trial, step, before)
     if trial.tool.repeats is Repeat.NEVER and not trial.tool.undo_if_unsure:
         return f"The step was in doubt both times because {_NEVER_REPEATED_MESSAGE}. Nothing changed."
     return "When retried, the step took effect once and was undone. When settled instead, it changed nothing."
@@ -371,9 +364,8 @@ async def check_nothing_to_undo(trial: ToolTrial) -> str:
     restoration = await trial.undo_step(trial.new_step())
     if restoration.grade is not Grade.NOTHING:
         raise CheckFailed(f"the undo of a call that was never made reported {restoration.grade.value!r}")
-    trial.require_same(
-        before, await trial.snapshot(), "the undo of a call that was never made changed something"
-    )
+    after = await trial.snapshot()
+    trial.require_same(before, after, "the undo of a call that was never made changed something")
     if not isinstance(trial.world, Removable):
         return "Tested with a call that was never made. External removal needs `World.take_away`."
     return await _verify_undo_after_removal(trial, trial.world, before)
@@ -514,11 +506,8 @@ def _normalize_undo_detail(restoration: Restoration, step: StepHarness, outcome:
         return None
     request = step.params.request if isinstance(step.params.request, dict) else {}
     returned = outcome.result if isinstance(outcome.result, dict) else {}
-    identifiers = (
-        (name, value)
-        for name, value in (*returned.items(), *request.items())
-        if _is_distinctive_string(value)
-    )
+    fields = (*returned.items(), *request.items())
+    identifiers = ((name, value) for name, value in fields if _is_distinctive_string(value))
     names = {str(value): name.upper() for name, value in identifiers}
     names |= {step.call.undo_key: "UNDO_KEY", step.call.key: "KEY"}
     longest_first = sorted(names, key=len, reverse=True)

@@ -50,11 +50,7 @@ class CheckSaga(Protocol):
     """The type of the `rescind_check_saga` fixture: `check_saga`, bound to a Temporal server."""
 
     def __call__(
-        self,
-        workflow: type,
-        make_input: Callable[[], Any],
-        world: World | Callable[..., Any],
-        **options: Any,
+        self, workflow: type, make_input: Callable[[], Any], world: World | Callable[..., Any], **options: Any
     ) -> Awaitable[SagaCheck]:
         """Run a workflow with faults injected at each step. Takes the options of `check_saga`."""
         ...

@@ -25,7 +25,7 @@ from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._search_attributes import can_search_by_attribute, has_state_attribute
 
 
-def create_approval_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any]]:
+def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the approval activities for a worker to register."""
 
     @activity.defn(name=REQUEST_APPROVAL_ACTIVITY.name)
@@ -37,8 +37,8 @@ def create_approval_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any
             "tool": params.tool,
             "request": params.request,
         }
-        ledger_call = toolbox.ledger.ask(
-            toolbox.effect_address(params),
+        ledger_call = runtime.ledger.ask(
+            runtime.effect_address(params),
             run=info.workflow_run_id or "",
             digest=approval_digest(params.tool, params.request, params.key),
             people=params.people,
@@ -55,15 +55,14 @@ def create_approval_activities(toolbox: WorkerRuntime) -> list[Callable[..., Any
 
     @activity.defn(name=POLL_APPROVAL_ACTIVITY.name)
     async def look(params: RequestApprovalInput) -> ApprovalStatus:
-        return await _await_approval_status(
-            toolbox.ledger.look_at_gate(toolbox.effect_address(params)), params
-        )
+        ledger_call = runtime.ledger.look_at_gate(runtime.effect_address(params))
+        return await _await_approval_status(ledger_call, params)
 
     @activity.defn(name=RECORD_DECISION_ACTIVITY.name)
     async def decide(params: RecordDecisionInput) -> ApprovalStatus:
         try:
-            status = await toolbox.ledger.decide(
-                toolbox.effect_address(params),
+            status = await runtime.ledger.decide(
+                runtime.effect_address(params),
                 digest=params.digest,
                 verdict=params.verdict.value,
                 who=params.who,
@@ -96,12 +95,8 @@ def _to_approval_status(status: GateAnswer) -> ApprovalStatus:
         GateState.REJECTED: status.refused and f"rejected by {_format_decision(status.refused)}",
         GateState.EXPIRED: "the approval request has expired",
     }.get(status.state)
-    return ApprovalStatus(
-        state=status.state,
-        given=[_format_decision(decision) for decision in status.given],
-        why=reason,
-        left=status.left,
-    )
+    given = [_format_decision(decision) for decision in status.given]
+    return ApprovalStatus(state=status.state, given=given, why=reason, left=status.left)
 
 
 def _format_decision(decision: Said) -> str:

@@ -8,13 +8,12 @@ from datetime import timedelta
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import sanitize_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, sanitize_message
 from rescind.evidence import Evidence, NothingHappened
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import IllegalTransition, Refusal, Refused, TakenOver
 from rescind.protocol._messages import FailedAttempt
-from rescind.protocol._saga_activities import TAKEN_OVER_FAILURE_TYPE
 from rescind.protocol._states import RecordState
 
 _RETRY_MARGIN_SECONDS = 0.05
@@ -118,22 +117,19 @@ def to_application_error(error: BaseException, evidence: Evidence, state: Record
 def get_tool_error_type(error: BaseException) -> str:
     """Return the failure type that callers and retry policies see: `ApplicationError.type` or the class name."""
     declared_type = error.type if isinstance(error, ApplicationError) else None
-    return (
-        declared_type
-        if declared_type and declared_type not in _RESERVED_FAILURE_TYPES
-        else type(error).__name__
-    )
+    if declared_type and declared_type not in _RESERVED_FAILURE_TYPES:
+        return declared_type
+    return type(error).__name__
 
 
 def in_flight_error(wait: float) -> ApplicationError:
     """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
+    delay = min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, wait / 60))
     return ApplicationError(
         f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),
         type="InFlight",
-        next_retry_delay=timedelta(
-            seconds=min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, wait / 60))
-        ),
+        next_retry_delay=timedelta(seconds=delay),
     )
 
 
@@ -154,61 +150,49 @@ class TooLate(NothingHappened):
 
 def lookup_failed_error(error: BaseException) -> ApplicationError:
     """Build the retryable failure for a lookup error. The step stays unsettled."""
-    return ApplicationError(
-        f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}",
-        FailedAttempt(state=None),
-        type="LookupFailed",
-    )
+    message = f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}"
+    return ApplicationError(message, FailedAttempt(state=None), type="LookupFailed")
+
+
+def permanent_error(message: str, state: RecordState | None = None, *, type: str) -> ApplicationError:  # noqa: A002
+    """Build a non-retryable failure. `type` is the failure type, as in `ApplicationError`."""
+    return ApplicationError(message, FailedAttempt(state=state), type=type, non_retryable=True)
 
 
 def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
     """Build the failure for an attempt that the ledger rejected. Nothing was sent to the provider."""
     state = refused.state if isinstance(refused.state, RecordState) else None
-    return ApplicationError(
-        f"{step} was not started: {refused.why.sentence} (state: {refused.state.value.replace('_', ' ')})",
-        FailedAttempt(state=state),
-        type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"),
-        non_retryable=True,
-    )
+    state_name = refused.state.value.replace("_", " ")
+    message = f"{step} was not started: {refused.why.sentence} (state: {state_name})"
+    return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
 
 
 def seal_rejected_error(refused: Refused) -> ApplicationError:
     """Build the failure for a seal that the ledger rejected."""
-    return ApplicationError(
-        f"the saga was not sealed: {refused.why.sentence}",
-        FailedAttempt(state=None),
-        type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"),
-        non_retryable=True,
-    )
+    message = f"the saga was not sealed: {refused.why.sentence}"
+    return permanent_error(message, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"))
 
 
 def taken_over_error(error: TakenOver | IllegalTransition) -> ApplicationError:
     """Build the failure for a saga that another workflow has claimed or finished."""
-    return ApplicationError(
-        str(error), FailedAttempt(state=None), type=TAKEN_OVER_FAILURE_TYPE, non_retryable=True
-    )
+    return permanent_error(str(error), type=TAKEN_OVER_FAILURE_TYPE)
 
 
 def contract_broken_error(message: str, *, state: RecordState | None) -> ApplicationError:
     """Build the failure for a request or result that does not match the tool's models."""
-    return ApplicationError(message, FailedAttempt(state=state), type="ContractBroken", non_retryable=True)
+    return permanent_error(message, state, type="ContractBroken")
 
 
 def result_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for an applied step whose result exceeds Temporal's payload limit."""
-    return ApplicationError(
-        f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone",
-        FailedAttempt(state=RecordState.APPLIED),
-        type="ResultTooLarge",
-        non_retryable=True,
-    )
+    message = f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone"
+    return permanent_error(message, RecordState.APPLIED, type="ResultTooLarge")
 
 
 def read_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for a read-only result that exceeds Temporal's payload limit."""
-    return ApplicationError(
+    return permanent_error(
         f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",
-        FailedAttempt(state=RecordState.ABSENT),
+        RecordState.ABSENT,
         type="ResultTooLarge",
-        non_retryable=True,
     )

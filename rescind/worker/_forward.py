@@ -52,7 +52,7 @@ from rescind.worker._runtime import (
     compute_attempt_deadline,
     get_call_timeout,
     require_saga_call,
-    run_shielded_with_heartbeat,
+    shield_attempt,
     with_fault_injection,
 )
 
@@ -64,8 +64,8 @@ def create_forward_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def forward(params: ForwardInput) -> StepResult:
-        return await run_shielded_with_heartbeat(
-            _ForwardAttempt(tool, runtime, params).run(), beats_itself=params.beats_itself
+        return await shield_attempt(
+            _ForwardAttempt(tool, runtime, params).run(), manual_heartbeat=params.beats_itself
         )
 
     return forward
@@ -271,8 +271,8 @@ def create_read_only_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def read(params: ForwardInput) -> StepResult:
-        return await run_shielded_with_heartbeat(
-            _run_read_only_tool(tool, runtime, params), beats_itself=params.beats_itself
+        return await shield_attempt(
+            _run_read_only_tool(tool, runtime, params), manual_heartbeat=params.beats_itself
         )
 
     return read
@@ -281,18 +281,16 @@ def create_read_only_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 async def _run_read_only_tool(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> StepResult:
     require_saga_call(params)
     limit = get_call_timeout(tool)
-    attempt = AttemptContext(
-        None, reject_before_image, compute_attempt_deadline(limit), asyncio.get_running_loop()
-    )
+    deadline = compute_attempt_deadline(limit)
+    attempt = AttemptContext(None, reject_before_image, deadline, asyncio.get_running_loop())
     call = build_call_from_input(tool, params)
     if counted_attempt_number() > tool.retries.tries:
         timeout_error = TimeoutError(f"all {tool.retries.tries} attempts of the read-only tool timed out")
         raise to_application_error(timeout_error, REFUSED, RecordState.ABSENT)
     async with runtime.reserve_thread(tool):
         try:
-            result = await runtime.run_tool_function(
-                with_fault_injection(tool.forward), call, attempt, limit=limit
-            )
+            forward = with_fault_injection(tool.forward)
+            result = await runtime.run_tool_function(forward, call, attempt, limit=limit)
         except TooLate as error:
             await exclude_attempt_from_budget()
             raise to_application_error(error, error.evidence, RecordState.ABSENT) from None

@@ -54,11 +54,9 @@ def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
     """
     _heartbeat_state.set(_HeartbeatState(asyncio.get_running_loop()))
     interval = activity.info().heartbeat_timeout
-    task = (
-        asyncio.ensure_future(_heartbeat_forever(interval.total_seconds() / 3))
-        if interval and not manual
-        else None
-    )
+    task = None
+    if interval and not manual:
+        task = asyncio.ensure_future(_heartbeat_forever(interval.total_seconds() / 3))
     try:
         yield
     finally:

@@ -37,10 +37,7 @@ def serialize_result(tool: AnyTool | None, result: object) -> SerializedResult:
     """Serialize and validate a result. Never raises, because the effect has already been applied.
 
     Lone surrogates, bytes that are not UTF-8, NaN and infinities are not JSON-serializable.
-
-    Args:
-        tool: The tool, or None to skip validation when the tool is unknown.
-        result: The tool's return value or its stored JSON form.
+    `result` is the tool's return value or its stored JSON form. It is not validated if the tool is unknown (None).
     """
     try:
         value = to_jsonable_python(result, round_trip=True, fallback=repr)

@@ -25,6 +25,7 @@ from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import get_foreign_namespace_id, make_step_key
 from rescind.protocol._messages import StepRef
 from rescind.worker import _attempt
+from rescind.worker._attempt import AttemptContext
 from rescind.worker._failures import (
     TooLate,
     contract_broken_error,
@@ -185,12 +186,7 @@ class WorkerRuntime:
             self._thread_slots.release()
 
     async def run_tool_function(
-        self,
-        function: Callable[[Any], Any],
-        argument: object,
-        attempt: _attempt.AttemptContext,
-        *,
-        limit: timedelta,
+        self, function: Callable[[Any], Any], argument: object, attempt: AttemptContext, *, limit: timedelta
     ) -> Any:
         """Run a tool function, in a thread if it is synchronous.
 
@@ -210,7 +206,7 @@ class WorkerRuntime:
             )
 
     async def run_lookup(
-        self, tool: AnyTool, call: Call[Any], attempt: _attempt.AttemptContext, *, limit: timedelta
+        self, tool: AnyTool, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
     ) -> LookupResult:
         """Run the tool's lookup. Raise TypeError if it returns an invalid type."""
         assert tool.lookup is not None  # noqa: S101  (checked by the caller)
@@ -241,16 +237,15 @@ def require_saga_call(params: StepRef) -> None:
 def _describe_dsn(dsn: str) -> str:
     """Return the host, port and database name, without the password."""
     parts = conninfo_to_dict(dsn)
-    return (
-        f"{parts.get('host', 'the default host')}:{parts.get('port', 5432)}, database {parts.get('dbname')}"
-    )
+    host, port = parts.get("host", "the default host"), parts.get("port", 5432)
+    return f"{host}:{port}, database {parts.get('dbname')}"
 
 
 def _run_in_thread(
     context: contextvars.Context,
     function: Callable[[Any], Any],
     argument: object,
-    attempt: _attempt.AttemptContext,
+    attempt: AttemptContext,
     limit: timedelta,
 ) -> Any:
     _require_time_for_call(attempt, limit)
@@ -294,7 +289,7 @@ async def _await_with_timeout(limit: timedelta, work: Awaitable[T]) -> T:
         raise TimeoutError(f"the call timed out after {limit.total_seconds():g} s") from None
 
 
-def _require_time_for_call(attempt: _attempt.AttemptContext, limit: timedelta) -> None:
+def _require_time_for_call(attempt: AttemptContext, limit: timedelta) -> None:
     if time.monotonic() + limit.total_seconds() > attempt.deadline:
         raise TooLate(
             "the attempt started too late to meet its deadline (the worker was paused or overloaded); the call was "
@@ -313,9 +308,9 @@ def compute_attempt_deadline(limit: timedelta) -> float:
     return time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
 
 
-async def run_shielded_with_heartbeat(work: Coroutine[Any, Any, T], *, beats_itself: bool = False) -> T:
+async def shield_attempt(work: Coroutine[Any, Any, T], *, manual_heartbeat: bool = False) -> T:
     """Run an attempt to completion with heartbeats, ignoring cancellation so that its effect is recorded."""
-    with auto_heartbeat(manual=beats_itself):
+    with auto_heartbeat(manual=manual_heartbeat):
         task = asyncio.ensure_future(work)
         while not task.done():
             with suppress(asyncio.CancelledError):

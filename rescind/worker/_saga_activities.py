@@ -10,7 +10,7 @@ from temporalio import activity
 from rescind.ledger import IllegalTransition, Refused, Standing, TakenOver
 from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
 from rescind.protocol._checkpoint import BeginUnwindInput
-from rescind.protocol._keys import make_step_key
+from rescind.protocol._keys import make_step_key, split_saga_id
 from rescind.protocol._messages import (
     BeginChildUnwindInput,
     BeginUnwindResult,
@@ -46,14 +46,11 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         with _fail_on_takeover():
             saga = runtime.ledger_saga_id(params.saga)
             outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
-        lost = await runtime.ledger.missing(
-            make_step_key(params.saga, step) for step in params.expected.changes()
-        )
+        expected_keys = (make_step_key(params.saga, step) for step in params.expected.changes())
+        lost = await runtime.ledger.missing(expected_keys)
+        page = outstanding[: runtime.undo_page_size]
         return BeginUnwindResult(
-            standing=[
-                _to_outstanding_effect(runtime, params, effect)
-                for effect in outstanding[: runtime.undo_page_size]
-            ],
+            standing=[_to_outstanding_effect(runtime, params, effect) for effect in page],
             more=len(outstanding) > runtime.undo_page_size,
             lost=[_step_id_from_key(params, key) for key in lost],
             shown=await has_state_attribute(activity.client()),
@@ -62,9 +59,8 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=BEGIN_CHILD_UNWIND_ACTIVITY.name)
     async def open_part(params: BeginChildUnwindInput) -> BeginUnwindResult:
         with _fail_on_takeover():
-            outstanding = await runtime.ledger.part(
-                runtime.ledger_saga_id(params.saga), params.epoch, params.place
-            )
+            saga_id = runtime.ledger_saga_id(params.saga)
+            outstanding = await runtime.ledger.part(saga_id, params.epoch, params.place)
         return BeginUnwindResult(
             standing=[_to_outstanding_effect(runtime, params, effect) for effect in outstanding],
             shown=await has_state_attribute(activity.client()),
@@ -80,9 +76,8 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=SEAL_ACTIVITY_NAME)
     async def seal(params: SealInput) -> list[str]:
         with _fail_on_takeover():
-            sealed = await runtime.ledger.seal(
-                runtime.ledger_saga_id(params.saga), params.epoch, params.digest
-            )
+            saga_id = runtime.ledger_saga_id(params.saga)
+            sealed = await runtime.ledger.seal(saga_id, params.epoch, params.digest)
         if isinstance(sealed, Refused):
             raise seal_rejected_error(sealed)
         if params.final:
@@ -97,16 +92,15 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=FIND_COMPLETED_SAGAS_ACTIVITY.name)
     async def done_before(params: SagaRef) -> CompletedSagas:
-        workflow_id = params.saga.rpartition("/")[0]
+        workflow_id = split_saga_id(params.saga)[0]
         summaries = await list_workflow_sagas(runtime.ledger, runtime.namespace_id, workflow_id)
         committed = (strip_namespace(saga.id) for saga in summaries if has_committed_effects(saga))
         return CompletedSagas(sagas=[saga for saga in committed if saga != params.saga])
 
     @activity.defn(name=HAS_CHILD_CLOSED_ACTIVITY.name)
     async def has_closed(params: ChildWorkflowRef) -> bool:
-        return (
-            await describe_owner_workflow(activity.client(), params.child)
-        ).state is not OwnerState.RUNNING
+        owner = await describe_owner_workflow(activity.client(), params.child)
+        return owner.state is not OwnerState.RUNNING
 
     return (open_unwind, open_part, give_up, seal, report, done_before, has_closed)
 

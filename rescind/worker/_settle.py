@@ -24,19 +24,9 @@ from rescind.protocol._messages import (
 from rescind.protocol._states import RecordState
 from rescind.worker._attempt import AttemptContext, reject_before_image
 from rescind.worker._call import build_call
-from rescind.worker._failures import (
-    TooLate,
-    in_flight_error,
-    lookup_failed_error,
-    sanitized_message,
-)
+from rescind.worker._failures import TooLate, in_flight_error, lookup_failed_error, sanitized_message
 from rescind.worker._result import SerializedResult, serialize_result
-from rescind.worker._runtime import (
-    LookupResult,
-    WorkerRuntime,
-    compute_attempt_deadline,
-    run_shielded_with_heartbeat,
-)
+from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 
 MAX_LOOKUPS_PER_ATTEMPT = 4
 
@@ -61,7 +51,7 @@ def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["lookup"])
     async def settle(params: StepRef) -> StepResult:
-        return await run_shielded_with_heartbeat(_settle_with_reserved_thread(tool, runtime, params))
+        return await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
 
     return settle
 
@@ -77,10 +67,9 @@ def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
     @activity.defn(name=GENERIC_SETTLE_ACTIVITY)
     async def settle(params: StepRef) -> StepResult:
         if params.tool not in runtime.catalogue:
-            return await run_shielded_with_heartbeat(_settle_unregistered_tool(runtime, params))
-        return await run_shielded_with_heartbeat(
-            _fence_and_settle(runtime.catalogue[params.tool], runtime, params)
-        )
+            return await shield_attempt(_settle_unregistered_tool(runtime, params))
+        tool = runtime.catalogue[params.tool]
+        return await shield_attempt(_fence_and_settle(tool, runtime, params))
 
     return settle
 
@@ -151,12 +140,9 @@ def _applied_step_result(serialized: SerializedResult, *, recovered: bool) -> St
         None if serialized.size <= MAX_PAYLOAD_BYTES else "its result is too large for Temporal"
     )
     result = None if reason else serialized.value
+    changed = is_changed_result(result)
     return StepResult(
-        state=RecordState.APPLIED,
-        result=result,
-        changed=is_changed_result(result),
-        recovered=recovered,
-        why=reason,
+        state=RecordState.APPLIED, result=result, changed=changed, recovered=recovered, why=reason
     )
 
 
@@ -175,12 +161,8 @@ async def _lookup_with_retries(
     tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
 ) -> LookupResult:
     if fenced.request is None:
-        return Unknown(
-            why=(
-                "the ledger was restored from an older backup and lacks the data for a lookup; look for the key "
-                f"{provider_key(params.key)}"
-            )
-        )
+        problem = "the ledger was restored from an older backup and lacks the data for a lookup"
+        return Unknown(why=f"{problem}; look for the key {provider_key(params.key)}")
     try:
         call = build_call(tool, params.key, fenced.request)
     except ValueError as error:
@@ -201,17 +183,12 @@ async def _lookup_with_retries(
                 lookup_result = await runtime.run_lookup(tool, call, attempt, limit=limit)
                 return _add_operator_hint(lookup_result, tool, params, call)
     except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
-        retry_seconds = (
-            _LOOKUP_RETRY_SECONDS
-            if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT
-            else _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
-        )
+        hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
+        retry_seconds = _LOOKUP_RETRY_SECONDS if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
         if isinstance(error, TooLate) or _lookup_elapsed_seconds(fenced) < retry_seconds:
             raise lookup_failed_error(error) from get_serializable_cause(error)
-        reason = (
-            f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}; "
-            f"{_format_operator_hint(tool, params, call)}"
-        )
+        hint = _format_operator_hint(tool, params, call)
+        reason = f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}; {hint}"
         return Unknown(why=reason)
     raise AssertionError("stamina either returns or raises")
 

@@ -21,10 +21,7 @@ from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
-from rescind.protocol._messages import (
-    FailedAttempt,
-    UndoInput,
-)
+from rescind.protocol._messages import FailedAttempt, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
 from rescind.worker._attempt import AttemptContext, reject_before_image
 from rescind.worker._call import build_call, parse_json_as_model
@@ -33,6 +30,7 @@ from rescind.worker._failures import (
     get_tool_error_type,
     in_flight_error,
     ledger_rejection_error,
+    permanent_error,
     sanitized_message,
     taken_over_error,
 )
@@ -40,7 +38,7 @@ from rescind.worker._runtime import (
     LookupResult,
     WorkerRuntime,
     compute_attempt_deadline,
-    run_shielded_with_heartbeat,
+    shield_attempt,
     with_fault_injection,
 )
 
@@ -57,7 +55,7 @@ def create_undo_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["compensate"])
     async def compensate(params: UndoInput) -> Restoration:
-        return await run_shielded_with_heartbeat(_UndoAttempt(tool, runtime, params).run())
+        return await shield_attempt(_UndoAttempt(tool, runtime, params).run())
 
     return compensate
 
@@ -126,11 +124,8 @@ class _UndoAttempt:
             await self._handle_failure(admission, error)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
-            raise ApplicationError(
-                "the effect was applied twice; the compensation will run again",
-                FailedAttempt(state=RecordState.APPLIED),
-                type="UndoneOnce",
-            )
+            message = "the effect was applied twice; the compensation will run again"
+            raise ApplicationError(message, FailedAttempt(state=RecordState.APPLIED), type="UndoneOnce")
         return restoration
 
     async def _compensate_with_duplicates(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
@@ -158,19 +153,16 @@ class _UndoAttempt:
 
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
+        compensate = with_fault_injection(self.tool.compensate)
         restoration = await self.runtime.run_tool_function(
-            with_fault_injection(self.tool.compensate),
-            receipt,
-            self._build_context(),
-            limit=self._next_call_timeout(),
+            compensate, receipt, self._build_context(), limit=self._next_call_timeout()
         )
         if not isinstance(restoration, Restoration):
             raise TypeError(
                 f"{self.tool.name}: the compensation returned {type(restoration).__name__}; expected Restoration"
             )
-        return restoration.model_copy(
-            update={"detail": restoration.detail and sanitize_message(restoration.detail)}
-        )
+        detail = restoration.detail and sanitize_message(restoration.detail)
+        return restoration.model_copy(update={"detail": detail})
 
     async def _is_effect_absent(self, call: Call[Any]) -> bool:
         """Return True only if the lookup confirms absence. Otherwise the compensation does its own check."""
@@ -223,19 +215,17 @@ class _UndoAttempt:
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
         message = f"{type(error).__name__}: {sanitized_message(error)}"
         not_sent = isinstance(error, TooLate) and not self._has_called
-        await self._record_outcome(
-            admission, UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED, error=message
-        )
+        outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
+        await self._record_outcome(admission, outcome, error=message)
         if admission.tries >= self.max_attempts and not not_sent:
             await self._mark_stuck(f"all {admission.tries} attempts failed, the last with {message}", error)
         evidence = classify_error(error, self.tool.proves)
+        delay = None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after)
         raise ApplicationError(
             sanitized_message(error),
             FailedAttempt(state=RecordState.UNDOING),
             type=get_tool_error_type(error),
-            next_retry_delay=None
-            if evidence.retry_after is None
-            else timedelta(seconds=evidence.retry_after),
+            next_retry_delay=delay,
         ) from get_serializable_cause(error)
 
     async def _mark_stuck_without_call(
@@ -273,6 +263,4 @@ def _is_non_retryable(error: Exception) -> bool:
 
 
 def _stuck_error(message: str, failure_type: str) -> ApplicationError:
-    return ApplicationError(
-        message, FailedAttempt(state=RecordState.STUCK), type=failure_type, non_retryable=True
-    )
+    return permanent_error(message, RecordState.STUCK, type=failure_type)

@@ -10,6 +10,7 @@ from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExec
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.contract._errors import sanitize_message
+from rescind.protocol._keys import split_saga_id
 
 _DESCRIBE_TIMEOUT = timedelta(seconds=5)
 
@@ -48,14 +49,10 @@ class OwnerWorkflow:
 async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflow:
     """Describe the latest run of a saga's workflow, following resets and continue-as-new.
 
-    Args:
-        client: A client for the saga's namespace.
-        saga: The saga ID, `<workflow ID>/<first run ID>`.
-
     Raises:
         temporalio.service.RPCError: The server is unavailable.
     """
-    workflow_id, _, first_run = saga.rpartition("/")
+    workflow_id, first_run = split_saga_id(saga)
     last = await describe_workflow_or_none(client, workflow_id)
     if last is not None and get_first_run_id(last) != first_run:
         last = await _find_last_run_in_chain(client, workflow_id, first_run)
@@ -74,9 +71,8 @@ async def describe_workflow_or_none(
 ) -> WorkflowExecutionDescription | None:
     """Describe the given run, by default the latest. Return None if it does not exist."""
     try:
-        return await client.get_workflow_handle(workflow_id, run_id=run_id).describe(
-            rpc_timeout=_DESCRIBE_TIMEOUT
-        )
+        handle = client.get_workflow_handle(workflow_id, run_id=run_id)
+        return await handle.describe(rpc_timeout=_DESCRIBE_TIMEOUT)
     except RPCError as error:
         if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
             return None
@@ -126,10 +122,8 @@ def _describe_blocking_activity(run: WorkflowExecutionDescription) -> str | None
         ):
             reason = failure.message.partition(", available")[0]
             return f"no worker on its task queue can run the activity {name!r} ({reason})"
-        if (
-            failures >= _FAILURE_ALERT_ATTEMPTS
-            and failure.application_failure_info.type not in _INFRASTRUCTURE_FAILURE_TYPES
-        ):
+        failure_type = failure.application_failure_info.type
+        if failures >= _FAILURE_ALERT_ATTEMPTS and failure_type not in _INFRASTRUCTURE_FAILURE_TYPES:
             last_error = sanitize_message(failure.message)
             return f"the activity {name!r} has failed {failures} times, the last with: {last_error}"
     return None

@@ -97,15 +97,10 @@ async def check_saga(
         runner = FaultRunner(temporal, application, at_a_time)
         options = _build_worker_options(worker or {}, runner)
         others = [other for other in workflows if other is not workflow]
-        await stack.enter_async_context(
-            Worker(
-                temporal,
-                task_queue=runner.queue,
-                workflows=[workflow, *others],
-                activities=activities,
-                **options,
-            )
+        saga_worker = Worker(
+            temporal, task_queue=runner.queue, workflows=[workflow, *others], activities=activities, **options
         )
+        await stack.enter_async_context(saga_worker)
         baseline, varies = await _run_baseline(runner, application)
         say(_format_time_estimate(application.name, runner, baseline, faults))
         oracle = Oracle(baseline, varies, told)
@@ -157,13 +152,10 @@ async def _run_baseline(runner: FaultRunner, application: WorkflowUnderTest) -> 
     for result in (first, second):
         reason = ""
         if result.outcome.status is not WorkflowExecutionStatus.COMPLETED:
-            details = "; ".join(
-                [
-                    result.outcome.summary,
-                    *result.injector.failures.values(),
-                    *filter(None, [result.operator_error]),
-                ]
-            )
+            messages = [result.outcome.summary, *result.injector.failures.values()]
+            if result.operator_error:
+                messages.append(result.operator_error)
+            details = "; ".join(messages)
             reason = (
                 f"ended as {details}. Provide valid input, and pass people=... if it waits for an operator"
             )

@@ -132,24 +132,18 @@ class FaultInjector:
         is_busy: Callable[[str], Awaitable[bool]],
     ) -> None:
         self.plan, self.steps, self.reached = plan, dict[ActivityKey, str](), set[ActivityKey]()
-        self.failures, self.steps_by_change, self.durations = (
-            dict[ActivityKey, str](),
-            dict[str, tuple[str, ...]](),
-            dict[ActivityKey, float](),
-        )
+        self.failures = dict[ActivityKey, str]()
+        self.steps_by_change = dict[str, tuple[str, ...]]()
+        self.durations = dict[ActivityKey, float]()
         self.closed, self.idle, self.has_tools = asyncio.Event(), asyncio.Event(), False
         self.idle.set()
-        self._baseline_seconds, self._snapshot, self._stop, self._is_busy = (
-            baseline_seconds,
-            snapshot,
-            stop,
-            is_busy,
-        )
-        self._calls, self._lost, self._running = (
-            Counter[ActivityKey](),
-            Counter[ActivityKey](),
-            Counter[str](),
-        )
+        self._baseline_seconds = baseline_seconds
+        self._snapshot = snapshot
+        self._stop = stop
+        self._is_busy = is_busy
+        self._calls = Counter[ActivityKey]()
+        self._lost = Counter[ActivityKey]()
+        self._running = Counter[str]()
         self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
 
     async def take_initial_snapshot(self) -> FlatSnapshot:
@@ -220,9 +214,8 @@ class FaultInjector:
         loop = asyncio.get_running_loop()
 
         def with_fault_in_thread(argument: object) -> object:
-            asyncio.run_coroutine_threadsafe(
-                self._inject_before_call(step, fault, _ToolFailures), loop
-            ).result()
+            injection = self._inject_before_call(step, fault, _ToolFailures)
+            asyncio.run_coroutine_threadsafe(injection, loop).result()
             result = function(argument)
             self._inject_after_call(step, fault, _ToolFailures)
             return result

@@ -61,17 +61,12 @@ class Oracle:
         if end.status is WorkflowExecutionStatus.RUNNING:
             return Found.RUNNING, "; ".join(run.failures.values())
         if not result.changes:
-            return (
-                Found.CLEAN,
-                f"the report names {', '.join(end.remaining_steps)}" if end.remaining_steps else "",
-            )
+            note = f"the report names {', '.join(end.remaining_steps)}" if end.remaining_steps else ""
+            return Found.CLEAN, note
         if end.status is WorkflowExecutionStatus.COMPLETED and not (end.undone_after_commit or end.is_undone):
             return self._compare_with_baseline(result)
-        return (
-            Found.TOLD
-            if all(end.reports_any_step(change.whose) for change in result.changes)
-            else Found.SILENT
-        ), ""
+        all_reported = all(end.reports_any_step(change.whose) for change in result.changes)
+        return (Found.TOLD if all_reported else Found.SILENT), ""
 
     def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
@@ -88,9 +83,8 @@ class Oracle:
         details += [f"unexpected: {change}" for change in (actual - expected).elements()]
         if self.varies:
             surplus = actual.total() - expected.total()
-            details = [f"{abs(surplus)} {'more' if surplus > 0 else 'fewer'} than the baseline"] * bool(
-                surplus
-            )
+            direction = "more" if surplus > 0 else "fewer"
+            details = [f"{abs(surplus)} {direction} than the baseline"] if surplus else []
         return (Found.DIFFERENT if details else Found.DONE), "; ".join(details)
 
     def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:

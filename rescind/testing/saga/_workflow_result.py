@@ -82,12 +82,8 @@ class WorkflowOutcome:
     def with_undo_outcome(self, undo: WorkflowOutcome, *, undone_after_commit: bool) -> WorkflowOutcome:
         """Combine this outcome with that of the undo workflow."""
         succeeded = undo.status is WorkflowExecutionStatus.COMPLETED
-        return WorkflowOutcome(
-            self.status,
-            "" if succeeded else f"undo workflow {undo.summary}",
-            undo.report,
-            undone_after_commit,
-        )
+        undo_error = "" if succeeded else f"undo workflow {undo.summary}"
+        return WorkflowOutcome(self.status, undo_error, undo.report, undone_after_commit)
 
     def reports_any_step(self, steps: tuple[str, ...]) -> bool:
         """Return whether the report mentions one of these steps, or any step if `steps` is empty."""

@@ -4,13 +4,14 @@ import json
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
+from rescind.protocol._keys import provider_key, provider_undo_key
 from tests.activities.fake_providers import FakeProviders
 from tests.faults import Fault, FaultyProvider
 from tests.faults.git import GitFaults
 from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.postgres import PostgresFaults
 from tests.faults.providers import DOCKER, EC2, ECS, S3
+from tests.support.keys import effect_key
 from tests.system.plan_model.generated import Alternative, InjectedFault, Step
 from tests.system.plan_model.requests import DATABASE
 from tests.system.plan_model.resources import RunResources

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
-from rescind.protocol._keys import effect_key, provider_key, provider_undo_key
+from rescind.protocol._keys import provider_key, provider_undo_key
 from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
+from tests.support.keys import effect_key
 from tests.support.machines import an_image
 from tests.system.matrix.resources import CLUSTER, IMAGE
 from tests.system.matrix.tools.cells import Cell
