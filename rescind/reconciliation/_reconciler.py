@@ -281,9 +281,9 @@ class ReconciliationActivities:
         step_ref = self._build_step_ref(step, epoch)
         params = OperatorActionInput(**step_ref.model_dump(), verb=action, word=decision)
         summary = f"{action} by {decision.who}: {decision.note or ''}"
-        within = timedelta(seconds=10 + (step.reversal.start_to_close if step.reversal else 0))
+        timeout = timedelta(seconds=10 + (step.reversal.start_to_close if step.reversal else 0))
         return self._start_activity(
-            OPERATOR_ACTION_ACTIVITY, params, f"{step.step}/{action}", summary, within=within
+            OPERATOR_ACTION_ACTIVITY, params, f"{step.step}/{action}", summary, start_to_close=timeout
         )
 
     def undo(
