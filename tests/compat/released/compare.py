@@ -22,6 +22,7 @@ def find_breaks(old: Any, new: Any, path: str = "") -> list[str]:
     """Return one message for each incompatible difference."""
     if not (isinstance(old, dict) and isinstance(new, dict)):
         return [] if _is_compatible(old, new) else [f"{path} was {old!r} and is {new!r}"]
+    old, new = _without_variadic_names(old), _without_variadic_names(new)
     new = _without_parameter_aliases(old, new)
     breaks = []
     for name, entry in old.items():
@@ -52,6 +53,14 @@ def _positional(entries: dict[str, Any]) -> list[str]:
     return [
         name for name, entry in entries.items() if isinstance(entry, str) and entry.startswith("POSITIONAL")
     ]
+
+
+def _without_variadic_names(entries: dict[str, Any]) -> dict[str, Any]:
+    """Key `*args` and `**kwargs` by their kind, because callers cannot use their names."""
+    return {
+        entry if entry in ("VAR_POSITIONAL", "VAR_KEYWORD") else name: entry
+        for name, entry in entries.items()
+    }
 
 
 def _without_parameter_aliases(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:

@@ -35,6 +35,12 @@ def test_signature_change(parameters: str, is_compatible: bool) -> None:
     assert (find_breaks(old, new) == []) is is_compatible
 
 
+@pytest.mark.parametrize(("parameters", "is_compatible"), [("*c, **d", True), ("*a", False), ("**b", False)])
+def test_variadic_change(parameters: str, is_compatible: bool) -> None:
+    old, new = (describe_parameters(eval(f"lambda {text}: None")) for text in ("*a, **b", parameters))
+    assert (find_breaks(old, new) == []) is is_compatible
+
+
 STATE = (Literal["open", "closed"], "open")
 
 
