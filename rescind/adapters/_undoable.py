@@ -225,7 +225,7 @@ class _UndoableDeclaration:
         """Build the tool, preferring the worker's functions in `bound` to the declared ones."""
         do, undo = bound.get(self.name, self.do), self._resolve_undo(bound)
         lookup = self.lookup and bound.get(get_activity_name(self.lookup) or "", self.lookup)
-        undo_parameters = () if self.undo_args or isinstance(undo, str) else self._match_undo_parameters(undo)
+        undo_defaults = {} if self.undo_args or isinstance(undo, str) else self._match_undo_parameters(undo)
         input_type, result_type = self._create_models()
         call = _parameterize_generic(Call, input_type)
         applied = _parameterize_generic(Applied, result_type)
@@ -236,7 +236,7 @@ class _UndoableDeclaration:
             args = self._decode_arguments(receipt.call)
             if self.undo_args:
                 return self.undo_args(SimpleNamespace(**args), self._decode_result(receipt.result))
-            return [args[parameter] for parameter in undo_parameters]
+            return [args.get(name, default) for name, default in undo_defaults.items()]
 
         def forward_arguments(call: Any) -> Sequence[Any]:
             decoded = self._decode_arguments(call)
@@ -300,8 +300,8 @@ class _UndoableDeclaration:
             raise ToolRefused(self.name, [message])
         return self.undo
 
-    def _match_undo_parameters(self, undo: AnyFunction) -> Sequence[str]:
-        """Return the names of the forward arguments that the undo receives by default."""
+    def _match_undo_parameters(self, undo: AnyFunction) -> dict[str, Any]:
+        """Check that the forward arguments fit the undo by name, and return the default of each undo parameter."""
         undo_parameters = read_activity_parameters(undo, self.name)
         names = [
             name
@@ -319,7 +319,7 @@ class _UndoableDeclaration:
                     "pass undo_args=lambda args, result: [...]"
                 )
                 raise ToolRefused(self.name, [message])
-        return names
+        return {name: parameter.default for name, parameter in undo_parameters.items()}
 
     def _create_models(self) -> tuple[Any, Any]:
         fields: dict[str, Any] = {
