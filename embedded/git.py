@@ -33,16 +33,16 @@ def create(directory: Path, environment: Mapping[str, str]) -> Path:
 
 
 def git(
-    repository: Path, environment: Mapping[str, str], *args: str, stdin: str = "", check: bool = True
+    repository: Path, environment: Mapping[str, str], *words: str, stdin: str = "", check: bool = True
 ) -> str:
     """Run git and return its stripped stdout, or an empty string if it fails and `check` is False."""
     program = shutil.which("git", path=environment.get("PATH"))
     if program is None:
         raise StandInError("git is missing. Nothing was started. Install git (2.28 or newer).")
-    command = [program, f"--git-dir={repository}", *args]
+    command = [program, f"--git-dir={repository}", *words]
     process = subprocess.run(  # noqa: S603 - the arguments are not user input
         command, input=stdin, env={**environment, **AUTHOR}, capture_output=True, text=True, check=False
     )
     if check and process.returncode:
-        raise StandInError(f"`git {' '.join(args)}` failed in {repository}: {process.stderr.strip()}")
+        raise StandInError(f"`git {' '.join(words)}` failed in {repository}: {process.stderr.strip()}")
     return process.stdout.strip() if process.returncode == 0 else ""

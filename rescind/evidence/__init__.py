@@ -1,7 +1,7 @@
 """Error classification: whether a failed attempt may have taken effect, and whether to retry it.
 
 Each client library has a classifier module: `aws` (boto3), `docker`, `http` (httpx), `postgres` (psycopg), `smtp`
-(aiosmtplib) and `stripe`. Pass the module's `proves` function as `Tool(proves=...)`. An unrecognized error leaves the
+(aiosmtplib) and `stripe`. Pass the module's `proves` function as `Tool(classify_error=...)`. An unrecognized error leaves the
 outcome unknown.
 """
 

@@ -61,7 +61,7 @@ class SweepQuestion(FrozenModel):
     @property
     def text(self) -> str:
         """The finding as plain text."""
-        return f"{self.what}\n state: {self.world}\n action: {self.to_do}"
+        return f"{self.what}\n  state: {self.world}\n  action: {self.to_do}"
 
 
 class Alert(FrozenModel):

@@ -352,7 +352,7 @@ class Saga:
                 record.reversal = record.reversal.model_copy(update={"queue": queue})
 
     def run_beside(self, name: str) -> None:
-        """Record an activity or child workflow that has no undo. Raise `SagaRefused` if `undoable_only` is set."""
+        """Record a call that has no undo, or raise `SagaRefused` if `undoable_only` is set. Called by the plugin."""
         if self._context.undoable_only:
             raise SagaRefused(
                 f"{name} was not started: it has no undo, and this saga sets undoable_only. Declare its undo with "
