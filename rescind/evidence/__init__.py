@@ -1,8 +1,8 @@
 """Error classification: whether a failed attempt may have taken effect, and whether to retry it.
 
 Each client library has a classifier module: `aws` (boto3), `docker`, `http` (httpx), `postgres` (psycopg), `smtp`
-(aiosmtplib) and `stripe`. Pass the module's `proves` function as `Tool(classify_error=...)`. An unrecognized error leaves the
-outcome unknown.
+(aiosmtplib) and `stripe`. Pass the module's `proves` function as `Tool(classify_error=...)`. An unrecognized error
+leaves the outcome unknown.
 """
 
 from rescind.evidence._classification import (
