@@ -1,5 +1,6 @@
 """A ledger that is older than Temporal remembers it lets nobody act, and takes every report."""
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Finished, Go, Ledger, LedgerBehind, Refusal, Refused
 from rescind.protocol._states import RecordState
+from tests.forked import ROOT
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, in_doubt, state_of, undoing
 
 At = Callable[..., EffectAddress]
@@ -33,8 +35,10 @@ async def test_older_ledger(ledger: Ledger, address: At) -> None:
     await ledger.compare("older", None, is_look=True)
     with pytest.raises(LedgerBehind, match="recorded 1 sweeps, but Temporal recorded 7"):
         await ledger.compare("older", 7, is_look=True)
-    with pytest.raises(LedgerBehind, match=r"docs/restore\.md"):
+    with pytest.raises(LedgerBehind, match="rescind restored") as caught:
         await begin_admitted_attempt(ledger, new)
+    (page,) = re.findall(r"docs/\S+\.md", str(caught.value))
+    assert (ROOT / page).is_file()
     with pytest.raises(LedgerBehind):
         await undoing(ledger, at)
     with pytest.raises(LedgerBehind):
