@@ -1,0 +1,52 @@
+"""Markers and digests that 0.2.0 wrote to external systems, results and heartbeats keep their values.
+
+The snapshot only shows that a literal occurs somewhere, so each definition is pinned here. A path may follow a rename;
+a value must not change.
+"""
+
+import hashlib
+from pkgutil import resolve_name
+from types import SimpleNamespace
+
+import pytest
+
+from activities.container.service import DeployContainer, _hash_revision
+
+MARKERS = {
+    "activities._safe_file:_KEY_XATTR": "user.rescind.key",
+    "activities._stripe:KEY_METADATA_FIELD": "rescind_key",
+    "activities.container._engine:KEY_LABEL": "rescind.key",
+    "activities.container._engine:REVISION_LABEL": "rescind.revision",
+    "activities.container._engine:SERVICE_LABEL": "rescind.service",
+    "activities.ecs._read:KEY_TAG": "rescind:key",
+    "activities.postgres._introspection:_QUALIFIED_DIGEST_PREFIX": "full:",
+    "activities.s3._object_snapshot:KEY_METADATA": "rescind-key",
+    "activities.s3.bucket:KEY_TAG": "rescind-key",
+    "activities.vm:KEY_TAG": "rescind-key",
+    "rescind.worker._heartbeats:_UNCOUNTED_ATTEMPTS_KEY": "rescind_idle",
+}
+QUERY_HASHES = {
+    "activities.postgres._introspection:_TABLE_DEFINITIONS_QUERY": "8796db6349382894",
+    "activities.postgres._introspection:_COLUMN_DIGEST_QUERY": "c29bbf2a06311ab1",
+    "activities.postgres._schema_snapshot:_SCHEMA_OBJECTS_QUERY": "606942780c0629f4",
+}
+
+
+def test_markers():
+    """Lookups and compensations recognize what an earlier release created."""
+    assert {path: resolve_name(path) for path in MARKERS} == MARKERS
+
+
+@pytest.mark.parametrize("path", QUERY_HASHES)
+def test_digest_query(path):
+    """The query's text is pinned, because its digests contain object IDs and so have no fixed value."""
+    assert hashlib.sha256(resolve_name(path).encode()).hexdigest()[:16] == QUERY_HASHES[path]
+
+
+def test_container_revision():
+    """The same deployment gets the same revision label."""
+    client = SimpleNamespace(images={"shop:1": SimpleNamespace(id="sha256:1")})
+    request = DeployContainer(
+        service="shop", image="shop:1", command=["serve"], environment={"B": "2", "A": "1"}
+    )
+    assert _hash_revision(client, request) == "8c59632655c0e53239f52c5456470dce"
