@@ -1,6 +1,9 @@
 """The example application's tools, with one module or package per external system."""
 
-from rescind._aliases import install_aliases
+from temporalio import workflow
+
+with workflow.unsafe.imports_passed_through():  # importable in the sandbox of a worker without the plugin
+    from rescind._aliases import install_aliases
 
 # Import paths of earlier releases.
 install_aliases(

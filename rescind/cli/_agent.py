@@ -49,7 +49,9 @@ No model is configured. Nothing was started. Pass --model, or set:
   RESCIND_MODEL=provider:name, such as anthropic:claude-sonnet-4-5 or openai:gpt-5.2
   and the provider's API key, such as ANTHROPIC_API_KEY or OPENAI_API_KEY.
 For any OpenAI-compatible endpoint: RESCIND_MODEL=openai-chat:NAME, OPENAI_BASE_URL=http://host/v1, OPENAI_API_KEY."""
-_NO_PLANNER_MESSAGE = "The planner is missing. Nothing was started. Run `pip install '.[planner]'` in Rescind's clone."
+_NO_PLANNER_MESSAGE = (
+    "The planner is missing. Nothing was started. Run `pip install '.[planner]'` in Rescind's clone."
+)
 
 
 @dataclass(frozen=True, slots=True)

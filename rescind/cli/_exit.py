@@ -70,7 +70,8 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
     except SystemExit as system_exit:
         return system_exit.code if isinstance(system_exit.code, int) else ExitCode.DONE
     except Stopped as stopped:
-        typer.echo(escape_control_characters(str(stopped)), err=True)
+        message = str(stopped).replace("\n\t", " ")  # libpq indents its hints with a tab
+        typer.echo(escape_control_characters(message), err=True)
         return stopped.code
     except KeyboardInterrupt:
         if not is_command:

@@ -39,9 +39,16 @@ def init(
         raise Stopped(message, ExitCode.BAD_INPUT)
     origin = _read_install_origin()
     dependency = f'"rescind[dev,testing] @ {_format_source_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
-    folder.mkdir(parents=True, exist_ok=True)
-    for path, text in templates.items():
-        (folder / path).write_text(text.replace("{name}", name).replace("{dependency}", dependency), "utf-8")
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for path, template in templates.items():
+            text = template.replace("{name}", name).replace("{dependency}", dependency)
+            (folder / path).write_text(text, "utf-8")
+    except OSError as error:
+        message = (
+            f"Cannot create the project: {error}. No existing file was changed. Choose a writable directory."
+        )
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
     cd_prefix = "" if folder.resolve() == Path.cwd() else f"cd {shlex.quote(str(folder))} && "
     typer.echo(f"Created {name}: {', '.join(sorted(templates))}.")
     if problem := _describe_source_problem(origin):

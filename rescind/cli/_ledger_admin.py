@@ -11,10 +11,18 @@ from psycopg.conninfo import conninfo_to_dict
 
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerError, install
+from rescind.ledger._discovery import use_local_dev_servers
 
 ledger_app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="Install or verify the ledger database."
 )
+
+
+@ledger_app.callback()
+def discover_dev_ledger(context: typer.Context) -> None:
+    """Let `verify` find the dev ledger. For `install`, discovery would replace a configured administrator DSN."""
+    if context.invoked_subcommand == "verify":
+        use_local_dev_servers()
 
 
 def _validate_dsn(dsn: str) -> str:
@@ -69,6 +77,12 @@ def verify_ledger(
 async def _verify_and_print(dsn: str, prefix: str) -> None:
     async with Ledger(dsn, connections=1) as ledger:
         result = await ledger.verify(prefix)
+    if prefix and not result.sagas and not result.differences:
+        raise Stopped(
+            f"No saga's full ID starts with {prefix!r}. Nothing was verified. Full IDs have the form "
+            "NAMESPACE_ID/WORKFLOW_ID/RUN_ID; omit --saga to verify all sagas.",
+            ExitCode.BAD_INPUT,
+        )
     counts = f"{result.sagas} sagas, {result.effects} effects, {result.lines} journal entries"
     if result.differences:
         typer.echo("\n".join(map(str, result.differences)))
