@@ -194,7 +194,7 @@ async def test_announced_too_early(client: Client, application: Application) -> 
     assert [each.text for each in after.messages if f"{name} is ready" in each.text] != []
     assert (after.git, after.buckets, after.clusters) == (before.git, before.buckets, before.clusters)
     assert after.databases == before.databases
-    alert = f"CRITICAL: The environment {name}"
+    alert = f"CRITICAL: Provision the environment {name}"
 
     async def told() -> bool:
         async with connect_fake_providers(application.environment) as sandbox:
