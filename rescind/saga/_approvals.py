@@ -271,6 +271,6 @@ def _format_decision_result(step: str, approvers: int, status: ApprovalStatus) -
 
 
 def _raise_approval_failure(record: Record, error: Exception) -> NoReturn:
-    raise StepFailed(
-        f"{record.step} failed: {record.error} (the step was not started)", step=record.step, absent=True
-    ) from error
+    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
+    message = f"{record.step} failed: {record.error} (nothing of it was begun)"
+    raise StepFailed(message, step=record.step, absent=True) from error

@@ -291,6 +291,8 @@ class Saga:
     async def undo_to(self, mark: Mark) -> list[str]:
         """Undo the steps started after `mark` in reverse order, and keep the saga open.
 
+        This includes the steps of concurrent branches. Use `savepoint` to undo only one branch.
+
         Returns:
             The undone steps, newest first.
 

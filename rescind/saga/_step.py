@@ -99,11 +99,12 @@ def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool 
     """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
     if is_cancelled_exception(error):
         raise asyncio.CancelledError from error
+    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
     outcome = {
-        RecordState.ABSENT: "the step had no effect",
-        RecordState.APPLIED: "the step took effect and will be undone",
-        RecordState.IN_DOUBT: "the outcome is unknown",
-    }.get(record.state, "the outcome has not been determined yet")
+        RecordState.ABSENT: "it is proven to have done nothing",
+        RecordState.APPLIED: "it has taken effect, and is undone",
+        RecordState.IN_DOUBT: "nobody can tell whether it took effect",
+    }.get(record.state, "it is not known yet whether it took effect")
     cause: BaseException = error
     if unusable:
         cause = ApplicationError(str(record.error), type=get_failure_type(error))

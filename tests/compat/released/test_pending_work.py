@@ -91,7 +91,8 @@ async def test_pending_work_survives_an_upgrade(
         reworded = await start_plan(client, FAILS_VALIDATION, "reworded")
         committed, waiting, stuck = await create_sagas(client, tmp_path)
         partial_undo = await request_undo(client, committed, ["store#2", "store#3"])
-        pending = [waiting, replan, reworded, partial_undo, await request_undo(client, large)]
+        quoting = await client.start_workflow("QuoteFailure", id="quoting", task_queue=QUEUE)
+        pending = [waiting, quoting, replan, reworded, partial_undo, await request_undo(client, large)]
         digests = [await wait_for_approval_request(handle) for handle in pending]
     assert list_items(tmp_path) == {"first", "second", "third", "packed", "locked", "audited", *MANY_ITEMS}
 
@@ -107,7 +108,15 @@ async def test_pending_work_survives_an_upgrade(
             ),
         )
 
-    assert list_items(tmp_path) == {"first", "packed", "shipped", "replanned", "audited", "reworded"}
+    assert list_items(tmp_path) == {
+        "first",
+        "packed",
+        "shipped",
+        "replanned",
+        "audited",
+        "reworded",
+        "apology",
+    }
     keys = {  # Each pair has one key from each release.
         "packed": expected_key(waiting, "store#1"),
         "shipped": expected_key(waiting, "ship#1"),
@@ -120,7 +129,7 @@ async def test_pending_work_survives_an_upgrade(
     assert {expected_request_digest("packed"), expected_request_digest("replanned")} <= recorded
     async with Ledger(environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
         verified = await ledger.verify()
-        assert (verified.sagas, verified.differences) == (6, [])
+        assert (verified.sagas, verified.differences) == (7, [])
         assert (await ledger.gates(limit=10), await ledger.desk(limit=10)) == ([], [])
 
 

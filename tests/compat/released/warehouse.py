@@ -12,7 +12,7 @@ from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Risk, Saga, Tool
+from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Risk, Saga, StepFailed, Tool
 from rescind.evidence import Conflict, Refused
 from rescind.ledger import install
 from rescind.plans import ExecutePlan
@@ -110,6 +110,20 @@ class HandleItems:
             await saga.commit()
 
 
+@workflow.defn
+class QuoteFailure:
+    """Request approval for a step whose request quotes the error of the previous step."""
+
+    @workflow.run
+    async def run(self) -> None:
+        async with Saga() as saga:
+            try:
+                await saga.step(STORE, Item(name="invalid"))
+            except StepFailed as error:
+                await saga.step(STORE, Item(name="apology", too_long=str(error)), ask=True)
+            await saga.commit()
+
+
 async def run_worker(queue: str) -> None:
     plugin = RescindPlugin([STORE, SHIP, AUDIT], ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None)
     client = await Client.connect(
@@ -119,7 +133,10 @@ async def run_worker(queue: str) -> None:
         identity="worker",
     )
     async with Worker(
-        client, task_queue=queue, workflows=[HandleItems, ExecutePlan], activities=[propose_replacement]
+        client,
+        task_queue=queue,
+        workflows=[HandleItems, QuoteFailure, ExecutePlan],
+        activities=[propose_replacement],
     ):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
         await asyncio.Event().wait()
