@@ -29,7 +29,7 @@ done
 endef
 
 help:
-	@echo "make demo      compare a hand-written saga with Rescind, then run four example workflows"
+	@echo "make demo      run the example workflows, then compare a hand-written saga with Rescind"
 	@echo "make up        run the local servers and a worker until Ctrl-C, on the demo's data; Web UI on port 8233"
 	@echo "make down      stop them from another terminal"
 	@echo "make world     list the state of the fake services: branches, buckets, tables, containers, messages"

@@ -68,7 +68,7 @@ NOTIFY: Tool[Notify, Notification] = Tool(
     risk=Risk.HIGH,
     repeat=Repeat.NEVER,
     timeout=timedelta(seconds=8),
-    proves=proves,
+    classify_error=proves,
 )
 
 

@@ -65,8 +65,8 @@ BOOK_FLIGHT: Tool[BookFlight, FlightBooking] = Tool(
     quick=True,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
-    late_for=timedelta(seconds=3),
-    proves=classify_booking_error,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=classify_booking_error,
 )
 
 

@@ -69,8 +69,8 @@ BOOK_ROOM: Tool[BookRoom, RoomBooking] = Tool(
     quick=True,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
-    late_for=timedelta(seconds=3),
-    proves=classify_booking_error,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=classify_booking_error,
 )
 
 
@@ -99,7 +99,7 @@ BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
     repeat=Repeat.NEVER,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=12),
-    proves=classify_booking_error,
+    classify_error=classify_booking_error,
 )
 
 

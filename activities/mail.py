@@ -106,5 +106,5 @@ SEND_EMAIL: Tool[SendEmail, Email] = Tool(
     repeat=Repeat.NEVER,  # SMTP has no lookup
     timeout=_SEND_TIMEOUT,
     undo_timeout=_SEND_TIMEOUT,
-    proves=proves,
+    classify_error=proves,
 )

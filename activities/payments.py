@@ -109,8 +109,8 @@ TRANSFER_MONEY: Tool[TransferMoney, Transfer] = Tool(
     risk=Risk.CRITICAL,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=10),
-    late_for=timedelta(seconds=3),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
 )
 
 

@@ -50,6 +50,6 @@ SEND_SMS: Tool[SendSms, Sms] = Tool(
     risk=Risk.CRITICAL,
     repeat=Repeat.DEDUPLICATED,
     timeout=timedelta(seconds=10),
-    late_for=timedelta(seconds=3),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
 )

@@ -184,12 +184,14 @@ LAUNCH_INSTANCE = Tool(
     risk=Risk.MEDIUM,
     repeat=Repeat.DEDUPLICATED,
     timeout=timedelta(seconds=30),
-    retries=Retries(tries=8, longest_wait=timedelta(seconds=5)),
+    retries=Retries(maximum_attempts=8, maximum_interval=timedelta(seconds=5)),
     undo_timeout=timedelta(seconds=30),
     # Eleven attempts span the five minutes that a new instance may need to become visible.
-    undo_retries=Retries(tries=11, first_wait=timedelta(seconds=1), longest_wait=timedelta(seconds=60)),
-    late_for=SHOWN_WITHIN,
-    proves=proves,
+    undo_retries=Retries(
+        maximum_attempts=11, initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=60)
+    ),
+    max_provider_delay=SHOWN_WITHIN,
+    classify_error=proves,
 )
 
 

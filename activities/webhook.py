@@ -57,5 +57,5 @@ POST_EVENT: Tool[PostEvent, PostedEvent] = Tool(
     risk=Risk.HIGH,
     repeat=Repeat.NEVER,  # the receiver may not deduplicate by ID
     timeout=timedelta(seconds=8),
-    proves=proves,
+    classify_error=proves,
 )

@@ -66,7 +66,7 @@ class BookTrip:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
-        async with Saga(reference=f"Trip {trip.trip}", tell=NOTICES) as saga:
+        async with Saga(reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
             flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
             rooms = await _book_rooms(saga, trip)
             mail = await saga.step(

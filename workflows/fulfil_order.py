@@ -63,7 +63,7 @@ class FulfilOrder:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         order.require()
-        async with Saga(reference=f"Order {order.order}", tell=NOTICES) as saga:
+        async with Saga(reference=f"Order {order.order}", on_failure=NOTICES) as saga:
             await saga.step(SET_STATUS, SetStatus(order=order.order, status=order.status))
             invoice = await saga.step(CREATE_INVOICE, _build_invoice_request(order))
             text = _build_confirmation_email(order, invoice.number or invoice.invoice)

@@ -150,8 +150,8 @@ CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
     is_reversible=True,
     timeout=timedelta(seconds=15),
     undo_timeout=timedelta(seconds=15),
-    late_for=timedelta(seconds=3),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
 )
 
 

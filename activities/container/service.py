@@ -149,8 +149,8 @@ DEPLOY_CONTAINER = Tool(
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=35),
     undo_timeout=timedelta(seconds=35),
-    late_for=timedelta(seconds=_STOP_TIMEOUT_SECONDS + 1),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=_STOP_TIMEOUT_SECONDS + 1),
+    classify_error=proves,
 )
 
 

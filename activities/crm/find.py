@@ -62,5 +62,5 @@ FIND_ORDER: Tool[FindOrder, Order] = Tool(
     forward=read_order,
     read_only=True,
     timeout=timedelta(seconds=8),
-    proves=proves,
+    classify_error=proves,
 )

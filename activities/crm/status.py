@@ -154,8 +154,8 @@ SET_STATUS: Tool[SetStatus, OrderStatus] = Tool(
     risk=Risk.LOW,
     timeout=timedelta(seconds=12),
     undo_timeout=timedelta(seconds=12),
-    late_for=timedelta(seconds=3),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
 )
 
 

@@ -160,11 +160,11 @@ DEPLOY_SERVICE = Tool(
     acts_on=("ecs/{cluster}/{service}",),
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=ATTEMPT_TIMEOUT_SECONDS),
-    retries=Retries(tries=30, longest_wait=timedelta(seconds=5)),
+    retries=Retries(maximum_attempts=30, maximum_interval=timedelta(seconds=5)),
     undo_timeout=timedelta(seconds=30),
-    undo_retries=Retries(tries=30, longest_wait=timedelta(seconds=10)),
-    late_for=timedelta(seconds=2),
-    proves=proves,
+    undo_retries=Retries(maximum_attempts=30, maximum_interval=timedelta(seconds=10)),
+    max_provider_delay=timedelta(seconds=2),
+    classify_error=proves,
 )
 
 

@@ -189,7 +189,7 @@ CREATE_BRANCH = Tool(
     undo_timeout=timedelta(seconds=10),
     # GitHub Enterprise allows a push's pre-receive hooks five seconds in total, even if the client disconnects ("About
     # pre-receive hooks"). No documented limit was found for other hosts.
-    late_for=timedelta(seconds=5),
+    max_provider_delay=timedelta(seconds=5),
 )
 
 

@@ -37,7 +37,7 @@ _CLEANUP_LOCK_TIMEOUT_SECONDS = 2.0
 _LOCK_TIMEOUT_SECONDS = 1.0
 """Kept short because all later queries on the table, including reads, queue behind the lock request."""
 
-LOCK_RETRIES = Retries(tries=8, longest_wait=timedelta(seconds=4))
+LOCK_RETRIES = Retries(maximum_attempts=8, maximum_interval=timedelta(seconds=4))
 """Many short attempts to lock a busy table, so that other queries can run in between."""
 _REPORTING_RESERVE_SECONDS = 2.0
 """The server ends the transaction this long before the attempt's timeout, so that the failure can be reported."""

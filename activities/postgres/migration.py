@@ -205,7 +205,7 @@ MIGRATE = Tool(
     retries=LOCK_RETRIES,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=_UNDO_TIMEOUT_SECONDS),
-    proves=proves,
+    classify_error=proves,
 )
 
 

@@ -131,7 +131,7 @@ RENAME_TABLE = Tool(
     retries=LOCK_RETRIES,
     timeout=timedelta(seconds=8),
     undo_timeout=timedelta(seconds=8),
-    proves=proves,
+    classify_error=proves,
 )
 
 
@@ -247,7 +247,7 @@ ADD_COLUMN = Tool(
     retries=LOCK_RETRIES,
     timeout=timedelta(seconds=8),
     undo_timeout=timedelta(seconds=8),
-    proves=proves,
+    classify_error=proves,
 )
 
 

@@ -215,8 +215,8 @@ CREATE_BUCKET = Tool(
     timeout=_CREATE_TIMEOUT,
     # Allows the lookup and the undo to wait for a new bucket to become visible.
     undo_timeout=timedelta(seconds=40),
-    late_for=timedelta(seconds=3),
-    proves=proves,
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
 )
 
 

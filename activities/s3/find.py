@@ -59,5 +59,5 @@ FIND_BUCKET: Tool[FindBucket, FoundBucket] = Tool(
     forward=read_bucket,
     read_only=True,
     timeout=timedelta(seconds=15),
-    proves=proves,
+    classify_error=proves,
 )

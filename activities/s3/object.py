@@ -178,7 +178,7 @@ PUT_OBJECT = Tool(
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=15),
     undo_timeout=timedelta(seconds=20),
-    proves=proves,
+    classify_error=proves,
 )
 
 

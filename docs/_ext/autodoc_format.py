@@ -70,12 +70,12 @@ def _process_signature(
     return f"({ast.unparse(function.args)})", returns
 
 
-def _skip_plugin_hooks(_app: Sphinx, _kind: str, _name: str, member: object, *_: object) -> bool | None:
-    return True if "Called by the plugin." in (member.__doc__ or "") else None
+def _skip_internal_members(_app: Sphinx, _kind: str, _name: str, member: object, *_: object) -> bool | None:
+    return True if re.search(r"Called by the plugin\.|^Older name of", member.__doc__ or "") else None
 
 
 def setup(app: Sphinx) -> None:
     """Register the extension."""
     app.connect("autodoc-process-docstring", _process_docstring, priority=400)  # before Napoleon
-    app.connect("autodoc-skip-member", _skip_plugin_hooks)
+    app.connect("autodoc-skip-member", _skip_internal_members)
     app.connect("autodoc-process-signature", _process_signature)

@@ -58,22 +58,18 @@ class Limits:
     def __init__(
         self,
         calls: int = 100,
-        returns: int | None = None,
+        returns: int = 5,
         keep: Collection[str] = (),
-        heard: int | None = None,
+        heard: int = 4_000,
         *,
         max_rollbacks: int | None = None,
         max_output_bytes: int | None = None,
     ) -> None:
         object.__setattr__(self, "calls", calls)
         object.__setattr__(self, "keep", keep)
-        for name, alias, values, default in (
-            ("returns", "max_rollbacks", (returns, max_rollbacks), 5),
-            ("heard", "max_output_bytes", (heard, max_output_bytes), 4_000),
-        ):
-            if None not in values:
-                raise TypeError(f"Limits got both {alias} and its older name {name}. Pass only {alias}")
-            object.__setattr__(self, name, next((value for value in values if value is not None), default))
+        # The newer names take precedence, because `dataclasses.replace` always passes the field names as well.
+        object.__setattr__(self, "returns", returns if max_rollbacks is None else max_rollbacks)
+        object.__setattr__(self, "heard", heard if max_output_bytes is None else max_output_bytes)
 
 
 class AgentCalls:
@@ -160,12 +156,14 @@ class AgentCalls:
             ExceptionGroup: A call raised an error that ends the run (see `call`). The other calls have settled.
         """
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self.call_or_error_text(*call)) for call in calls]
+            tasks = [group.create_task(self.heard(*call)) for call in calls]
         return [task.result() for task in tasks]
 
-    # The names in 0.2.0.
-    heard = call_or_error_text
-    heard_of_all = call_all
+    async def heard(self, function: str, arguments: CallArguments) -> str:
+        """Older name of `call_or_error_text`. `call_all` uses it, so that subclasses can override either."""
+        return await self.call_or_error_text(function, arguments)
+
+    heard_of_all = call_all  # the name in 0.2.0
 
     def _build_request(self, tool: AnyTool, function: str, arguments: Mapping[str, JsonValue]) -> Any:
         data = called_arguments(self._entries[function], dict(arguments))

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeAlias, TypedDict, cast, overload
 
-from pydantic import BaseModel, Field, ValidationError, model_validator
+from pydantic import AliasChoices, BaseModel, Field, ValidationError, model_validator
 from temporalio.common import RetryPolicy
 from typing_extensions import Unpack
 
@@ -17,7 +17,6 @@ from rescind.contract._models import (
     Absent,
     Applied,
     Call,
-    FrozenModel,
     Receipt,
     Repeat,
     RequestT,
@@ -57,17 +56,19 @@ if TYPE_CHECKING:  # at run time Pydantic's generic models can't be subscripted 
     CheckFunction: TypeAlias = Callable[[Call[RequestT]], Awaitable[None] | None]
 
 
-def _resolve_aliases(options: object, **field_by_alias: str) -> object:
-    if not isinstance(options, dict):
-        return options
-    values = cast("dict[str, object]", options)
-    for alias, field in field_by_alias.items():
-        if alias in values and field in values:
-            raise ValueError(f"{alias} and {field} are the same option; pass only one")
-    return {field_by_alias.get(name, name): value for name, value in values.items()}
+class _AliasedModel(BaseModel, frozen=True):
+    def model_copy(self, *, update: Mapping[str, Any] | None = None, deep: bool = False) -> Self:
+        """Return a copy. Unlike in Pydantic, `update` may name a field by its alias."""
+        names = {
+            str(field.validation_alias.choices[-1]): name
+            for name, field in type(self).model_fields.items()
+            if isinstance(field.validation_alias, AliasChoices)
+        }
+        changes = {names.get(name, name): value for name, value in (update or {}).items()}
+        return super().model_copy(update=changes, deep=deep)
 
 
-class Retries(FrozenModel, extra="forbid"):
+class Retries(_AliasedModel, frozen=True, extra="forbid"):
     """The retry limit and backoff of a tool's activity.
 
     The constructor accepts either the attribute name or the name used by Temporal's `RetryPolicy`, but not both.
@@ -78,20 +79,19 @@ class Retries(FrozenModel, extra="forbid"):
         longest_wait: `maximum_interval`, the longest delay between attempts.
     """
 
-    tries: int = Field(ge=1)
-    first_wait: timedelta = Field(default=timedelta(milliseconds=500), gt=timedelta(0))
-    longest_wait: timedelta = timedelta(seconds=30)
+    tries: int = Field(ge=1, validation_alias=AliasChoices("tries", "maximum_attempts"))
+    first_wait: timedelta = Field(
+        default=timedelta(milliseconds=500),
+        gt=timedelta(0),
+        validation_alias=AliasChoices("first_wait", "initial_interval"),
+    )
+    longest_wait: timedelta = Field(
+        default=timedelta(seconds=30), validation_alias=AliasChoices("longest_wait", "maximum_interval")
+    )
 
     if TYPE_CHECKING:
 
         def __init__(self, **options: Unpack[_RetryOptions]) -> None: ...
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_aliases(cls, options: object) -> object:
-        return _resolve_aliases(
-            options, maximum_attempts="tries", initial_interval="first_wait", maximum_interval="longest_wait"
-        )
 
     @model_validator(mode="after")
     def _validate_intervals(self) -> Self:
@@ -121,7 +121,7 @@ class Risk(StrEnum):
 
 
 class Tool(
-    BaseModel,
+    _AliasedModel,
     Generic[RequestT, ToolResultT],
     frozen=True,  # pyright ignores `frozen` in model_config
     extra="forbid",
@@ -145,7 +145,7 @@ class Tool(
         read_only: The tool has no side effects, so its steps are not recorded in the saga or the ledger.
         risk: At least `HIGH` for a tool that is neither reversible nor read-only.
         version: The schema version of the request and result. Increase it when old receipts become unreadable.
-        retriable: After an irreversible step, retry this tool until it succeeds.
+        retriable: Retry this tool until it succeeds, as a step that follows an irreversible one should.
         repeat: When to retry after an unknown outcome. Defaults to `LOOKED_UP` with a lookup, otherwise `NEVER`.
         late_for: How long the provider may still apply a request after the client has given up. The constructor also
             accepts it as `max_provider_delay`.
@@ -182,13 +182,17 @@ class Tool(
     version: int = Field(default=1, ge=1)
     retriable: bool = False
     repeat: Repeat | None = None
-    late_for: timedelta = timedelta(0)
+    late_for: timedelta = Field(
+        default=timedelta(0), validation_alias=AliasChoices("late_for", "max_provider_delay")
+    )
     timeout: timedelta = timedelta(seconds=15)
     retries: Retries = Retries(tries=4)
     undo_timeout: timedelta = timedelta(seconds=15)
     undo_retries: Retries = Retries(tries=8)
     undo_within: timedelta | None = None
-    proves: Callable[..., Any] | None = None
+    proves: Callable[..., Any] | None = Field(
+        default=None, validation_alias=AliasChoices("proves", "classify_error")
+    )
     acts_on: tuple[str, ...] = ()
     stands_if: tuple[str, str] | None = None
     loses_if: tuple[str, str] | None = None
@@ -242,11 +246,6 @@ class Tool(
         except ValidationError as error:
             problems = format_validation_errors(error, "options")
             raise ToolRefused(str(declared.get("name", "?")), problems) from None
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_aliases(cls, options: object) -> object:
-        return _resolve_aliases(options, classify_error="proves", max_provider_delay="late_for")
 
     @model_validator(mode="after")
     def _validate_declaration(self) -> Tool[RequestT, ToolResultT]:

@@ -142,7 +142,7 @@ def _run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
         return proves(error)
     except Exception:  # noqa: BLE001  (user code may raise anything)
         _LOG.exception(
-            "the tool's `proves` function raised an exception; treating the outcome of this error as unknown: %s",
+            "the tool's classifier function raised an exception; treating the outcome of this error as unknown: %s",
             error_message(error),
         )
         return None

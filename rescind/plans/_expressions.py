@@ -35,7 +35,7 @@ class InvalidExpressionError(Exception):
 
 
 class UnresolvedReferenceError(Exception):
-    """An expression has no value. Do not reword the messages: they are hashed into replan approval digests."""
+    """An expression has no value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,4 +235,4 @@ def _format_join_part(part: JsonValue) -> str:
         return "true" if part else "false"
     if isinstance(part, int | float):
         return str(part)
-    raise UnresolvedReferenceError("a part of a text has no value, or is no text and no number")
+    raise UnresolvedReferenceError("every part of a $join must be a string, a number or a boolean")

@@ -288,7 +288,7 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
     report = context.build_report(
         Outcome.INCOMPLETE if unresolved else Outcome.UNDONE, error=cause.message, unwound=True
     )
-    context.set_headline("NOT clean: needs an operator" if unresolved else "undone")
+    context.set_headline("NOT fully undone: needs an operator" if unresolved else "undone")
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
     if unresolved:
         await open_reconciliation(context.saga, task_queue=context.task_queue, reference=None)

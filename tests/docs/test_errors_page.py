@@ -1,4 +1,4 @@
-"""Checks each row of docs/errors.md retryst an error that the real client library raises."""
+"""Checks each row of docs/errors.md against an error that the real client library raises."""
 
 import re
 from collections.abc import Callable, Mapping

@@ -108,7 +108,9 @@ def build_tool(collection: str, offer: VendorCapabilities) -> Tool[StepRequest, 
         "repeat": Repeat.DEDUPLICATED if offer.keys else can_repeat,
         "timeout": timedelta(seconds=CALL_TIMEOUT_SECONDS),
         "late_for": timedelta(seconds=IN_FLIGHT_SECONDS),
-        "retries": Retries(tries=MAX_ATTEMPTS, first_wait=timedelta(seconds=INITIAL_RETRY_SECONDS)),
+        "retries": Retries(
+            maximum_attempts=MAX_ATTEMPTS, initial_interval=timedelta(seconds=INITIAL_RETRY_SECONDS)
+        ),
     }
     if offer.back == "never":
         return Tool(forward=do, risk=Risk.HIGH, **options)

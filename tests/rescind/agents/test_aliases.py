@@ -15,14 +15,18 @@ def test_limits_accept_either_name() -> None:
     assert astuple(Limits()) == (100, 5, (), 4_000)
 
 
-def test_limits_reject_both_names() -> None:
-    """Neither spelling silently wins."""
-    with pytest.raises(TypeError, match="max_rollbacks"):
-        Limits(returns=1, max_rollbacks=1)
-    with pytest.raises(TypeError, match="max_output_bytes"):
-        Limits(heard=1, max_output_bytes=1)
+def test_replace_with_a_new_name() -> None:
+    """The new name overrides the copied field."""
+    assert replace(Limits(returns=3), max_rollbacks=1) == Limits(returns=1)
 
 
-def test_old_method_names() -> None:
-    """They are the same functions."""
-    assert (AgentCalls.heard, AgentCalls.heard_of_all) == (AgentCalls.call_or_error_text, AgentCalls.call_all)
+@pytest.mark.parametrize("overridden", ["heard", "call_or_error_text"])
+@pytest.mark.parametrize("called", ["heard_of_all", "call_all"])
+async def test_overriding_either_method_name(overridden: str, called: str) -> None:
+    """A subclass that filters calls is not bypassed."""
+
+    async def block(self, function, arguments):
+        return f"blocked {function}"
+
+    calls = object.__new__(type("Filtered", (AgentCalls,), {overridden: block}))
+    assert await getattr(calls, called)([("delete", {})]) == ["blocked delete"]

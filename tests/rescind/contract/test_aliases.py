@@ -38,13 +38,15 @@ def test_retry_policy_names() -> None:
     """Temporal's names set the same fields, and the serialized form keeps the field names."""
     retries = Retries(maximum_attempts=3, initial_interval=SECOND, maximum_interval=2 * SECOND)
     assert retries.model_dump() == {"tries": 3, "first_wait": SECOND, "longest_wait": 2 * SECOND}
-    assert Retries.model_validate_json(retries.model_dump_json()) == retries
+    assert Retries.model_validate_json(retries.model_dump_json(), strict=True) == retries
+    assert retries.model_copy(update={"maximum_attempts": 1}).tries == 1
 
 
 def test_tool_aliases() -> None:
     """The aliases set the same fields, which survive revalidation in a catalogue."""
     tool = _declare(classify_error=_classify, max_provider_delay=SECOND)
     assert Catalogue([tool])[tool.name] == _declare(proves=_classify, late_for=SECOND)
+    assert tool.model_copy(update={"max_provider_delay": 2 * SECOND}).late_for == 2 * SECOND
 
 
 def test_undoable_with_classifier() -> None:
@@ -56,9 +58,9 @@ def test_undoable_with_classifier() -> None:
 
 def test_both_names() -> None:
     """Passing an option under both names is an error."""
-    with pytest.raises(ValidationError, match="maximum_attempts and tries"):
+    with pytest.raises(ValidationError, match="maximum_attempts"):
         Retries(tries=2, maximum_attempts=2)
-    with pytest.raises(ToolRefused, match="max_provider_delay and late_for"):
+    with pytest.raises(ToolRefused, match="max_provider_delay"):
         _declare(late_for=SECOND, max_provider_delay=SECOND)
     with pytest.raises(TypeError, match="on_failure and tell"):
         Saga(on_failure=[_ignore], tell=[_ignore])
