@@ -22,7 +22,6 @@ from rescind.cli import (
     StartOptions,
     Stopped,
     agent_command,
-    checked,
     connect,
     create_operator_app,
     format_server_address,
@@ -35,6 +34,7 @@ from rescind.cli import (
     start,
     table_row,
     tools_command,
+    validate_workflow_input,
 )
 from rescind.plans import load_grade_lookup
 
@@ -148,7 +148,7 @@ def provision(
         if pre_approve:
             approved: list[JsonValue] = [*environment.pre_approved, *pre_approve]
             data = environment.model_dump(mode="json") | {"pre_approved": approved}
-            environment = checked(data, Environment, source="The command line")
+            environment = validate_workflow_input(data, Environment, source="The command line")
     elif name is not None:
         fields: dict[str, JsonValue] = {
             "branch": {"remote": remote, "branch": branch or f"env/{name}", "from_ref": from_ref},
@@ -157,7 +157,7 @@ def provision(
             "notification": {"webhook": webhook, "text": text or f"The environment {name} is ready."},
             "pre_approved": list[JsonValue](pre_approve or ()),
         }
-        environment = checked(
+        environment = validate_workflow_input(
             fields | _build_deployment(on, name, image, network, cluster),
             Environment,
             source="The command line",
@@ -208,7 +208,7 @@ def fulfil_order(
             "currency": currency,
         }
         data = _drop_unset(options) | {"description": description}
-        params = checked(data, CustomerOrder, source="The command line")
+        params = validate_workflow_input(data, CustomerOrder, source="The command line")
     summary = f"Fulfil {params.order}: CRM status, invoice and email"
     _run_saga_and_exit(
         FulfilOrder.run, params, summary, workflow_id or f"order-{params.order}", task_queue, again=again
@@ -246,7 +246,9 @@ def book_trip(
         "hotels": [stay | {"hotel": name} for name in hotel or ()],
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
     }
-    params = read_input(file, Trip) if file else checked(data, Trip, source="The command line")
+    params = (
+        read_input(file, Trip) if file else validate_workflow_input(data, Trip, source="The command line")
+    )
     summary = f"Book {params.trip}: flight, hotels and email"
     _run_saga_and_exit(
         BookTrip.run, params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again

@@ -157,7 +157,7 @@ def _snapshot_aws_environment() -> frozenset[tuple[str, str]]:
     return frozenset((name, value) for name, value in os.environ.items() if name.startswith(("AWS_", "HOME")))
 
 
-def require_time_for_request() -> None:
+def require_enough_time_left() -> None:
     """Raise `NothingHappened` if a request sent now could outlast the attempt."""
     if time_left() < MAX_REQUEST_SECONDS:
         raise NothingHappened(
@@ -171,7 +171,7 @@ def get_response_headers(error: ClientError) -> dict[str, str]:
     return error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
 
 
-def is_not_implemented(error: ClientError) -> bool:
+def is_not_implemented_error(error: ClientError) -> bool:
     """Return True if the server does not implement the operation, as with some AWS-compatible servers."""
     return error.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 501
 

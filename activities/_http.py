@@ -80,7 +80,7 @@ async def send_request(
         async with (
             asyncio.timeout(seconds + _CONNECT_TIMEOUT_SECONDS),
             httpx.AsyncClient(
-                timeout=limits, verify=get_tls_verification(url), trust_env=not is_loopback(url)
+                timeout=limits, verify=get_httpx_verify_option(url), trust_env=not is_loopback(url)
             ) as client,
             client.stream(method, url, json=json, headers=headers, params=params) as response,
         ):
@@ -92,7 +92,7 @@ async def send_request(
         return ProviderResponse(response.status_code, response.headers, content, provider)
     message = f"{provider} returned {response.status_code}: {extract_error_message(content)}"
     raise httpx.HTTPStatusError(
-        message, request=response.request, response=_rebuild_response(response, content)
+        message, request=response.request, response=_copy_response_with_body(response, content)
     )
 
 
@@ -120,7 +120,7 @@ def is_loopback(url: str) -> bool:
         return host == "localhost"
 
 
-def get_tls_verification(url: str) -> ssl.SSLContext | bool:
+def get_httpx_verify_option(url: str) -> ssl.SSLContext | bool:
     """Return httpx's `verify` argument. The context is cached because loading it takes longer than a request."""
     return _get_ssl_context() if url.startswith("https:") else False
 
@@ -143,7 +143,7 @@ def truncate_body(content: bytes) -> str:
     return " ".join(content[:800].decode(errors="replace").split())[:200] or "(empty body)"
 
 
-def _rebuild_response(response: httpx.Response, content: bytes) -> httpx.Response:
+def _copy_response_with_body(response: httpx.Response, content: bytes) -> httpx.Response:
     """Return a copy of a streamed response with its decoded body."""
     headers = [header for header in response.headers.multi_items() if header[0] not in _WIRE_ENCODING_HEADERS]
     return httpx.Response(response.status_code, headers=headers, content=content, request=response.request)

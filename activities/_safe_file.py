@@ -102,7 +102,7 @@ class FileLocation:
                 changed_at=file_stat.st_mtime_ns,
                 key=_read_key_xattr(fd),
                 group=file_stat.st_gid,
-                attributes=_read_other_xattrs(fd),
+                attributes=_read_xattrs_except_key(fd),
             )
         finally:
             os.close(fd)
@@ -173,7 +173,7 @@ class FileLocation:
             if template.group is not None:
                 os.fchown(fd, -1, template.group)
             os.fchmod(fd, template.mode)
-            existing = _read_other_xattrs(fd)
+            existing = _read_xattrs_except_key(fd)
             for name, value in (template.attributes or {}).items():
                 if existing.get(name) != value:
                     os.setxattr(fd, name, base64.b64decode(value))
@@ -245,7 +245,7 @@ def _read_key_xattr(fd: int) -> str | None:
         raise
 
 
-def _read_other_xattrs(fd: int) -> dict[str, str]:
+def _read_xattrs_except_key(fd: int) -> dict[str, str]:
     """Return all extended attributes except the call key."""
     try:
         names = [name for name in os.listxattr(fd) if name != _KEY_XATTR]

@@ -87,7 +87,7 @@ async def send_via_smtp(mail: EmailMessage) -> None:
     server = config.required("smtp")
     client = _create_smtp_client(config, server)
     try:
-        await _send_envelope(client, mail, server)
+        await _connect_and_send_envelope(client, mail, server)
         await _send_body(client, mail, server, min(config.mail_seconds, time_left()))
         with suppress(aiosmtplib.SMTPException):  # the server has already accepted the email
             await client.quit()
@@ -95,7 +95,7 @@ async def send_via_smtp(mail: EmailMessage) -> None:
         client.close()
 
 
-async def _send_envelope(client: aiosmtplib.SMTP, mail: EmailMessage, server: str) -> None:
+async def _connect_and_send_envelope(client: aiosmtplib.SMTP, mail: EmailMessage, server: str) -> None:
     """Connect and send MAIL, RCPT and DATA. None of these can deliver a message."""
     sender, to = (mail[name].addresses[0].addr_spec for name in ("From", "To"))
     non_ascii = next((address for address in (sender, to) if not address.isascii()), None)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import httpx
 from pydantic import JsonValue
 
-from activities._http import get_tls_verification, is_loopback
+from activities._http import get_httpx_verify_option, is_loopback
 from rescind import time_left
 from rescind.evidence import Evidence, NothingHappened, Refused, Unproven
 from rescind.evidence.http import proves, proves_status
@@ -61,7 +61,7 @@ class Webhook:
         self, body: Mapping[str, JsonValue], headers: Mapping[str, str]
     ) -> tuple[int, httpx.Headers, str]:
         """Return the status, the headers and the start of the response body."""
-        proxied, verify = not is_loopback(self.url), get_tls_verification(self.url)
+        proxied, verify = not is_loopback(self.url), get_httpx_verify_option(self.url)
         async with (
             httpx.AsyncClient(timeout=time_left(), verify=verify, trust_env=proxied) as client,
             client.stream("POST", self.url, json=body, headers=headers) as response,

@@ -26,7 +26,7 @@ T = TypeVar("T")
 _EmailAddress: TypeAlias = Annotated[str, AfterValidator(encode_address)]
 
 
-class _StrictEnvSource(EnvSettingsSource):
+class _UniqueKeysEnvSource(EnvSettingsSource):
     """Environment source that rejects duplicate aliases in JSON objects."""
 
     def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
@@ -35,7 +35,7 @@ class _StrictEnvSource(EnvSettingsSource):
         try:
             return parse_document(value, is_json=True).plain
         except Unreadable as error:
-            raise _build_settings_error(f"{_to_env_variable(field_name)}: {error}") from None
+            raise _build_settings_error(f"{_to_env_var_name(field_name)}: {error}") from None
 
 
 class Settings(BaseSettings):
@@ -116,29 +116,31 @@ class Settings(BaseSettings):
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Use constructor arguments first, then the environment."""
-        return init_settings, _StrictEnvSource(settings_cls)
+        return init_settings, _UniqueKeysEnvSource(settings_cls)
 
     def database(self, alias: str) -> str:
         """Return the database's connection string. Raise `Refused` if the alias is unknown."""
-        return _resolve_alias("database", "RESCIND_DATABASES", self.databases, alias).get_secret_value()
+        return _get_configured_entry(
+            "database", "RESCIND_DATABASES", self.databases, alias
+        ).get_secret_value()
 
     def git_remote(self, alias: str) -> str:
         """Return the git remote's URL or path. Raise `Refused` if the alias is unknown."""
-        return _resolve_alias("git remote", "RESCIND_GIT_REMOTES", self.git_remotes, alias)
+        return _get_configured_entry("git remote", "RESCIND_GIT_REMOTES", self.git_remotes, alias)
 
     def chat_webhook(self, alias: str) -> str:
         """Return the chat webhook's URL. Raise `Refused` if the alias is unknown."""
-        return _resolve_alias(
+        return _get_configured_entry(
             "chat webhook", "RESCIND_CHAT_WEBHOOKS", self.chat_webhooks, alias
         ).get_secret_value()
 
     def webhook(self, alias: str) -> str:
         """Return the event webhook's URL. Raise `Refused` if the alias is unknown."""
-        return _resolve_alias("webhook", "RESCIND_WEBHOOKS", self.webhooks, alias).get_secret_value()
+        return _get_configured_entry("webhook", "RESCIND_WEBHOOKS", self.webhooks, alias).get_secret_value()
 
     def file_root(self, alias: str) -> str:
         """Return the folder's absolute path. Raise `Refused` if the alias is unknown."""
-        return _resolve_alias("folder", "RESCIND_FILE_ROOTS", self.file_roots, alias)
+        return _get_configured_entry("folder", "RESCIND_FILE_ROOTS", self.file_roots, alias)
 
     def required(self, field: str) -> str:
         """Return an optional setting as a string. Raise `Refused` if it is not set."""
@@ -167,7 +169,7 @@ def _load_cached_settings(_: frozenset[tuple[str, str]]) -> Settings:
     except ValidationError as error:
         problem = "; ".join(sorted({_format_setting_error(detail) for detail in error.errors()}))
     except SettingsError:
-        maps = [_to_env_variable(name) for name in Settings.model_fields if _is_mapping_field(name)]
+        maps = [_to_env_var_name(name) for name in Settings.model_fields if _is_mapping_field(name)]
         broken = [name for name in maps if not _is_unset_or_json(os.environ.get(name))]
         problem = f"{', '.join(broken) or 'a mapping variable'} is not valid JSON. {_JSON_OBJECT_HINT}"
     raise _build_settings_error(problem)
@@ -186,14 +188,14 @@ def _format_setting_error(error: ErrorDetails) -> str:
     """Describe a validation error without revealing the variable's value."""
     name = str(error["loc"][0])
     if _is_mapping_field(name):
-        return f"{_to_env_variable(name)} is invalid. {_JSON_OBJECT_HINT}"
+        return f"{_to_env_var_name(name)} is invalid. {_JSON_OBJECT_HINT}"
     limits = (
         error["msg"] if error["type"] in ("greater_than", "less_than_equal", "greater_than_equal") else ""
     )
-    return f"{_to_env_variable(name)} is invalid. {explain_validation_error(Settings, error).remedy} {limits}".rstrip()
+    return f"{_to_env_var_name(name)} is invalid. {explain_validation_error(Settings, error).remedy} {limits}".rstrip()
 
 
-def _to_env_variable(field: str) -> str:
+def _to_env_var_name(field: str) -> str:
     return f"RESCIND_{field.upper()}"
 
 
@@ -208,7 +210,7 @@ def _is_unset_or_json(value: str | None) -> bool:
         return value == ""
 
 
-def _resolve_alias(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
+def _get_configured_entry(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
     if alias in configured:
         return configured[alias]
     aliases = ", ".join(sorted(configured)) or "none"

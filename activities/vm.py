@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from pydantic import Field
 from temporalio import activity
 
-from activities._aws import MAX_REQUEST_SECONDS, ec2_client, get_error_code, require_time_for_request
+from activities._aws import MAX_REQUEST_SECONDS, ec2_client, get_error_code, require_enough_time_left
 from rescind import (
     Absent,
     Applied,
@@ -100,7 +100,7 @@ def launch_instance(call: Call[LaunchInstance]) -> Instance:
         StillStarting: The instance is still pending. Retryable.
     """
     ec2 = ec2_client()
-    require_time_for_request()
+    require_enough_time_left()
     try:
         launched = _send_run_instances(ec2, call)
     except ClientError as error:
@@ -137,7 +137,7 @@ def terminate_instance(receipt: Receipt[LaunchInstance, Instance]) -> Restoratio
     leftovers += [
         disk for device, disk in own_disks.items() if not _set_delete_on_termination(ec2, instance_id, device)
     ]
-    require_time_for_request()
+    require_enough_time_left()
     try:
         ec2.terminate_instances(InstanceIds=[instance_id])
     except ClientError as error:

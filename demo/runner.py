@@ -15,7 +15,7 @@ from demo.scenario import DemoContext, Scenario
 from embedded import StandInError
 from embedded.world import World, difference, snapshot
 from rescind import RecordState, SagaReport
-from rescind.cli import ExitCode, recorded
+from rescind.cli import ExitCode, load_saga_report
 from rescind.ledger import Ledger
 
 RESOURCE_PREFIX = "demo-"  # the Docker engine may also run unrelated containers
@@ -84,13 +84,15 @@ class _SagaRun:
         with Live(console=self._console, auto_refresh=False, transient=True) as live:
             while not starter.done():
                 should_reject = bool(rejection_note) and await self._is_waiting_for_approval()
-                if self._console.is_terminal and (report := await recorded(self._dsn, self._workflow_id)):
+                if self._console.is_terminal and (
+                    report := await load_saga_report(self._dsn, self._workflow_id)
+                ):
                     live.update(_render_steps(report), refresh=True)
                 if rejection_note and should_reject:
                     await self._reject(rejection_note)
                     rejection_note = None
                 await asyncio.wait({starter}, timeout=POLL_SECONDS)
-        self.report = await recorded(self._dsn, self._workflow_id)
+        self.report = await load_saga_report(self._dsn, self._workflow_id)
         return await starter
 
     async def _is_waiting_for_approval(self) -> bool:

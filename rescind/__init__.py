@@ -38,7 +38,7 @@ from rescind.contract._set_fields import SetFields
 from rescind.contract._tool import Retries, Risk, Tool
 from rescind.plugin._plugin import PluginConfigurationError, RescindPlugin
 from rescind.protocol._formatting import escape_control_characters
-from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport
+from rescind.protocol._report import CompensationStatus, Outcome, SagaReport, StepReport
 from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._step_record import Record
 from rescind.saga._exit import FailureNotice
@@ -47,6 +47,7 @@ from rescind.saga._savepoint import Savepoint
 from rescind.worker._attempt import remember, remember_blocking, remembered, time_left
 
 # Names of earlier releases.
+Compensation = CompensationStatus
 CannotCompose = PluginConfigurationError
 visible = escape_control_characters
 
@@ -58,6 +59,7 @@ __all__ = [
     "CannotCompose",
     "Catalogue",
     "Compensation",
+    "CompensationStatus",
     "FailureNotice",
     "Grade",
     "Outcome",

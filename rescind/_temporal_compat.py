@@ -69,12 +69,12 @@ def require_sdk_hooks() -> None:
 
 def _find_missing_hooks() -> Iterator[str]:
     for path, count in _PARAMETER_COUNTS.items():
-        function = _resolve_or_none(path)
+        function = _import_or_none(path)
         if not callable(function) or len(inspect.signature(function).parameters) != count:
             yield path
     for path, attributes in _INSTANCE_ATTRIBUTES.items():
         # No instance exists yet, so look for the attributes among the names that the class's methods use.
-        methods = inspect.getmembers(_resolve_or_none(path), inspect.isfunction)
+        methods = inspect.getmembers(_import_or_none(path), inspect.isfunction)
         used = {name for _, method in methods for name in inspect.unwrap(method).__code__.co_names}
         yield from (f"{path}.{attribute}" for attribute in attributes if attribute not in used)
     for probe, attribute, field in (
@@ -87,7 +87,7 @@ def _find_missing_hooks() -> Iterator[str]:
             yield f"{attribute}.{field}"
 
 
-def _resolve_or_none(path: str) -> Any:
+def _import_or_none(path: str) -> Any:
     try:
         return pkgutil.resolve_name(path)
     except (ImportError, AttributeError):
@@ -167,11 +167,13 @@ def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
 
     instance._check_condition = check_or_fail_awaiter  # noqa: SLF001  (see the docstring)
     for resolver, pending in _PENDING_BY_RESOLVER.items():
-        wrapped = _wrap_resolver(getattr(instance, resolver), getattr(instance, pending), should_redirect)
+        wrapped = _redirect_resolver_errors(
+            getattr(instance, resolver), getattr(instance, pending), should_redirect
+        )
         setattr(instance, resolver, wrapped)
 
 
-def _wrap_resolver(
+def _redirect_resolver_errors(
     resolve: Callable[[Any], None], pending: dict[int, Any], should_redirect: Callable[[Exception], bool]
 ) -> Callable[[Any], None]:
     def resolve_or_fail_awaiter(job: Any) -> None:
@@ -196,7 +198,7 @@ def mark_worker_stopped(worker: Any) -> bool:
     return bool(worker._shutdown_event.is_set())  # noqa: SLF001  (`is_shutdown` reports completion only)
 
 
-class ContextFreeRunner(SandboxedWorkflowRunner):
+class NoSerializationContextRunner(SandboxedWorkflowRunner):
     """A faster sandbox for data converters that use no serialization context. Use it only if `is_tested_sdk`.
 
     The SDK enters the sandbox up to four times per payload to get its context, and compiles code each time. That is
@@ -207,11 +209,11 @@ class ContextFreeRunner(SandboxedWorkflowRunner):
         """Create a workflow instance that reports no context without entering the sandbox."""
         instance = super().create_instance(det)
         for getter in ("get_serialization_context", "get_external_store_context"):
-            setattr(instance, getter, _get_no_context)
+            setattr(instance, getter, _no_serialization_context)
         return instance
 
 
-def _get_no_context(_command: object) -> None:
+def _no_serialization_context(_command: object) -> None:
     return None
 
 
@@ -221,5 +223,5 @@ def patch_openai_model_input() -> None:
     Since openai 3.67, Pydantic validates a user's text as a lazy iterator, which fails in the model activity.
     """
     for name in ("ActivityModelInput", "StreamingActivityModelInput"):
-        if input_type := _resolve_or_none(f"temporalio.openai_agents._invoke_model_activity:{name}"):
+        if input_type := _import_or_none(f"temporalio.openai_agents._invoke_model_activity:{name}"):
             input_type.__annotations__["input"] = str | list[Any]

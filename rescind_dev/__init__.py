@@ -7,7 +7,7 @@ standard library, because pytest imports it on every run to load the plugin.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from rescind_dev._extras import require_extra
+from rescind_dev._extras import require_server_dependencies
 from rescind_dev.errors import AlreadyRunningError, StandInError, StandInFailedError
 from rescind_dev.settings import settings  # not lazy: the submodule of the same name would shadow it
 
@@ -31,5 +31,5 @@ else:
     def __getattr__(name: str) -> object:
         if name not in _LAZY_EXPORTS:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        require_extra("dev")
+        require_server_dependencies("dev")
         return getattr(import_module(f"{__name__}.{_LAZY_EXPORTS[name]}"), name)

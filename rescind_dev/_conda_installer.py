@@ -17,7 +17,7 @@ RESPONSE_TIMEOUT_SECONDS = 10
 INSTALL_TIMEOUT_SECONDS = 900
 
 
-def require_response(channel: Channel) -> None:
+def fail_if_channel_times_out(channel: Channel) -> None:
     """Fail quickly if the channel is silent, as behind a firewall that drops packets."""
     url = f"{channel.base_url.rstrip('/')}/noarch/repodata.json"
     try:
@@ -31,7 +31,7 @@ def require_response(channel: Channel) -> None:
 
 async def solve_and_install(channel: Channel, spec: str, prefix: Path, downloads: Path) -> None:
     """Install the newest version that matches `spec`, with its dependencies."""
-    require_response(channel)
+    fail_if_channel_times_out(channel)
     gateway = Gateway(downloads / "index")
     records = await solve([channel], [spec], gateway, virtual_packages=VirtualPackage.detect())
     megabytes = sum(record.size or 0 for record in records) / 1e6

@@ -4,7 +4,7 @@ import os
 from importlib.util import find_spec
 
 
-def require_extra(extra: str) -> None:
+def require_server_dependencies(extra: str) -> None:
     """Raise `ImportError` with instructions if the modules that run servers cannot be imported."""
     if os.name != "posix":
         raise ImportError("Local servers need Linux or macOS. Nothing was started. On Windows, use WSL.")

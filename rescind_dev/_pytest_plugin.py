@@ -26,7 +26,7 @@ def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
     The ledger is installed in the database that RESCIND_TEST_LEDGER_DSN names, or else on a temporary server.
     """
     server = import_module("rescind.testing").own_database()
-    with _use_server(LEDGER_VARIABLE, server, pytestconfig) as dsn:
+    with _get_or_start_server(LEDGER_VARIABLE, server, pytestconfig) as dsn:
         import_module("rescind.ledger").install(dsn)
         yield dsn
 
@@ -35,7 +35,7 @@ def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
 def rescind_test_temporal(pytestconfig: pytest.Config) -> Iterator[str]:
     """Yield RESCIND_TEST_TEMPORAL_ADDRESS if it is set, or else the address of a temporary Temporal server."""
     server = import_module("rescind.testing").own_temporal()
-    with _use_server(TEMPORAL_VARIABLE, server, pytestconfig) as address:
+    with _get_or_start_server(TEMPORAL_VARIABLE, server, pytestconfig) as address:
         yield address
 
 
@@ -62,7 +62,7 @@ def rescind_check_saga(
 
 
 @contextmanager
-def _use_server(
+def _get_or_start_server(
     variable: str, temporary_server: AbstractContextManager[str], config: pytest.Config
 ) -> Generator[str]:
     with ExitStack() as stack:

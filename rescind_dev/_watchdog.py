@@ -28,7 +28,7 @@ def is_linux() -> bool:
     return sys.platform.startswith("linux")
 
 
-def switch_account(account: str) -> None:
+def drop_root_to_user(account: str) -> None:
     """Switch from root to `account`, keeping on Linux one capability that gives access to root's directories.
 
     PostgreSQL does not run as root, but its files may be under a private directory such as /root. It calls
@@ -44,10 +44,10 @@ def switch_account(account: str) -> None:
     os.setgid(entry.pw_gid)
     os.setuid(entry.pw_uid)
     if is_linux():
-        keep_capabilities(libc)
+        keep_only_file_capability(libc)
 
 
-def keep_capabilities(libc: ctypes.CDLL) -> None:
+def keep_only_file_capability(libc: ctypes.CDLL) -> None:
     """Drop all capabilities except the first available one of FILE_ACCESS_CAPABILITIES, which survives exec."""
     for capability in (*FILE_ACCESS_CAPABILITIES, None):
         bit = 0 if capability is None else 1 << capability
@@ -65,7 +65,7 @@ def start_program(program: list[str], stop_signal: signal.Signals, account: str)
 
     def prepare() -> None:
         if account:
-            switch_account(account)
+            drop_root_to_user(account)
         if is_linux():
             # setuid() clears this setting, so it comes second.
             ctypes.CDLL(None).prctl(SET_PARENT_DEATH_SIGNAL, int(stop_signal), 0, 0, 0)

@@ -22,7 +22,7 @@ SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")
 DEPLOYMENTS = ("container", "service")
 
 
-def _require_workflow_tool(tool: str) -> None:
+def _validate_tool_name(tool: str) -> None:
     tools = (
         CREATE_BRANCH, CREATE_BUCKET, MIGRATE, ADD_COLUMN, RENAME_TABLE, DEPLOY_CONTAINER, DEPLOY_SERVICE, NOTIFY,
     )  # fmt: skip
@@ -54,7 +54,7 @@ class Environment(ValidatedInput):
     container: DeployContainer | None = None
     service: DeployService | None = None
     notification: Notify
-    pre_approved: list[Annotated[str, WhenNew(_require_workflow_tool)]] = Field(default_factory=list)
+    pre_approved: list[Annotated[str, WhenNew(_validate_tool_name)]] = Field(default_factory=list)
 
     @model_validator(mode="after")
     def _require_one_change_and_deployment(self) -> Self:

@@ -57,7 +57,7 @@ async def create_draft(client: stripe.StripeClient, request: CreateInvoice, key:
         snapshot = (
             await fetch_invoice(client, created.id)
             if is_replayed_response(created)
-            else snapshot_invoice(created)
+            else to_invoice_snapshot(created)
         )
         if snapshot is None:
             raise Conflict(
@@ -71,7 +71,7 @@ async def create_draft(client: stripe.StripeClient, request: CreateInvoice, key:
     return await send_idempotently(create, f"{key}-draft", find_existing)
 
 
-async def complete_draft(
+async def fill_and_finalize_draft(
     client: stripe.StripeClient, snapshot: InvoiceSnapshot, request: CreateInvoice, key: str
 ) -> InvoiceSnapshot:
     """Add the line item and finalize the draft, skipping whatever an earlier attempt completed."""
@@ -92,7 +92,7 @@ async def complete_draft(
 
     async def finalize(idempotency_key: str) -> InvoiceSnapshot:
         options: stripe.RequestOptions = {"idempotency_key": idempotency_key}
-        return snapshot_invoice(
+        return to_invoice_snapshot(
             await client.v1.invoices.finalize_invoice_async(
                 snapshot.invoice, {"auto_advance": False}, options
             )
@@ -116,7 +116,7 @@ async def complete_draft(
 async def fetch_invoice(client: stripe.StripeClient, invoice: str) -> InvoiceSnapshot | None:
     """Return the invoice, or None if it does not exist (for example, a deleted draft)."""
     try:
-        return snapshot_invoice(await client.v1.invoices.retrieve_async(invoice))
+        return to_invoice_snapshot(await client.v1.invoices.retrieve_async(invoice))
     except stripe.InvalidRequestError as error:
         if error.http_status == 404:
             return None
@@ -135,14 +135,14 @@ async def list_invoices_by_key(client: stripe.StripeClient, customer: str, key: 
             return []  # the customer does not exist
         raise
     invoices = [
-        snapshot_invoice(invoice)
+        to_invoice_snapshot(invoice)
         async for invoice in page.auto_paging_iter()
-        if _get_call_key(invoice.metadata) == key
+        if _get_key_from_metadata(invoice.metadata) == key
     ]
     return sorted(invoices, key=lambda invoice: invoice.status == "void")
 
 
-async def find_applied_invoice(
+async def find_uncancelled_invoice(
     client: stripe.StripeClient, invoices: list[InvoiceSnapshot], undo_key: str
 ) -> InvoiceSnapshot | None:
     """Return the newest invoice that is neither void nor refunded under `undo_key`."""
@@ -169,7 +169,7 @@ def require_invoice_unchanged(snapshot: InvoiceSnapshot, request: CreateInvoice,
 async def list_credit_notes(client: stripe.StripeClient, invoice: str) -> dict[str | None, str]:
     """Return the IDs of the invoice's credit notes, keyed by the call key in their metadata."""
     notes = await client.v1.credit_notes.list_async({"invoice": invoice, "limit": 100})
-    return {_get_call_key(note.metadata): note.id for note in notes.data}
+    return {_get_key_from_metadata(note.metadata): note.id for note in notes.data}
 
 
 async def refund_invoice(client: stripe.StripeClient, snapshot: InvoiceSnapshot, undo_key: str) -> str:
@@ -212,13 +212,13 @@ async def refund_invoice(client: stripe.StripeClient, snapshot: InvoiceSnapshot,
         ) from error
 
 
-def snapshot_invoice(invoice: stripe.Invoice) -> InvoiceSnapshot:
+def to_invoice_snapshot(invoice: stripe.Invoice) -> InvoiceSnapshot:
     """Convert a Stripe invoice to a snapshot."""
     return InvoiceSnapshot(
         invoice=str(invoice.id),
         number=getattr(invoice, "number", None),
         status=cast("InvoiceStatus", invoice.status),
-        key=_get_call_key(invoice.metadata),
+        key=_get_key_from_metadata(invoice.metadata),
         total=invoice.total,
         amount_paid=invoice.amount_paid,
         currency=invoice.currency,
@@ -226,6 +226,6 @@ def snapshot_invoice(invoice: stripe.Invoice) -> InvoiceSnapshot:
     )
 
 
-def _get_call_key(metadata: object) -> str | None:
+def _get_key_from_metadata(metadata: object) -> str | None:
     """Return the call key from Stripe metadata, which the client exposes as dynamic attributes."""
     return getattr(metadata, KEY_METADATA_FIELD, None)

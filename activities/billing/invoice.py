@@ -12,10 +12,10 @@ from temporalio import activity
 from activities._stripe import stripe_client
 from activities.billing._invoices import (
     InvoiceSnapshot,
-    complete_draft,
     create_draft,
     fetch_invoice,
-    find_applied_invoice,
+    fill_and_finalize_draft,
+    find_uncancelled_invoice,
     list_invoices_by_key,
     refund_invoice,
     require_invoice_unchanged,
@@ -83,7 +83,7 @@ async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
                 f"this step's invoice {invoice.invoice} has been voided. No replacement was created"
             )
         try:
-            return _build_result(await complete_draft(client, invoice, request, call.key))
+            return _build_result(await fill_and_finalize_draft(client, invoice, request, call.key))
         except stripe.StripeError as error:
             message = f"the invoice {invoice.invoice} was created but not finalized: {error.user_message}"
             evidence = proves(error)
@@ -133,7 +133,7 @@ async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent |
     An invoice that is void or was refunded by this call's undo counts as absent.
     """
     async with stripe_client() as client:
-        snapshot = await find_applied_invoice(
+        snapshot = await find_uncancelled_invoice(
             client, await list_invoices_by_key(client, call.request.customer, call.key), call.undo_key
         )
     return (

@@ -163,7 +163,9 @@ def require_deployment_unchanged(
         )
 
 
-def is_superseded(client: docker.DockerClient, service: str, deployed_id: str, previous: str | None) -> bool:
+def has_nothing_to_restart(
+    client: docker.DockerClient, service: str, deployed_id: str, previous: str | None
+) -> bool:
     """Return True if there is no previous container to restart, or another container has taken over.
 
     Call this only if no container has the step's container name.

@@ -22,7 +22,7 @@ from activities.container._engine import (
     get_image_id,
     get_label,
     get_replaceable_container,
-    is_superseded,
+    has_nothing_to_restart,
     list_active_containers,
     require_deployment_unchanged,
     wait_until_healthy,
@@ -85,8 +85,8 @@ def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
     """Start the new revision, wait until it is healthy, then stop the previous one. Roll back on failure."""
     request = call.request
     with connect_to_docker() as client:
-        revision = _hash_revision(client, request)
-        if completed := _recover_earlier_attempt(client, call, remembered(DeploymentBeforeImage)):
+        revision = _hash_container_config(client, request)
+        if completed := _reuse_or_roll_back_deployment(client, call, remembered(DeploymentBeforeImage)):
             return completed
         previous = get_replaceable_container(client, request.service)
         if previous and get_label(previous, REVISION_LABEL) == revision and previous.status == "running":
@@ -109,7 +109,7 @@ def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> R
         deployed = get_container(client, _build_container_name(call))
         if deployed is not None:
             require_deployment_unchanged(client, call.request.service, deployed, result.id, result.previous)
-        elif is_superseded(client, call.request.service, result.id, result.previous):
+        elif has_nothing_to_restart(client, call.request.service, result.id, result.previous):
             return Restoration.nothing("the container no longer exists, and there is nothing to restart")
         restarted = _roll_back_container(client, call, result.previous)
     if deployed is None and not restarted:
@@ -131,7 +131,7 @@ def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | 
             previous = get_container(client, before.previous)
             if previous is None or previous.status != "running":
                 return Unknown(why="neither the new container nor the previous one is running")
-        completed = _recover_earlier_attempt(client, call, before)
+        completed = _reuse_or_roll_back_deployment(client, call, before)
     return Absent() if completed is None else Applied[DeployedContainer](result=completed)
 
 
@@ -170,7 +170,7 @@ def _replace_container(
             use_config_proxy=False,
         )
         deployed.start()
-        _wait_for_container(deployed, request)
+        _wait_for_healthy_container(deployed, request)
         if before.previous:
             _stop_previous_container(client, before.previous)
     except Exception as error:
@@ -188,7 +188,7 @@ def _replace_container(
     )
 
 
-def _recover_earlier_attempt(
+def _reuse_or_roll_back_deployment(
     client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage | None
 ) -> DeployedContainer | None:
     """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None."""
@@ -197,7 +197,7 @@ def _recover_earlier_attempt(
         return None
     previous = before.previous if before else None
     with suppress(Unhealthy):
-        _wait_for_container(deployed, call.request)
+        _wait_for_healthy_container(deployed, call.request)
         if [get_container_id(active) for active in list_active_containers(client, call.request.service)] == [
             get_container_id(deployed)
         ]:
@@ -217,14 +217,14 @@ def _roll_back_container(
         previous_container = client.containers.get(previous)
         if restarted := previous_container.status != "running":
             previous_container.start()
-            _wait_for_container(previous_container, call.request)
+            _wait_for_healthy_container(previous_container, call.request)
     deployed = get_container(client, _build_container_name(call))
     if deployed is not None and get_label(deployed, KEY_LABEL) == call.key:
         deployed.remove(force=True, v=True)
     return restarted
 
 
-def _hash_revision(client: docker.DockerClient, request: DeployContainer) -> str:
+def _hash_container_config(client: docker.DockerClient, request: DeployContainer) -> str:
     parts = (
         get_image_id(client, request.image),
         request.command,
@@ -234,7 +234,7 @@ def _hash_revision(client: docker.DockerClient, request: DeployContainer) -> str
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
-def _wait_for_container(instance: Container, request: DeployContainer) -> None:
+def _wait_for_healthy_container(instance: Container, request: DeployContainer) -> None:
     within = min(request.healthy_within, max(0.5, time_left() - _CLEANUP_RESERVE_SECONDS))
     wait_until_healthy(instance, within=within, stays_up=request.stays_up)
 

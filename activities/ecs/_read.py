@@ -71,7 +71,9 @@ def list_definitions_by_key(client: "ECSClient", family: str, key: str) -> list[
     Each status is checked separately, because the listing may include a definition that was just deregistered.
     """
     pages = client.get_paginator("list_task_definitions").paginate(familyPrefix=family, status="ACTIVE")
-    arns = [arn for page in pages for arn in page["taskDefinitionArns"] if parse_family(arn) == family]
+    arns = [
+        arn for page in pages for arn in page["taskDefinitionArns"] if parse_family_from_arn(arn) == family
+    ]
     newest = islice(
         sorted(arns, key=lambda arn: int(arn.rpartition(":")[2]), reverse=True), _MAX_REVISIONS_SEARCHED
     )
@@ -84,12 +86,12 @@ def list_definitions_by_key(client: "ECSClient", family: str, key: str) -> list[
     ]
 
 
-def get_definition_key(client: "ECSClient", arn: str) -> str | None:
+def get_definition_call_key(client: "ECSClient", arn: str) -> str | None:
     """Return the call key from the task definition's tags, or None."""
     return _get_key_tag(client.describe_task_definition(taskDefinition=arn, include=["TAGS"]).get("tags", []))
 
 
-def get_service_key(service: "ServiceTypeDef") -> str | None:
+def get_service_call_key(service: "ServiceTypeDef") -> str | None:
     """Return the call key from the service's tags, or None."""
     return _get_key_tag(service.get("tags", []))
 
@@ -130,8 +132,8 @@ def describe_service_when_visible(
         service = describe_service(client, request.cluster, request.service)
         running_arn = service.get("taskDefinition") if service else None
         if service and call.key in (
-            get_service_key(service),
-            get_definition_key(client, running_arn) if running_arn else None,
+            get_service_call_key(service),
+            get_definition_call_key(client, running_arn) if running_arn else None,
         ):
             return service
         if since is None or not get_consistency_delay("ecs"):
@@ -146,7 +148,7 @@ def describe_service_when_visible(
         )
 
 
-def parse_family(arn: str) -> str:
+def parse_family_from_arn(arn: str) -> str:
     """Return the family name from a task definition ARN."""
     return arn.rpartition("/")[2].rpartition(":")[0]
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import require_time_for_request
+from activities._aws import require_enough_time_left
 from activities.ecs._models import DeployService
 from activities.ecs._read import KEY_TAG
 from rescind.evidence import Refused
@@ -29,7 +29,7 @@ def register_task_definition(
     definition: dict[str, Any] = (
         _build_updated_definition(client, request, current) if current else _build_new_definition(request)
     )
-    require_time_for_request()
+    require_enough_time_left()
     response = client.register_task_definition(**definition, tags=[{"key": KEY_TAG, "value": key}])
     return response["taskDefinition"].get("taskDefinitionArn", "")
 
@@ -118,11 +118,11 @@ def create_service(client: "ECSClient", request: DeployService, key: str, defini
             "securityGroups": request.security_groups,
         }
         service["networkConfiguration"] = {"awsvpcConfiguration": vpc}
-    require_time_for_request()
+    require_enough_time_left()
     client.create_service(**service)
 
 
 def update_service(client: "ECSClient", request: DeployService, definition: str) -> None:
     """Switch the service to the task definition, leaving other settings unchanged."""
-    require_time_for_request()
+    require_enough_time_left()
     client.update_service(cluster=request.cluster, service=request.service, taskDefinition=definition)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from temporalio import activity
 
-from activities._aws import ecs_client, require_time_for_request
+from activities._aws import ecs_client, require_enough_time_left
 from activities._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
 from activities.ecs._models import DeployService
 from activities.ecs._read import (
@@ -14,10 +14,10 @@ from activities.ecs._read import (
     StillRollingOut,
     describe_service_when_visible,
     describe_task_definition,
-    get_definition_key,
+    get_definition_call_key,
     get_deployable_service,
     get_deployment_start_time,
-    get_service_key,
+    get_service_call_key,
     is_definition_active,
     list_definitions_by_key,
     wait_until_deployed,
@@ -88,7 +88,7 @@ def deploy_service(call: Call[DeployService]) -> DeployedService:
     except StillRollingOut:
         raise
     except Exception as error:
-        raise _handle_deployment_failure(
+        raise _roll_back_and_build_error(
             client, call, before, error, definition, was_started=since is not None
         ) from error
     return DeployedService(service=request.service, task_definition=definition, previous=before.previous)
@@ -127,9 +127,9 @@ def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent
     service = describe_service_when_visible(client, call, before.at)
     running_arn = service.get("taskDefinition", "") if service else ""
     own_arns = list_definitions_by_key(client, request.service, call.key)
-    if service and running_arn not in own_arns and get_definition_key(client, running_arn) == call.key:
+    if service and running_arn not in own_arns and get_definition_call_key(client, running_arn) == call.key:
         own_arns = [running_arn, *own_arns]
-    if service and running_arn not in own_arns and get_service_key(service) == call.key:
+    if service and running_arn not in own_arns and get_service_call_key(service) == call.key:
         return Unknown(
             why=f"the service {request.service!r} was created by this step but has been redeployed"
         )
@@ -141,7 +141,7 @@ def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent
         since = get_deployment_start_time(service) if service else time.time()
         wait_until_deployed(client, request, running_arn, stale_arns=[before.previous], since=since)
     except Unhealthy as error:
-        raise _handle_deployment_failure(client, call, before, error, running_arn) from error
+        raise _roll_back_and_build_error(client, call, before, error, running_arn) from error
     return Applied(
         result=DeployedService(service=request.service, task_definition=running_arn, previous=before.previous)
     )
@@ -181,7 +181,7 @@ def _get_restorable_definition(
     return definition
 
 
-def _handle_deployment_failure(
+def _roll_back_and_build_error(
     client: "ECSClient",
     call: Call[DeployService],
     before: DeploymentBeforeImage,
@@ -230,9 +230,9 @@ def _roll_back_service(
         # Update even if ECS already reports `previous`, because that read may predate the step.
         update_service(client, request, previous)
         wait_until_deployed(client, request, previous, stale_arns=own_arns, since=time.time())
-    elif service and get_service_key(service) == call.key:
+    elif service and get_service_call_key(service) == call.key:
         if service.get("status") == "ACTIVE":
-            require_time_for_request()
+            require_enough_time_left()
             client.delete_service(cluster=request.cluster, service=request.service, force=True)
         wait_until_service_deleted(client, request.cluster, request.service)
     _deregister_definitions(client, call, definition)
@@ -243,7 +243,7 @@ def _deregister_definitions(client: "ECSClient", call: Call[DeployService], defi
         *list_definitions_by_key(client, call.request.service, call.key),
         *filter(None, [definition]),
     }:
-        require_time_for_request()
+        require_enough_time_left()
         client.deregister_task_definition(taskDefinition=arn)
 
 
@@ -258,7 +258,7 @@ def _require_service_unchanged(
             f"{result.previous}, the previous revision of {subject}, has been deregistered. The new revision is still "
             "running"
         )
-    if result.previous is None and get_service_key(service) != call.key:
+    if result.previous is None and get_service_call_key(service) != call.key:
         raise Conflict(f"{subject} was not created by this step. Nothing was changed")
     if result.previous is None and service.get("desiredCount") not in (call.request.tasks, 0):
         raise Conflict(

@@ -47,7 +47,7 @@ class GitFailed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class GitProcess:
+class GitRunner:
     """Runs git for one repository with one remote, `origin`.
 
     Attributes:
@@ -97,7 +97,7 @@ class GitProcess:
         return output
 
     def _build_environment(self) -> dict[str, str]:
-        inherited = {name: value for name, value in os.environ.items() if _is_inherited_variable(name)}
+        inherited = {name: value for name, value in os.environ.items() if _should_inherit_env_var(name)}
         settings = {"remote.origin.url": self.url, "maintenance.auto": "false", "gc.auto": "0"}
         ssh = (
             {}
@@ -114,7 +114,7 @@ class GitProcess:
                 "GIT_TERMINAL_PROMPT": "0",
                 "LC_ALL": "C",
             }
-            | _encode_git_config(settings)
+            | _git_config_to_env(settings)
         )
 
     def _redact_url(self, stderr: str) -> str:
@@ -126,11 +126,11 @@ class GitProcess:
         )
 
 
-def _is_inherited_variable(name: str) -> bool:
+def _should_inherit_env_var(name: str) -> bool:
     return name in _INHERITED_GIT_VARIABLES or not name.startswith(("GIT_", "SSH_ASKPASS", "LC_", "LANG"))
 
 
-def _encode_git_config(settings: Mapping[str, str]) -> dict[str, str]:
+def _git_config_to_env(settings: Mapping[str, str]) -> dict[str, str]:
     """Encode config as environment variables, which git does not pass on to the servers and hooks it starts."""
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (key, value) in enumerate(settings.items()):

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from activities.git._process import GitFailed, GitProcess
+from activities.git._process import GitFailed, GitRunner
 from activities.settings import settings
 from rescind import time_left
 from rescind.evidence import NothingHappened, Refused, Unproven
@@ -49,7 +49,7 @@ class RefUpdate:
 class GitRemote:
     """A remote and an empty temporary repository to work from. Created by `open_git_remote`."""
 
-    def __init__(self, process: GitProcess) -> None:
+    def __init__(self, process: GitRunner) -> None:
         self._git = process
 
     def read_refs(self, *names: str) -> dict[str, str]:
@@ -99,7 +99,7 @@ class GitRemote:
         try:
             output = self._run("push", "--porcelain", "--no-verify", "--atomic", *leases, "origin", *specs)
         except GitFailed as error:
-            _raise_if_nothing_happened(error, {update.ref for update in updates})
+            _raise_if_push_not_applied(error, {update.ref for update in updates})
             raise
         return frozenset(ref for flag, ref, _ in _PUSH_STATUS_PATTERN.findall(output) if flag == "=")
 
@@ -128,11 +128,11 @@ def open_git_remote(alias: str) -> Generator[GitRemote, None, None]:
     """Open the remote configured as `alias`. Raise `Refused` if it is unknown or git is unusable."""
     url = settings().git_remote(alias)
     with tempfile.TemporaryDirectory(prefix="rescind-git-") as directory:
-        yield GitRemote(GitProcess(Path(directory) / "bare", url, f"the remote {alias!r}"))
+        yield GitRemote(GitRunner(Path(directory) / "bare", url, f"the remote {alias!r}"))
 
 
 @contextmanager
-def classify_read_errors() -> Generator[None, None, None]:
+def treat_errors_as_no_effect() -> Generator[None, None, None]:
     """Classify git failures in a read-only block as having had no effect."""
     try:
         yield
@@ -150,7 +150,7 @@ def compute_object_id(kind: str, content: bytes, oid_length: int) -> str:
     return algorithm(hashed).hexdigest()
 
 
-def _raise_if_nothing_happened(error: GitFailed, refs: set[str]) -> None:
+def _raise_if_push_not_applied(error: GitFailed, refs: set[str]) -> None:
     if "does not support --atomic" in error.stderr:
         raise Refused(
             "the remote does not support git push --atomic, which is needed to record which step created the branch. "

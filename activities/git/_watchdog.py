@@ -22,7 +22,7 @@ def main() -> None:
     """Run `SECONDS PROGRAM [ARG ...]` and exit with the program's code, unless the group is killed first."""
     deadline = time.monotonic() + float(sys.argv[1])
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    signal.signal(signal.SIGCHLD, _handle_sigchld)
+    signal.signal(signal.SIGCHLD, _noop_signal_handler)
     wakeup_read, wakeup_write = os.pipe()
     os.set_blocking(wakeup_write, False)
     signal.set_wakeup_fd(wakeup_write)
@@ -42,7 +42,7 @@ def main() -> None:
     sys.exit(code)
 
 
-def _handle_sigchld(_number: int, _frame: FrameType | None) -> None:
+def _noop_signal_handler(_number: int, _frame: FrameType | None) -> None:
     """Do nothing. SIGCHLD reaches the wakeup pipe only if it has a handler."""
 
 

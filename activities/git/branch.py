@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from temporalio import activity
 
-from activities.git._remote import RefUpdate, classify_read_errors, compute_object_id, open_git_remote
+from activities.git._remote import RefUpdate, compute_object_id, open_git_remote, treat_errors_as_no_effect
 from rescind import (
     Absent,
     Applied,
@@ -83,8 +83,10 @@ def create_branch(call: Call[CreateBranch]) -> Branch:
     """
     request, branch, marker = call.request, _branch_ref(call), _marker_ref(call)
     with open_git_remote(request.remote) as remote:
-        with classify_read_errors():
-            refs = remote.read_refs(branch, marker, f"{marker}^{{}}", *_list_source_refs(request.from_ref))
+        with treat_errors_as_no_effect():
+            refs = remote.read_refs(
+                branch, marker, f"{marker}^{{}}", *_candidate_source_refs(request.from_ref)
+            )
             result = _get_branch_from_marker(call, refs)
             if result and branch in refs:
                 return result
@@ -98,7 +100,7 @@ def create_branch(call: Call[CreateBranch]) -> Branch:
         if branch in up_to_date and marker not in up_to_date:
             remote.revert_push(RefUpdate(marker, tag, None))
             raise Refused(
-                f"{_describe_branch(call)} was created concurrently by another client. This step left no changes"
+                f"{_branch_label(call)} was created concurrently by another client. This step left no changes"
             )
     return Branch(remote=request.remote, branch=request.branch, commit=commit)
 
@@ -116,20 +118,20 @@ def delete_branch(receipt: Receipt[CreateBranch, Branch]) -> Restoration:
     with open_git_remote(call.request.remote) as remote:
         refs = remote.read_refs(branch, marker)
         if branch not in refs and marker not in refs:
-            return Restoration.nothing(f"{_describe_branch(call)} and its marker were already deleted")
+            return Restoration.nothing(f"{_branch_label(call)} and its marker were already deleted")
         if refs.get(marker) != tag:
             raise Conflict(
-                f"cannot verify that this step created {_describe_branch(call)}: its marker {marker} is "
+                f"cannot verify that this step created {_branch_label(call)}: its marker {marker} is "
                 f"{refs.get(marker, 'missing')}. Nothing was deleted. Delete the branch manually if it is yours"
             )
         if branch not in refs:
             remote.push(RefUpdate(marker, tag, None))
             return Restoration.nothing(
-                f"{_describe_branch(call)} was already deleted; its marker has been removed"
+                f"{_branch_label(call)} was already deleted; its marker has been removed"
             )
         if refs[branch] != result.commit:
             raise Conflict(
-                f"{_describe_branch(call)} has moved from {result.commit} to {refs[branch]} since this step created "
+                f"{_branch_label(call)} has moved from {result.commit} to {refs[branch]} since this step created "
                 "it. Nothing was deleted. Keep the branch or delete it manually"
             )
         # Delete the marker last, so that a server crash cannot leave an unmarked branch.
@@ -137,7 +139,7 @@ def delete_branch(receipt: Receipt[CreateBranch, Branch]) -> Restoration:
             remote.push(RefUpdate(branch, result.commit, None), RefUpdate(marker, tag, None))
         except Refused as error:
             raise Refused(
-                f"{error}. If the branch is protected, delete {_describe_branch(call)} and its marker {marker} in the "
+                f"{error}. If the branch is protected, delete {_branch_label(call)} and its marker {marker} in the "
                 "git host's web interface"
             ) from error
     return Restoration.exact()
@@ -159,14 +161,14 @@ def find_branch(call: Call[CreateBranch]) -> Applied[Branch] | Absent | Unknown:
     if marker in refs:
         return Unknown(
             why=(
-                f"the marker {marker} records that {_describe_branch(call)} was created, but it does not match the "
+                f"the marker {marker} records that {_branch_label(call)} was created, but it does not match the "
                 "remote's current refs"
             )
         )
     if branch in refs and remembered(NoBranch):
         return Unknown(
             why=(
-                f"{_describe_branch(call)} appeared during this step without a marker: either another client created "
+                f"{_branch_label(call)} appeared during this step without a marker: either another client created "
                 f"it or the marker {marker} was deleted"
             )
         )
@@ -201,7 +203,7 @@ def _marker_ref(call: Call[CreateBranch]) -> str:
     return f"refs/rescind/{call.key}"
 
 
-def _describe_branch(call: Call[CreateBranch]) -> str:
+def _branch_label(call: Call[CreateBranch]) -> str:
     return f"the branch {call.request.branch!r} of the remote {call.request.remote!r}"
 
 
@@ -227,25 +229,25 @@ def _get_branch_from_marker(call: Call[CreateBranch], refs: dict[str, str]) -> B
 def _require_refs_absent(call: Call[CreateBranch], refs: dict[str, str]) -> None:
     if _marker_ref(call) in refs:
         raise Unproven(
-            f"the marker {_marker_ref(call)} records that this step created {_describe_branch(call)}, but it does not "
+            f"the marker {_marker_ref(call)} records that this step created {_branch_label(call)}, but it does not "
             "match the remote's current refs. This attempt changed nothing. Inspect the remote and delete the marker "
             "if it is obsolete"
         )
     if _branch_ref(call) in refs:
         raise Refused(
-            f"{_describe_branch(call)} already exists. Nothing was changed. Choose another name, or delete that branch "
+            f"{_branch_label(call)} already exists. Nothing was changed. Choose another name, or delete that branch "
             "first"
         )
 
 
-def _list_source_refs(from_ref: str) -> list[str]:
+def _candidate_source_refs(from_ref: str) -> list[str]:
     if from_ref.startswith("refs/"):
         return [from_ref]
     return [f"refs/heads/{from_ref}", f"refs/tags/{from_ref}"]
 
 
 def _resolve_source_ref(request: CreateBranch, refs: dict[str, str]) -> str:
-    for ref in _list_source_refs(request.from_ref):
+    for ref in _candidate_source_refs(request.from_ref):
         if ref in refs:
             return ref
     raise Refused(

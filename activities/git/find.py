@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from temporalio import activity
 
-from activities.git._remote import classify_read_errors, open_git_remote
+from activities.git._remote import open_git_remote, treat_errors_as_no_effect
 from activities.git.branch import RefName
 from rescind import Call, Request, Result, Tool
 from rescind.evidence import Refused
@@ -37,7 +37,7 @@ def read_branch(call: Call[FindBranch]) -> FoundBranch:
     """
     request = call.request
     ref = f"refs/heads/{request.branch}"
-    with open_git_remote(request.remote) as remote, classify_read_errors():
+    with open_git_remote(request.remote) as remote, treat_errors_as_no_effect():
         refs = remote.read_refs(ref)
     if ref not in refs:
         raise Refused(

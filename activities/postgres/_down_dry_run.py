@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from psycopg import errors
 
-from activities.postgres._introspection import read_changed_oids
+from activities.postgres._introspection import read_created_or_altered_oids
 from activities.postgres._later_writes import MigrationWrites, count_migration_writes
 from activities.postgres._schema_snapshot import (
     SchemaChange,
@@ -16,11 +16,11 @@ from activities.postgres._schema_snapshot import (
     read_schema_objects,
 )
 from activities.postgres._sequences import SequenceValues, make_setval_transactional, read_sequence_values
-from activities.postgres._sql import strip_timeout_settings
+from activities.postgres._statement_parser import strip_timeout_settings
 from activities.postgres._transaction import Cursor
 from activities.postgres._write_stats import (
     WriteStats,
-    describe_leftovers,
+    describe_leftover_writes,
     describe_lost_data,
     describe_unverified_writes,
     read_write_stats,
@@ -69,7 +69,7 @@ async def capture_baseline(cursor: Cursor, up: str, down: str) -> DatabaseBaseli
 async def dry_run_down(cursor: Cursor, down: str, before: DatabaseBaseline) -> DryRunResult:
     """Run `down`, compare the result with the baseline and roll back. Raise `psycopg.Error` if `down` fails."""
     up_changes = diff_schema_objects(
-        before.objects, await read_schema_objects(cursor), await read_changed_oids(cursor)
+        before.objects, await read_schema_objects(cursor), await read_created_or_altered_oids(cursor)
     )
     after_up = await read_write_stats(cursor, before.write_stats)
     try:
@@ -100,7 +100,7 @@ async def dry_run_down(cursor: Cursor, down: str, before: DatabaseBaseline) -> D
             sorted(tables) or ["`down` was not tested"],
             MigrationWrites(),
         )
-    different += describe_leftovers(before.write_stats, after_up, after_down)
+    different += describe_leftover_writes(before.write_stats, after_up, after_down)
     different += [
         f"the sequence {'.'.join(name)} was reset to {last}"
         for name, (last, is_called) in positions.items()

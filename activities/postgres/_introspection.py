@@ -107,7 +107,7 @@ async def read_table_definitions(
         }
 
 
-async def read_changed_oids(cursor: Cursor) -> set[int]:
+async def read_created_or_altered_oids(cursor: Cursor) -> set[int]:
     """Return the OIDs that this transaction may have created or altered. Others cannot alter them until it ends."""
     await cursor.execute(_CHANGED_RELATIONS_QUERY)
     return {oid for (oid,) in await cursor.fetchall()}

@@ -9,7 +9,7 @@ from psycopg import sql
 from pydantic import BaseModel, ConfigDict, Field
 
 from activities.postgres._transaction import Cursor, fetch_one
-from activities.postgres._write_stats import TableStats, WriteStats, read_write_stats
+from activities.postgres._write_stats import TableWriteCounts, WriteStats, read_write_stats
 
 _CONSTANT_DEFAULT_PATTERN = re.compile(
     r"(?:'(?:[^']|'')*'|-?[0-9.]+|true|false|NULL)(?:::[\w .\"\[\]]+(?:\([0-9, ]+\))?)?"
@@ -61,7 +61,7 @@ async def count_migration_writes(
     return writes
 
 
-async def find_later_column_values(cursor: Cursor, writes: MigrationWrites, tables: WriteStats) -> list[str]:
+async def describe_new_column_data(cursor: Cursor, writes: MigrationWrites, tables: WriteStats) -> list[str]:
     """Lock the tables and describe the columns that hold more values than the migration wrote."""
     findings: list[str] = []
     for oid, columns in writes.values.items():
@@ -80,7 +80,7 @@ async def find_later_column_values(cursor: Cursor, writes: MigrationWrites, tabl
     return findings
 
 
-async def find_later_rows_deleted(
+async def describe_excess_deletions(
     cursor: Cursor, writes: MigrationWrites, baseline: WriteStats, created_oids: set[int]
 ) -> list[str]:
     """Describe the rows that `down` deleted from existing tables, beyond those that the migration added."""
@@ -98,7 +98,7 @@ async def find_later_rows_deleted(
 
 
 async def _count_non_default_values(
-    cursor: Cursor, oid: int, table: TableStats, number: str, limit: int | None = None
+    cursor: Cursor, oid: int, table: TableWriteCounts, number: str, limit: int | None = None
 ) -> int:
     """Count the column's non-default values. Return 0 if the server generates a value for each row."""
     name, default, is_identity = await fetch_one(cursor, _COLUMN_DEFAULT_QUERY, (oid, int(number)))
@@ -115,5 +115,5 @@ async def _count_non_default_values(
     return int(row[0])
 
 
-def _table_identifier(table: TableStats) -> sql.Identifier:
+def _table_identifier(table: TableWriteCounts) -> sql.Identifier:
     return sql.Identifier(table.schema, table.name)

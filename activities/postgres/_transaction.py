@@ -103,7 +103,7 @@ async def undo_once(
     """
     async with _open_locked_transaction(database, key) as cursor:
         result = await _read_marker(cursor, key, model)
-        restoration = Restoration.nothing("the database has no marker for this call")
+        restoration = Restoration.nothing("this change was never applied or is already undone")
         if result is not None:
             restoration = await undo(cursor, result)
             await _remove_marker(cursor, key)
@@ -111,7 +111,7 @@ async def undo_once(
     return Restoration.equivalent(leftover) if leftover and result is not None else restoration
 
 
-async def look_up_marker(
+async def look_up_outcome(
     database: str, key: str, model: type[ResultT]
 ) -> Applied[ResultT] | Absent | Unknown:
     """Wait for any attempt's open transaction, then report from the marker whether the call was applied."""
@@ -151,7 +151,7 @@ async def _open_locked_transaction(database: str, key: str) -> AsyncGenerator[Cu
             )
             yield cursor
         except psycopg.Error as error:
-            raise _build_rollback_error(database, error) from error
+            raise _classify_uncommitted_error(database, error) from error
         await connection.commit()
 
 
@@ -168,7 +168,7 @@ async def _connect_to_database(database: str) -> Connection:
             "the worker"
         ) from None
     except psycopg.Error as error:
-        raise _build_rollback_error(database, error) from error
+        raise _classify_uncommitted_error(database, error) from error
     await connection.set_isolation_level(psycopg.IsolationLevel.READ_COMMITTED)
     return connection
 
@@ -190,7 +190,7 @@ async def _set_timeouts(cursor: Cursor, seconds: float, lock_seconds: float | No
     await cursor.execute(_SET_TIMEOUTS_QUERY, {"ms": f"{timeout_ms}ms", "lock": f"{lock_ms}ms"})
 
 
-def _build_rollback_error(database: str, error: psycopg.Error) -> Exception:
+def _classify_uncommitted_error(database: str, error: psycopg.Error) -> Exception:
     evidence = proves_uncommitted(error)
     detail = error.diag.message_primary or str(error).strip()
     message = (

@@ -7,7 +7,7 @@ from typing import LiteralString
 
 from psycopg import sql
 
-from activities.postgres._introspection import read_changed_oids, use_qualified_names
+from activities.postgres._introspection import read_created_or_altered_oids, use_qualified_names
 from activities.postgres._transaction import Cursor, fetch_one
 
 # pg_relation_size blocks on a table that another session has locked, so such a table is assumed to have rows.
@@ -53,7 +53,7 @@ _NO_WRITES = (0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class TableStats:
+class TableWriteCounts:
     """A table and the number of its rows that the transaction inserted, updated and deleted.
 
     Attributes:
@@ -84,7 +84,7 @@ class WriteStats:
     """
 
     changed: set[int]
-    tables: dict[int, TableStats]
+    tables: dict[int, TableWriteCounts]
     catalogues: dict[str, tuple[int, int, int]]
 
 
@@ -92,7 +92,7 @@ async def read_write_stats(cursor: Cursor, since: WriteStats | None = None) -> W
     """Return the transaction's writes so far. `since` is an earlier reading from the same transaction."""
     async with use_qualified_names(cursor):
         await cursor.execute(_TABLE_STATS_QUERY)
-        tables = {row[0]: TableStats(*row[1:]) for row in await cursor.fetchall()}
+        tables = {row[0]: TableWriteCounts(*row[1:]) for row in await cursor.fetchall()}
         await cursor.execute(_CATALOG_STATS_QUERY, (_EXCLUDED_CATALOGS,))
         catalogues = {
             name: (inserted, updated, deleted) for name, inserted, updated, deleted in await cursor.fetchall()
@@ -106,10 +106,10 @@ async def read_write_stats(cursor: Cursor, since: WriteStats | None = None) -> W
             and await _has_only_new_rows(cursor, current)
         ):
             tables[oid] = replace(current, has_old_rows=False)
-    return WriteStats(await read_changed_oids(cursor), tables, catalogues)
+    return WriteStats(await read_created_or_altered_oids(cursor), tables, catalogues)
 
 
-async def _has_only_new_rows(cursor: Cursor, table: TableStats) -> bool:
+async def _has_only_new_rows(cursor: Cursor, table: TableWriteCounts) -> bool:
     """Return True if the table has no more rows than were inserted, meaning it was emptied and refilled."""
     count = sql.SQL("SELECT count(*) FROM (SELECT FROM {} LIMIT {}) AS first").format(
         sql.Identifier(table.schema, table.name), sql.Literal(table.inserted + 1)
@@ -127,7 +127,9 @@ def describe_lost_data(before: WriteStats, up: WriteStats, down: WriteStats) -> 
     return [f"{loss} of {table}" for table, loss in losses if loss]
 
 
-def _describe_table_loss(oid: int, original: TableStats, up: WriteStats, down: WriteStats) -> str | None:
+def _describe_table_loss(
+    oid: int, original: TableWriteCounts, up: WriteStats, down: WriteStats
+) -> str | None:
     after_up, after_down = up.tables.get(oid), down.tables.get(oid)
     if after_up is None or after_down is None or not (after_up.has_old_rows and after_down.has_old_rows):
         # Otherwise another transaction dropped or emptied the table.
@@ -147,7 +149,10 @@ def _describe_table_loss(oid: int, original: TableStats, up: WriteStats, down: W
 
 
 def _was_refilled(
-    original: TableStats, after_up: TableStats | None, after_down: TableStats | None, down: WriteStats
+    original: TableWriteCounts,
+    after_up: TableWriteCounts | None,
+    after_down: TableWriteCounts | None,
+    down: WriteStats,
 ) -> bool:
     """Return True if a table that `up` dropped or emptied has rows again."""
     if after_up is None or after_down is None:
@@ -160,7 +165,7 @@ def _was_refilled(
     return after_down.inserted > after_up.inserted and not after_up.has_old_rows
 
 
-def describe_leftovers(before: WriteStats, up: WriteStats, down: WriteStats) -> list[str]:
+def describe_leftover_writes(before: WriteStats, up: WriteStats, down: WriteStats) -> list[str]:
     """Describe the added rows and catalog changes that remain after `down`."""
     findings: list[str] = []
     for oid in before.tables.keys() & up.tables.keys() & down.tables.keys():
@@ -183,7 +188,7 @@ def describe_unverified_writes(before: WriteStats, up: WriteStats, down: WriteSt
         original.display_name
         for oid, original in before.tables.items()
         if original.has_old_rows
-        and (_has_updates(down.tables.get(oid)) or _has_converted_column(original, up.tables.get(oid)))
+        and (_has_updates(down.tables.get(oid)) or _has_column_type_change(original, up.tables.get(oid)))
     ]
     names = [
         f"the system catalog {name}"
@@ -193,11 +198,11 @@ def describe_unverified_writes(before: WriteStats, up: WriteStats, down: WriteSt
     return sorted(tables) + sorted(names)
 
 
-def _has_updates(table: TableStats | None) -> bool:
+def _has_updates(table: TableWriteCounts | None) -> bool:
     return table is not None and table.updated > 0
 
 
-def _has_converted_column(original: TableStats, after_up: TableStats | None) -> bool:
+def _has_column_type_change(original: TableWriteCounts, after_up: TableWriteCounts | None) -> bool:
     """Return True if the table was rewritten to change a column's type."""
     return (
         after_up is not None

@@ -15,11 +15,15 @@ from activities.postgres._down_dry_run import (
     dry_run_down,
     execute_script,
 )
-from activities.postgres._introspection import TableDefinition, read_changed_oids, read_table_definitions
+from activities.postgres._introspection import (
+    TableDefinition,
+    read_created_or_altered_oids,
+    read_table_definitions,
+)
 from activities.postgres._later_writes import (
     MigrationWrites,
-    find_later_column_values,
-    find_later_rows_deleted,
+    describe_excess_deletions,
+    describe_new_column_data,
 )
 from activities.postgres._schema_snapshot import (
     SchemaChange,
@@ -28,13 +32,13 @@ from activities.postgres._schema_snapshot import (
     read_schema_objects,
 )
 from activities.postgres._sequences import make_setval_transactional
-from activities.postgres._sql import find_non_transactional_statements
+from activities.postgres._statement_parser import find_non_transactional_statements
 from activities.postgres._transaction import (
     LOCK_RETRIES,
     Cursor,
     apply_once,
     fetch_one,
-    look_up_marker,
+    look_up_outcome,
     undo_once,
 )
 from activities.postgres._write_stats import read_write_stats
@@ -130,7 +134,9 @@ async def migrate(call: Call[Migrate]) -> Migration:
         await execute_script(cursor, request.up)
         # Pending deferred constraints would block `down`.
         await cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
-        changed_oids = await read_changed_oids(cursor)  # excludes concurrent DDL from other sessions
+        changed_oids = await read_created_or_altered_oids(
+            cursor
+        )  # excludes concurrent DDL from other sessions
         touched = {
             oid: Touched(
                 made=oid not in before,
@@ -140,7 +146,7 @@ async def migrate(call: Call[Migrate]) -> Migration:
             for oid, current in (await read_table_definitions(cursor)).items()
             if oid in changed_oids and before.get(oid) != current
         }
-        dry_run = await _verify_down(cursor, request, baseline)
+        dry_run = await _require_down_dry_run_ok(cursor, request, baseline)
         return Migration(
             name=request.name,
             touched=touched,
@@ -186,7 +192,7 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
 @activity.defn
 async def find_migration(call: Call[Migrate]) -> Applied[Migration] | Absent | Unknown:
     """Look up the marker that was committed with the migration."""
-    return await look_up_marker(call.request.database, call.key, Migration)
+    return await look_up_outcome(call.request.database, call.key, Migration)
 
 
 MIGRATE = Tool(
@@ -215,11 +221,11 @@ async def _run_down(cursor: Cursor, request: Migrate, migration: Migration) -> N
         await read_write_stats(cursor),
         migration.own if request.restores != "residue" else None,
     )
-    conflicts = await find_later_column_values(cursor, own_writes, baseline) if own_writes else []
+    conflicts = await describe_new_column_data(cursor, own_writes, baseline) if own_writes else []
     await make_setval_transactional(cursor, request.down)
     await execute_script(cursor, request.down)
     if own_writes:
-        conflicts += await find_later_rows_deleted(
+        conflicts += await describe_excess_deletions(
             cursor, own_writes, baseline, {oid for oid, entry in migration.touched.items() if entry.made}
         )
     if conflicts:
@@ -259,7 +265,9 @@ def _format_table_query(template: Any, table: TableDefinition) -> sql.Composed:
     return sql.SQL(template).format(sql.Identifier(table.schema_name, table.table))
 
 
-async def _verify_down(cursor: Cursor, request: Migrate, before: DatabaseBaseline) -> DryRunResult:
+async def _require_down_dry_run_ok(
+    cursor: Cursor, request: Migrate, before: DatabaseBaseline
+) -> DryRunResult:
     """Dry-run `down`. Raise `Refused` if it fails, is too slow for an undo, or restores less than declared."""
     started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
     try:

@@ -21,7 +21,7 @@ from activities.postgres._transaction import (
     Cursor,
     apply_once,
     fetch_one,
-    look_up_marker,
+    look_up_outcome,
     undo_once,
 )
 from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Risk, Tool, Unknown
@@ -115,7 +115,7 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
 @activity.defn
 async def find_renamed_table(call: Call[RenameTable]) -> Applied[RenamedTable] | Absent | Unknown:
     """Look up the marker that was committed with the rename."""
-    return await look_up_marker(call.request.database, call.key, RenamedTable)
+    return await look_up_outcome(call.request.database, call.key, RenamedTable)
 
 
 RENAME_TABLE = Tool(
@@ -231,7 +231,7 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
 @activity.defn
 async def find_added_column(call: Call[AddColumn]) -> Applied[AddedColumn] | Absent | Unknown:
     """Look up the marker that was committed with the column."""
-    return await look_up_marker(call.request.database, call.key, AddedColumn)
+    return await look_up_outcome(call.request.database, call.key, AddedColumn)
 
 
 ADD_COLUMN = Tool(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 from botocore.exceptions import ClientError
 from pydantic import Field
 
-from activities._aws import get_consistency_delay, get_error_code, is_not_implemented
+from activities._aws import get_consistency_delay, get_error_code, is_not_implemented_error
 from rescind import WhenNew
 from rescind.evidence import NothingHappened, Refused
 
@@ -46,7 +46,7 @@ def get_bucket_tags(s3: S3Client, name: str) -> dict[str, str]:
     except ClientError as error:
         if get_error_code(error) == "NoSuchTagSet":
             return {}
-        if is_not_implemented(error):
+        if is_not_implemented_error(error):
             raise KeepsNoTags(
                 f"this S3 server does not support bucket tags, which are needed to record which step created {name!r}"
             ) from error
@@ -63,7 +63,7 @@ def get_bucket_creation_time(s3: S3Client, name: str) -> datetime | None:
     return None
 
 
-def describe_first_bucket_entry(s3: S3Client, name: str) -> str | None:
+def describe_content_if_any(s3: S3Client, name: str) -> str | None:
     """Describe the first object, version, delete marker or unfinished upload. Return None if the bucket is empty."""
     versions = s3.list_object_versions(Bucket=name, MaxKeys=1)
     for kind, entries in (

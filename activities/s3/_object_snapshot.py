@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from botocore.exceptions import ClientError
 from pydantic import BaseModel, ConfigDict
 
-from activities._aws import get_error_code, is_not_implemented
+from activities._aws import get_error_code, is_not_implemented_error
 from activities.s3._bucket_read import build_missing_bucket_error
 from rescind.evidence import Refused
 
@@ -51,7 +51,7 @@ _UNRESTORABLE_HEADERS = ("ObjectLockMode", "ObjectLockLegalHoldStatus", "SSECust
 """Locks and customer keys that a plain put cannot restore."""
 
 
-class StoredContent(BaseModel):
+class ContentAndMetadata(BaseModel):
     """An object's content and metadata, excluding its modification time.
 
     Attributes:
@@ -95,7 +95,7 @@ class ObjectSnapshot(BaseModel):
 
     etag: str
     version_id: str | None
-    stored: StoredContent
+    stored: ContentAndMetadata
     restorable: str | None = None
 
 
@@ -111,12 +111,12 @@ class ObjectBeforeImage(BaseModel):
 
     etag: str | None = None
     version_id: str | None = None
-    stored: StoredContent | None = None
+    stored: ContentAndMetadata | None = None
     versions: bool
     marker: str | None = None
 
 
-def describe_object(bucket: str, key: str) -> str:
+def object_label(bucket: str, key: str) -> str:
     """Return the object's name for use in messages."""
     return f"the object {key!r} in {bucket!r}"
 
@@ -133,7 +133,7 @@ def read_object_snapshot(s3: S3Client, bucket: str, key: str) -> ObjectSnapshot 
         raise
     with response["Body"] as body:
         content = body.read() if response["ContentLength"] <= MAX_OBJECT_BYTES else None
-    stored = StoredContent(
+    stored = ContentAndMetadata(
         content=content,
         headers={name: str(response[name]) for name in _RESTORABLE_HEADERS if response.get(name)},  # type: ignore[literal-required]
         expires=response.get("Expires"),
@@ -160,7 +160,7 @@ def load_tags_and_grants(s3: S3Client, bucket: str, key: str, snapshot: ObjectSn
         if get_error_code(error) not in ("AccessDenied", "403"):
             raise
         raise Refused(
-            f"the tags or ACL of {describe_object(bucket, key)} cannot be read, so they could not be restored. Nothing "
+            f"the tags or ACL of {object_label(bucket, key)} cannot be read, so they could not be restored. Nothing "
             "was written. Allow s3:GetObjectTagging and s3:GetObjectAcl, or enable bucket versioning"
         ) from error
     return snapshot.model_copy(update={"stored": snapshot.stored.model_copy(update=extra)})
@@ -171,7 +171,7 @@ def _read_grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
     try:
         acl = s3.get_object_acl(Bucket=bucket, Key=key)
     except ClientError as error:
-        if is_not_implemented(error):
+        if is_not_implemented_error(error):
             return {}
         raise
     owner = acl.get("Owner", {}).get("ID")
@@ -189,7 +189,7 @@ def _read_object_tags(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
     try:
         return {tag["Key"]: tag["Value"] for tag in s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"]}
     except ClientError as error:
-        if is_not_implemented(error):
+        if is_not_implemented_error(error):
             return {}
         raise
 

@@ -17,13 +17,13 @@ from activities._aws import (
     get_consistency_delay,
     get_error_code,
     get_response_headers,
-    require_time_for_request,
+    require_enough_time_left,
     s3_client,
     wait_before_next_poll,
 )
 from activities.s3._bucket_read import (
     KeepsNoTags,
-    describe_first_bucket_entry,
+    describe_content_if_any,
     get_bucket_creation_time,
     get_bucket_tags,
 )
@@ -111,7 +111,7 @@ class BucketUntagged(Exception):
     """The bucket was created, but it may not be tagged with the call key."""
 
 
-class _Ownership(Enum):
+class _BucketCreator(Enum):
     THIS_CALL = auto()
     OTHER_CALL = auto()
     UNCLEAR = auto()
@@ -134,7 +134,7 @@ def create_bucket(call: Call[CreateBucket]) -> Bucket:
                 return result
             raise Refused(f"the bucket {name!r} already exists. Nothing was changed. Choose another name")
     remember_blocking(state)
-    require_time_for_request()
+    require_enough_time_left()
     _send_create_bucket(s3, result, call.key)
     _ensure_key_tag(s3, result, call.key, state)
     return result
@@ -152,17 +152,17 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
     tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Restoration.nothing(f"the bucket {name!r} was already deleted")
-    if _determine_ownership(s3, receipt.call, tags, before) is not _Ownership.THIS_CALL:
+    if _identify_creator(s3, receipt.call, tags, before) is not _BucketCreator.THIS_CALL:
         raise Conflict(
             f"cannot verify that this step created the bucket {name!r}: it does not have the tag "
             f"{KEY_TAG}={receipt.call.key}. Nothing was deleted. Delete it manually if it is yours"
         )
-    content = describe_first_bucket_entry(s3, name)
+    content = describe_content_if_any(s3, name)
     if content:
         raise Conflict(
             f"the bucket {name!r} contains {content}, which this step did not create. Nothing was deleted"
         )
-    require_time_for_request()
+    require_enough_time_left()
     try:
         s3.delete_bucket(Bucket=name)
     except ClientError as error:
@@ -187,13 +187,13 @@ def find_bucket(call: Call[CreateBucket]) -> Applied[Bucket] | Absent | Unknown:
     tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Absent()
-    ownership = _determine_ownership(s3, call, tags, before)
-    if ownership is _Ownership.THIS_CALL:
+    ownership = _identify_creator(s3, call, tags, before)
+    if ownership is _BucketCreator.THIS_CALL:
         result = Bucket(bucket=name, region=s3.meta.region_name)
         if KEY_TAG not in tags:
             _put_key_tag(s3, result, call.key)
         return Applied(result=result)
-    if ownership is _Ownership.OTHER_CALL or before is None:
+    if ownership is _BucketCreator.OTHER_CALL or before is None:
         return Absent()
     return Unknown(
         why=(
@@ -220,7 +220,7 @@ CREATE_BUCKET = Tool(
 )
 
 
-def _check_bucket_missing(s3: S3Client, name: str) -> NoBucket | None:
+def _before_image_if_missing(s3: S3Client, name: str) -> NoBucket | None:
     """Return a before-image with S3's current time if the bucket is missing, or None if it exists."""
     try:
         s3.head_bucket(Bucket=name)
@@ -260,7 +260,7 @@ def _read_tags_when_visible(s3: S3Client, name: str, before: NoBucket | None) ->
 
 def _read_tags_or_absence(s3: S3Client, name: str) -> dict[str, str] | NoBucket:
     """Return the tags or `NoBucket`. For a recently deleted bucket, HEAD can succeed while reading tags fails."""
-    missing = _check_bucket_missing(s3, name)
+    missing = _before_image_if_missing(s3, name)
     if missing:
         return missing
     try:
@@ -292,7 +292,7 @@ def _send_create_bucket(s3: S3Client, target: Bucket, key: str) -> None:
                 error
             ):
                 raise
-            require_time_for_request()
+            require_enough_time_left()
             s3.create_bucket(
                 Bucket=target.bucket, **({"CreateBucketConfiguration": location} if location else {})
             )
@@ -316,7 +316,7 @@ def _ensure_key_tag(s3: S3Client, result: Bucket, key: str, missing: NoBucket) -
         if tags.get(KEY_TAG) == key:
             return
         if result.region == _LEGACY_REGION and (
-            tags or _predates_attempt(get_bucket_creation_time(s3, result.bucket), missing)
+            tags or _bucket_predates_attempt(get_bucket_creation_time(s3, result.bucket), missing)
         ):
             raise Refused(
                 f"the bucket {result.bucket!r} was created concurrently by another client. This step left no changes"
@@ -330,7 +330,7 @@ def _ensure_key_tag(s3: S3Client, result: Bucket, key: str, missing: NoBucket) -
 
 def _put_key_tag(s3: S3Client, result: Bucket, key: str) -> None:
     try:
-        require_time_for_request()
+        require_enough_time_left()
         s3.put_bucket_tagging(Bucket=result.bucket, Tagging={"TagSet": [{"Key": KEY_TAG, "Value": key}]})
     except (BotoCoreError, ClientError, NothingHappened) as error:
         raise _build_untagged_error(result, error) from error
@@ -342,7 +342,7 @@ def _build_untagged_error(result: Bucket, error: Exception) -> BucketUntagged:
     )
 
 
-def _predates_attempt(created: datetime | None, missing: NoBucket) -> bool:
+def _bucket_predates_attempt(created: datetime | None, missing: NoBucket) -> bool:
     """Return True if the bucket was created before this attempt read it as missing."""
     return created is not None and missing.at is not None and created < missing.at - _CLOCK_TOLERANCE
 
@@ -360,18 +360,18 @@ def _delete_untaggable_bucket(s3: S3Client, name: str, error: KeepsNoTags) -> No
     ) from error
 
 
-def _determine_ownership(
+def _identify_creator(
     s3: S3Client, call: Call[CreateBucket], tags: dict[str, str], before: NoBucket | None
-) -> _Ownership:
+) -> _BucketCreator:
     """Attribute the bucket by its tag. An untagged bucket belongs to this call if it was created during the attempt.
 
     That is wrong only if another client in the same account created it, without tags, within those seconds.
     """
     if KEY_TAG in tags:
-        return _Ownership.THIS_CALL if tags[KEY_TAG] == call.key else _Ownership.OTHER_CALL
+        return _BucketCreator.THIS_CALL if tags[KEY_TAG] == call.key else _BucketCreator.OTHER_CALL
     if tags or before is None or before.at is None:
-        return _Ownership.UNCLEAR
+        return _BucketCreator.UNCLEAR
     created = get_bucket_creation_time(s3, call.request.bucket)
     if created and before.at - _CLOCK_TOLERANCE <= created <= before.at + _CREATE_TIMEOUT + _CLOCK_TOLERANCE:
-        return _Ownership.THIS_CALL
-    return _Ownership.UNCLEAR
+        return _BucketCreator.THIS_CALL
+    return _BucketCreator.UNCLEAR

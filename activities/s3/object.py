@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Annotated, Any
 from pydantic import AfterValidator, Field
 from temporalio import activity
 
-from activities._aws import require_time_for_request, s3_client
+from activities._aws import require_enough_time_left, s3_client
 from activities.s3._bucket_read import ExistingBucketName
-from activities.s3._conditional import is_versioning_enabled, list_object_versions, put_conditionally
+from activities.s3._conditional_writes import is_versioning_enabled, list_object_versions, put_conditionally
 from activities.s3._object_snapshot import (
     BUCKET_MANAGED_HEADERS,
     KEY_METADATA,
     MAX_OBJECT_BYTES,
+    ContentAndMetadata,
     ObjectBeforeImage,
     ObjectSnapshot,
-    StoredContent,
-    describe_object,
     load_tags_and_grants,
+    object_label,
     read_object_snapshot,
 )
-from activities.s3._undo import remove_version, restore_unversioned_object
+from activities.s3._undo_put import remove_version, restore_unversioned_object
 from rescind import (
     Absent,
     Applied,
@@ -107,11 +107,11 @@ def put_object(call: Call[PutObject]) -> StoredObject:
         current = read_object_snapshot(s3, request.bucket, request.key)
         if current and current.stored.metadata.get(KEY_METADATA) == call.key:
             return _build_result(request, current.etag, current.version_id)
-        if current and _matches_request(request, current.stored):
+        if current and _has_requested_content(request, current.stored):
             return _build_result(request, current.etag, current.version_id, changed=False)
         before_image = _build_before_image(s3, request, current)
     before = remember_blocking(before_image)
-    require_time_for_request()
+    require_enough_time_left()
     condition = {"IfMatch": before.etag} if before.etag else {"IfNoneMatch": "*"}
     response = put_conditionally(s3, request.bucket, request.key, _build_put_arguments(call) | condition)
     return _build_result(request, response["ETag"], response.get("VersionId"))
@@ -138,7 +138,7 @@ def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
         return Restoration.nothing("the object is already in its previous state")
     if current is None or current.stored != _build_expected_content(receipt.call, current.stored):
         raise Conflict(
-            f"{describe_object(result.bucket, result.key)} was modified after this step: "
+            f"{object_label(result.bucket, result.key)} was modified after this step: "
             f"{'it was deleted' if current is None else 'it was overwritten or tagged'}. Nothing was changed"
         )
     return restore_unversioned_object(s3, result.bucket, result.key, current, before)
@@ -158,7 +158,7 @@ def find_object(call: Call[PutObject]) -> Applied[StoredObject] | Absent | Unkno
         return Absent()
     return Unknown(
         why=(
-            f"{describe_object(request.bucket, request.key)} was written or deleted by another client during this "
+            f"{object_label(request.bucket, request.key)} was written or deleted by another client during this "
             "step, so it is unknown whether this step wrote it first"
         )
     )
@@ -190,7 +190,7 @@ def _build_result(
     )
 
 
-def _matches_request(request: PutObject, stored: StoredContent) -> bool:
+def _has_requested_content(request: PutObject, stored: ContentAndMetadata) -> bool:
     metadata = {name: value for name, value in stored.metadata.items() if name != KEY_METADATA}
     same_type = stored.headers.get("ContentType") == request.content_type
     return same_type and stored.content == request.body.encode() and metadata == request.metadata
@@ -204,11 +204,11 @@ def _build_put_arguments(call: Call[PutObject]) -> dict[str, Any]:
     }
 
 
-def _build_expected_content(call: Call[PutObject], current: StoredContent) -> StoredContent:
+def _build_expected_content(call: Call[PutObject], current: ContentAndMetadata) -> ContentAndMetadata:
     """Return the object as the call wrote it, plus any current headers that the bucket manages."""
     arguments = _build_put_arguments(call)
     added = {name: value for name, value in current.headers.items() if name in BUCKET_MANAGED_HEADERS}
-    return StoredContent(
+    return ContentAndMetadata(
         content=arguments["Body"],
         headers=added | {"ContentType": arguments["ContentType"]},
         metadata=arguments["Metadata"],
@@ -230,7 +230,7 @@ def _build_before_image(
         return ObjectBeforeImage(etag=current.etag, version_id=current.version_id, versions=True)
     if current.restorable:
         raise Refused(
-            f"{describe_object(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. "
+            f"{object_label(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. "
             "Nothing was written. Enable bucket versioning, or choose another key"
         )
     stored = load_tags_and_grants(s3, request.bucket, request.key, current).stored

@@ -22,7 +22,7 @@ from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
 from rescind._temporal_compat import get_activity_name, get_workflow_name
-from rescind.adapters._payloads import EncodedValueSchema, decode_value, encode_value, get_payload_converter
+from rescind.adapters._value_encoding import DecodableAs, decode_value, encode_value, get_payload_converter
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import (
     Absent,
@@ -180,7 +180,7 @@ def build_undoable_tools(activities: Iterable[AnyFunction]) -> list[Tool[Any, An
     ]
 
 
-def get_declaration_warnings(tool: Tool[Any, Any]) -> list[str]:
+def get_safeguard_warnings(tool: Tool[Any, Any]) -> list[str]:
     """Return a warning for each optional safeguard, such as a lookup, that the tool lacks."""
     if tool.read_only:
         return []
@@ -255,18 +255,20 @@ class _UndoableDeclaration:
             function.__annotations__ = {parameter_name: input_type, "return": return_type}
             return activity.defn(name=f"{self.name}.{role}", no_thread_cancel_exception=True)(function)
 
-        adapted_lookup = _adapt_activity(lookup, forward_arguments, to_lookup_result) if lookup else None
+        adapted_lookup = (
+            _wrap_as_tool_function(lookup, forward_arguments, to_lookup_result) if lookup else None
+        )
         repeat = Repeat.LOOKED_UP if lookup else Repeat.DEDUPLICATED if self.idempotent else Repeat.NEVER
         if isinstance(undo, str):
-            compensate = _make_missing_undo(undo)
+            compensate = _make_failing_undo_stub(undo)
         else:
-            compensate = _adapt_activity(undo, undo_arguments, _to_restoration)
+            compensate = _wrap_as_tool_function(undo, undo_arguments, _to_restoration)
         if adapted_lookup:
             compensate = _add_undo_verification(compensate, adapted_lookup)
         options: ToolOptions = {"repeat": repeat, "undo_timeout": _DEFAULT_UNDO_TIMEOUT, **self.options}
         if "classify_error" not in options:
             options.setdefault("proves", self._classify_error)
-        forward = _adapt_activity(do, forward_arguments, to_result)
+        forward = _wrap_as_tool_function(do, forward_arguments, to_result)
         tool: Tool[Any, Any] = Tool(
             name=self.tool_name,
             description=self.description,
@@ -324,15 +326,15 @@ class _UndoableDeclaration:
     def _create_models(self) -> tuple[Any, Any]:
         fields: dict[str, Any] = {
             name: (
-                Annotated[Any, EncodedValueSchema(parameter.kind)],
-                ... if parameter.default is _NO_DEFAULT else _encode_default(parameter.default),
+                Annotated[Any, DecodableAs(parameter.kind)],
+                ... if parameter.default is _NO_DEFAULT else _encode_param_default(parameter.default),
             )
             for name, parameter in self.parameters.items()
         }
         request_type = create_model(
             self.name, __base__=_ActivityArguments, __doc__=f"The arguments of {self.name}.", **fields
         )
-        value: Any = (Annotated[Any, EncodedValueSchema(self._get_return_type())], None)
+        value: Any = (Annotated[Any, DecodableAs(self._get_return_type())], None)
         doc = f"The result of {self.name}."
         return request_type, create_model(
             f"{self.name}_result", __base__=_ActivityResult, __doc__=doc, value=value
@@ -428,7 +430,7 @@ def read_activity_parameters(function: AnyFunction, activity_name: str) -> dict[
     }
 
 
-def _encode_default(default: Any) -> JsonValue:
+def _encode_param_default(default: Any) -> JsonValue:
     """Encode a default for the planner's schema only; calls that omit the argument use the real default."""
     with suppress(Exception):
         return encode_value(default, PayloadConverter.default)
@@ -452,17 +454,17 @@ def _to_restoration(value: Any) -> Restoration:
     return Restoration.unverified("the undo succeeded, but the resulting state was not checked")
 
 
-def _adapt_activity(
+def _wrap_as_tool_function(
     function: AnyFunction, arguments: AnyFunction, convert_result: AnyFunction
 ) -> AnyFunction:
     """Wrap a function in the tool signature, keeping it async or synchronous."""
 
     async def run(call: Any) -> Any:
-        with _use_idempotency_key(call):
+        with _idempotency_key_context(call):
             return convert_result(await function(*arguments(call)))
 
     def run_in_thread(call: Any) -> Any:
-        with _use_idempotency_key(call):
+        with _idempotency_key_context(call):
             return convert_result(function(*arguments(call)))
 
     return run if inspect.iscoroutinefunction(function) else run_in_thread
@@ -495,7 +497,7 @@ def _add_undo_verification(undo: AnyFunction, lookup: AnyFunction) -> AnyFunctio
     return run if inspect.iscoroutinefunction(undo) else run_in_thread
 
 
-def _make_missing_undo(name: str) -> AnyFunction:
+def _make_failing_undo_stub(name: str) -> AnyFunction:
     async def undo(_: Any) -> Restoration:
         raise LookupError(f"the undo activity {name!r} is not registered with this worker")
 
@@ -503,7 +505,7 @@ def _make_missing_undo(name: str) -> AnyFunction:
 
 
 @contextmanager
-def _use_idempotency_key(call: Any) -> Generator[None]:
+def _idempotency_key_context(call: Any) -> Generator[None]:
     token = _current_idempotency_key.set(call.key if isinstance(call, Call) else call.call.undo_key)
     try:
         yield

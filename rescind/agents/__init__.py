@@ -1,6 +1,6 @@
 """LLM agents whose tool calls are saga steps: a built-in agent loop, and one optional module per framework."""
 
-from rescind.agents._messages import AgentDone, Function, RunAgentInput
+from rescind.agents._payloads import AgentDone, Function, RunAgentInput
 from rescind.agents._tool_calls import AgentCalls, CallFailed, GivenUp, Limits
 from rescind.agents._workflow import RunAgent
 

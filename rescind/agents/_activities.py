@@ -8,8 +8,8 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.agents._messages import REDACT_ACTIVITY, RedactInput
-from rescind.plans._messages import truncate_error, truncate_result
+from rescind.agents._payloads import REDACT_ACTIVITY, RedactToolOutputInput
+from rescind.plans._payloads import truncate_error, truncate_result
 from rescind.plans._redaction import redact_secrets
 
 
@@ -17,7 +17,7 @@ def agent_activities() -> list[Callable[..., Any]]:
     """Return the activities that agent workflows need."""
 
     @activity.defn(name=REDACT_ACTIVITY)
-    async def redact(params: RedactInput) -> JsonValue:
+    async def redact(params: RedactToolOutputInput) -> JsonValue:
         redacted = redact_secrets(params.said)  # before truncating, which could leave half of a secret
         if isinstance(redacted, str):
             return truncate_error(redacted, params.longest)

@@ -12,14 +12,14 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind.agents._messages import Function, agent_config_error, redact_tool_output
+from rescind.agents._payloads import Function, agent_config_error, redact_tool_output
 from rescind.approvals import is_denied
 from rescind.contract._catalogue import AnyTool, Catalogue
-from rescind.contract._errors import SagaRefused, StepFailed, get_root_message
+from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message
 from rescind.parsing import Unreadable, explain_validation_error, parse_document, validate_new_input
 from rescind.plans._catalogue_entry import entry_of, is_irreversible
-from rescind.plans._export import called_arguments, function_name, openai_tools
-from rescind.plans._messages import truncate_error
+from rescind.plans._payloads import truncate_error
+from rescind.plans._tool_export import called_arguments, function_name, openai_tools
 from rescind.protocol._formatting import escape_control_characters
 from rescind.saga._saga import Saga
 from rescind.saga._savepoint import Mark
@@ -187,7 +187,7 @@ class AgentCalls:
                 raise
             if is_denied(failed):
                 self._denied.add(call_key)
-            message = await redact_tool_output(get_root_message(failed), self._limits.heard)
+            message = await redact_tool_output(get_cause_message(failed), self._limits.heard)
             raise CallFailed(f"The call failed with no effect: {message}") from None
         except SagaRefused as error:
             raise CallFailed(str(error)) from None

@@ -11,7 +11,7 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
-from rescind.agents._messages import (
+from rescind.agents._payloads import (
     MODEL_TURN_ACTIVITY,
     RUN_AGENT_WORKFLOW,
     AgentDone,
@@ -83,7 +83,7 @@ class RunAgent:
             approved=order.pre_approved, approval_within=order.approval_within, reference=order.goal
         ) as saga:
             limits = Limits(calls=order.calls, max_rollbacks=order.returns)
-            result = await _Conversation(order, AgentCalls(saga, tools, limits=limits)).run_until_finished()
+            result = await _AgentLoop(order, AgentCalls(saga, tools, limits=limits)).run_until_finished()
             await saga.commit()
         return result
 
@@ -97,7 +97,7 @@ def _resolve_tools(params: RunAgentInput) -> list[AnyTool]:
     return [known[name] for name in dict.fromkeys(params.tools)]
 
 
-class _Conversation:
+class _AgentLoop:
     def __init__(self, params: RunAgentInput, calls: AgentCalls) -> None:
         self._params, self._calls = params, calls
         self._functions = [*calls.functions, _FINISH_FUNCTION]

@@ -15,7 +15,7 @@ from langgraph.pregel import Pregel
 from temporalio import workflow
 from temporalio.langgraph import graph as registered
 
-from rescind.agents._messages import Function, agent_config_error
+from rescind.agents._payloads import Function, agent_config_error
 from rescind.agents._tool_calls import AgentCalls, GivenUp, Limits, build_function_definitions
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga
@@ -75,7 +75,7 @@ def add_tools(
         tool_calls = _get_tool_calls(response)
         outputs = await calls_by_saga[saga].call_all((call["name"], call["args"]) for call in tool_calls)
         results = [
-            ToolMessage(output, tool_call_id=call["id"], id=_new_id())
+            ToolMessage(output, tool_call_id=call["id"], id=_new_message_id())
             for call, output in zip(tool_calls, outputs, strict=True)
         ]
         return {"messages": [*_repair_malformed_calls(response, tool_calls), *results]}
@@ -153,7 +153,7 @@ def _compile_graph(name: str) -> Pregel[Any, Any, Any, Any]:
 def _assign_message_ids(state: str | _State) -> _State:
     """Give each message a deterministic ID. LangGraph's random IDs would differ on replay."""
     if isinstance(state, str):
-        return {"messages": [HumanMessage(state, id=_new_id())]}
+        return {"messages": [HumanMessage(state, id=_new_message_id())]}
     if "messages" not in state:
         return state
     value: list[Any] | str | BaseMessage = state["messages"]
@@ -162,10 +162,10 @@ def _assign_message_ids(state: str | _State) -> _State:
 
 
 def _ensure_message_id(message: BaseMessage) -> BaseMessage:
-    return message if message.id else message.model_copy(update={"id": _new_id()})
+    return message if message.id else message.model_copy(update={"id": _new_message_id()})
 
 
-def _new_id() -> str:
+def _new_message_id() -> str:
     return str(workflow.uuid4())
 
 

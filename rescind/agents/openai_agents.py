@@ -8,7 +8,7 @@ from agents import FunctionTool, Tool
 from agents.tool_context import ToolContext
 
 from rescind._temporal_compat import patch_openai_model_input
-from rescind.agents._messages import Function
+from rescind.agents._payloads import Function
 from rescind.agents._tool_calls import AgentCalls, Limits
 from rescind.contract._catalogue import AnyTool
 from rescind.saga import Saga

@@ -71,7 +71,7 @@ def parse_approval_decision(verdict: Verdict, argument: object) -> ApprovalDecis
     return decision
 
 
-def find_pending_step(decision: ApprovalDecision, waiting: dict[str, PendingApproval]) -> str:
+def match_decision_to_step(decision: ApprovalDecision, waiting: dict[str, PendingApproval]) -> str:
     """Return the pending step that matches the decision's step and digest, or raise `ApplicationError`."""
     names = ", ".join(waiting) or "nothing"
     matches = [

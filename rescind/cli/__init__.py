@@ -3,17 +3,19 @@
 from rescind.cli._agent import agent_command
 from rescind.cli._connection import Server, connect, format_server_address, profile
 from rescind.cli._exit import ExitCode, Stopped, leave, run
-from rescind.cli._input import checked, read_input, refuse_beside_file, short_name
-from rescind.cli._ledger import recorded
+from rescind.cli._find_saga import load_saga_report
+from rescind.cli._input import read_input, refuse_beside_file, short_name, validate_workflow_input
 from rescind.cli._operator_app import create_operator_app
 from rescind.cli._plan import plan_command
-from rescind.cli._rerun import Again
+from rescind.cli._rerun_guard import Again
 from rescind.cli._run_worker import serve
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._tools import tools_command
 from rescind.protocol._formatting import table_row
 
 # Names of earlier releases.
+recorded = load_saga_report
+checked = validate_workflow_input
 Order = StartOptions
 operators = create_operator_app
 place = format_server_address
@@ -31,6 +33,7 @@ __all__ = [
     "create_operator_app",
     "format_server_address",
     "leave",
+    "load_saga_report",
     "operators",
     "place",
     "plan_command",
@@ -45,4 +48,5 @@ __all__ = [
     "start",
     "table_row",
     "tools_command",
+    "validate_workflow_input",
 ]

@@ -148,8 +148,8 @@ def agent_command(
             )
             raise typer.Exit(asyncio.run(agent_run))
         queue = None if dry_run else task_queue
-        with _stop_on_interrupt():
-            proposing = _request_proposal(
+        with _exit_on_ctrl_c():
+            proposing = _request_llm_plan(
                 connect, request, catalogue, workflow_id=options.workflow_id, task_queue=queue
             )
             proposed = asyncio.run(proposing)
@@ -157,7 +157,7 @@ def agent_command(
         allowed = [tool for tool in catalogue if tool.name in request.tools]
         check_result = check(plan, allowed, pre_approved=request.pre_approved)
         _print_proposed_plan(check_result, plan, allowed, request, grade_of)
-        with _stop_on_interrupt():
+        with _exit_on_ctrl_c():
             agreed = _save_and_confirm_plan(plan, options)
         if agreed:
             build_start = partial(_build_start_options, request, proposed, check_result, options)
@@ -184,7 +184,9 @@ async def _run_proposed_plan(
         )
         code = await start(server, build_start(continuing), console, command=options.command)
     if code is ExitCode.INTERRUPTED:
-        typer.echo("Replanning stops with this command. If a step fails now, the saga rolls back.")
+        typer.echo(
+            "Replanning ran in this process, which is exiting. If a step fails now, the saga rolls back."
+        )
     return code
 
 
@@ -204,7 +206,7 @@ def _validate_agent_options(model: str, *, yes: bool, dry_run: bool, save: Path 
 
 
 @contextmanager
-def _stop_on_interrupt() -> Generator[None]:
+def _exit_on_ctrl_c() -> Generator[None]:
     """Convert Ctrl-C, or end of input at the confirmation prompt, to `Stopped`."""
     try:
         yield
@@ -251,7 +253,7 @@ def _build_start_options(
     continuing: ReplanOptions | None,
 ) -> StartOptions:
     plan = _require_proposed_plan(proposed)
-    user = _describe_current_user()
+    user = _get_username_or_uid()
     review = f"not reviewed (--yes, by {user})" if options.yes else f"confirmed by {user}"
     origin = f"Proposed by `{request.model}` on attempt {proposed.answers}; {review}."
     return StartOptions(
@@ -264,7 +266,7 @@ def _build_start_options(
     )
 
 
-def _describe_current_user() -> str:
+def _get_username_or_uid() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError):
@@ -298,7 +300,7 @@ def _build_plan_request(
     return PlanRequest(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout)
 
 
-async def _request_proposal(
+async def _request_llm_plan(
     connect: ServerConnector,
     request: PlanRequest,
     catalogue: Sequence[AnyTool],

@@ -17,18 +17,18 @@ from rescind.approvals import Verdict
 from rescind.approvals._decisions import parse_approval_decision
 from rescind.cli._connection import Server, ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import open_ledger
+from rescind.cli._find_saga import open_ledger
 from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
-from rescind.cli._reconciliation import require_encodable
+from rescind.cli._reconciliation import require_valid_utf8
 from rescind.cli._terminal import Text, format_command
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger import OpenGate
 from rescind.ledger._report import strip_namespace, workflow_id_from_ledger_id
 from rescind.protocol._formatting import (
     escape_control_characters,
+    fits_in_summary,
     format_approver_count,
     format_step_summary,
-    is_summary_value,
 )
 
 StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
@@ -85,7 +85,7 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
         return
     console = Console()
     for approval in pending:
-        heading = f"{_get_approval_workflow_id(approval)} {_get_approval_step(approval)}"
+        heading = f"{_get_approval_workflow_id(approval)} {_get_pending_step_name(approval)}"
         console.print(Text(heading, "bold"), soft_wrap=True)
         console.print(Text(_format_approval_details(approval, command)), soft_wrap=True)
 
@@ -93,16 +93,16 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
 def format_pending_approval(approval: OpenGate, command: str) -> str:
     """Format a pending approval with its deadline and the commands that approve or reject it."""
     details = _format_approval_details(approval, command)
-    return f"{_get_approval_step(approval)} waits for approval:\n{details}"
+    return f"{_get_pending_step_name(approval)} waits for approval:\n{details}"
 
 
 def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    target = (_get_approval_workflow_id(approval), "--step", _get_approval_step(approval))
+    target = (_get_approval_workflow_id(approval), "--step", _get_pending_step_name(approval))
     lines = [
-        _summarize_approval(approval),
-        *_format_omitted_fields(_get_approval_details(approval)["request"]),
+        _summarize_pending_step(approval),
+        *_format_unsummarized_fields(_get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
         format_command(command, "approve", *target),
@@ -111,13 +111,13 @@ def _format_approval_details(approval: OpenGate, command: str) -> str:
     return "\n".join(f"  {line}" for line in lines)
 
 
-def _format_omitted_fields(request: JsonValue) -> list[str]:
+def _format_unsummarized_fields(request: JsonValue) -> list[str]:
     """Format the request fields that the step summary omits, so that approvers see the entire request."""
     fields = request if isinstance(request, dict) else {"request": request}
     return [
         line
         for name, value in fields.items()
-        if not is_summary_value(value) or "\n" in str(value)
+        if not fits_in_summary(value) or "\n" in str(value)
         for line in _format_full_field(name, value if isinstance(value, str) else to_json(value).decode())
     ]
 
@@ -147,10 +147,10 @@ async def _submit_approval_decision(
     saga: tuple[str, str | None],
     fields: dict[str, JsonValue],
 ) -> None:
-    require_encodable(fields)
+    require_valid_utf8(fields)
     async with open_ledger(dsn) as ledger:
         approval = _select_approval(await ledger.gates(limit=_MAX_APPROVALS_SEARCHED), *saga)
-    step = _get_approval_step(approval)
+    step = _get_pending_step_name(approval)
     decision: dict[str, JsonValue] = {"step": step, "digest": approval.digest, **fields}
     try:
         parse_approval_decision(verdict, decision)
@@ -158,17 +158,17 @@ async def _submit_approval_decision(
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
     server = await connect()
     console = Console()
-    console.print(Text(_summarize_approval(approval), "dim"), soft_wrap=True)
+    console.print(Text(_summarize_pending_step(approval), "dim"), soft_wrap=True)
     console.print(Text(await _send_approval_update(server, verdict, approval, decision)), soft_wrap=True)
 
 
 def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
     """Return the only pending approval that matches `saga` and `step`, or raise `Stopped`."""
     in_saga = [candidate for candidate in pending if _belongs_to_saga(candidate, saga)]
-    matches = [candidate for candidate in in_saga if step in (None, _get_approval_step(candidate))]
+    matches = [candidate for candidate in in_saga if step in (None, _get_pending_step_name(candidate))]
     if len(matches) == 1:
         return matches[0]
-    names = ", ".join(_get_approval_step(candidate) for candidate in in_saga) or "none"
+    names = ", ".join(_get_pending_step_name(candidate) for candidate in in_saga) or "none"
     problem = "Several steps match; choose with --step" if matches else f"{saga} has no such pending approval"
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
 
@@ -181,7 +181,7 @@ async def _send_approval_update(
         async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
             return str(await handle.execute_update(verdict.value, decision, result_type=str))
     except WorkflowUpdateFailedError as error:
-        raise Stopped(f"{get_root_message(error.cause)}.", ExitCode.BAD_INPUT) from None
+        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
         raise Stopped(
             f"No worker of {handle.id} responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have "
@@ -203,7 +203,7 @@ def _get_approval_details(approval: OpenGate) -> dict[str, Any]:
     return cast("dict[str, Any]", approval.shown)
 
 
-def _get_approval_step(approval: OpenGate) -> str:
+def _get_pending_step_name(approval: OpenGate) -> str:
     return str(_get_approval_details(approval)["step"])
 
 
@@ -212,7 +212,7 @@ def _belongs_to_saga(approval: OpenGate, identifier: str) -> bool:
     return identifier in saga_ids or identifier == _get_approval_workflow_id(approval)
 
 
-def _summarize_approval(approval: OpenGate) -> str:
+def _summarize_pending_step(approval: OpenGate) -> str:
     details = _get_approval_details(approval)
     return format_step_summary(str(details["tool"]), details["request"])
 

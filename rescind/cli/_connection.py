@@ -108,7 +108,7 @@ def format_server_address(loaded: ClientConfigProfile) -> str:
     return f"{loaded.address or DEFAULT_ADDRESS}, namespace {loaded.namespace or 'default'}"
 
 
-def wrap_client(client: Client) -> Server:
+def server_from_client(client: Client) -> Server:
     """Wrap a client that `connect` returned in a `Server`."""
     return Server(client, format_server_address(profile()))
 
@@ -134,7 +134,7 @@ async def fetch_namespace_id(client: Client) -> str:
     return description.namespace_info.id
 
 
-async def confirm_unpolled_task_types(client: Client, task_queue: str) -> list[str]:
+async def recheck_unpolled_task_types(client: Client, task_queue: str) -> list[str]:
     """Like `find_unpolled_task_types`, but first wait briefly for a worker that has just started."""
     for _ in range(_POLLER_RECHECKS):
         if not await find_unpolled_task_types(client, task_queue):

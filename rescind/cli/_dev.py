@@ -16,7 +16,7 @@ from rescind.cli._terminal import Text
 from rescind.ledger import install
 from rescind.reconciliation import ensure_search_attributes
 from rescind_dev import settings
-from rescind_dev._extras import require_extra
+from rescind_dev._extras import require_server_dependencies
 
 if TYPE_CHECKING:
     from rescind_dev import Description
@@ -35,7 +35,7 @@ def dev(
     Missing programs are downloaded from conda-forge once.
     """
     try:
-        require_extra("dev")
+        require_server_dependencies("dev")
     except ImportError as error:
         raise Stopped(str(error), ExitCode.BAD_INPUT) from None
     from rescind_dev import DevServers, StandInError  # noqa: PLC0415 - needs the extra
@@ -43,13 +43,15 @@ def dev(
 
     console = Console()
     try:
-        keep_until_stopped(DevServers(directory, ui_port=ui_port), partial(_initialize_servers, console))
+        keep_until_stopped(
+            DevServers(directory, ui_port=ui_port), partial(_set_up_and_print_servers, console)
+        )
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     console.print("Servers stopped. Their data is kept.")
 
 
-def _initialize_servers(console: Console, servers: Description) -> None:
+def _set_up_and_print_servers(console: Console, servers: Description) -> None:
     from rescind_dev.postgres import LEDGER_LOGIN  # noqa: PLC0415 - needs the extra
 
     variables = settings(servers)

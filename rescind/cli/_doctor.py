@@ -17,11 +17,11 @@ from temporalio.service import RPCError
 
 from rescind.cli._connection import RPC_TIMEOUT, Server, find_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import open_ledger
+from rescind.cli._find_saga import open_ledger
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
 from rescind.ledger import LedgerUnavailable
-from rescind.ledger._diagnostics import DatabaseLogin, read_database_login
+from rescind.ledger._session_info import DatabaseSessionInfo, fetch_session_info
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation._search_attributes import find_missing_attributes
 from rescind.recovery import SWEEP_ID
@@ -53,10 +53,10 @@ def add_doctor_command(
 
         Exits with 3 if a check fails.
         """
-        raise typer.Exit(asyncio.run(_print_findings(connect, ledger, task_queue or [], Console())))
+        raise typer.Exit(asyncio.run(_run_and_print_checks(connect, ledger, task_queue or [], Console())))
 
 
-async def _print_findings(
+async def _run_and_print_checks(
     connect: Callable[[], Awaitable[Server]],
     ledger: Callable[[], str | None],
     queues: list[str],
@@ -142,7 +142,7 @@ async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
         yield DoctorFinding("ledger", "unusable", str(stopped))
         return
     with suppress(LedgerUnavailable):  # reachability was reported above
-        login = await asyncio.to_thread(read_database_login, dsn or "")
+        login = await asyncio.to_thread(fetch_session_info, dsn or "")
         yield _check_clock_skew(login.now)
         yield _check_ledger_role(login)
 
@@ -155,7 +155,7 @@ def _check_clock_skew(ledger_time: datetime) -> DoctorFinding:
     return DoctorFinding("clocks", status, "Sync both with NTP.")
 
 
-def _check_ledger_role(login: DatabaseLogin) -> DoctorFinding:
+def _check_ledger_role(login: DatabaseSessionInfo) -> DoctorFinding:
     if not login.is_superuser:
         return DoctorFinding("ledger role", f"{login.name}, not a superuser")
     status = f"{login.name} is a superuser and could modify the journal"

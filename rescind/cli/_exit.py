@@ -79,7 +79,7 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
         return ExitCode.INTERRUPTED
     except BaseException:  # noqa: BLE001  (top-level handler)
         if is_command:
-            _print_bug_report()
+            _print_crash_traceback()
         else:
             traceback.print_exc()
             typer.echo(_STILL_RUNNING_MESSAGE, err=True)
@@ -90,7 +90,7 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
 _STILL_RUNNING_MESSAGE = "Any workflow that was started keeps running; `rescind list` shows its saga."
 
 
-def _print_bug_report() -> None:
+def _print_crash_traceback() -> None:
     with suppress(OSError):
         traceback.print_exc()
         typer.echo(

@@ -38,7 +38,9 @@ def init(
         message = f"{folder} already contains {', '.join(existing)}. Nothing was written. Choose an empty directory."
         raise Stopped(message, ExitCode.BAD_INPUT)
     origin = _read_install_origin()
-    dependency = f'"rescind[dev,testing] @ {_format_source_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
+    dependency = (
+        f'"rescind[dev,testing] @ {_format_requirement_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
+    )
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for path, template in templates.items():
@@ -51,7 +53,7 @@ def init(
         raise Stopped(message, ExitCode.BAD_INPUT) from None
     cd_prefix = "" if folder.resolve() == Path.cwd() else f"cd {shlex.quote(str(folder))} && "
     typer.echo(f"Created {name}: {', '.join(sorted(templates))}.")
-    if problem := _describe_source_problem(origin):
+    if problem := _find_install_url_problem(origin):
         typer.echo(
             f"Warning: {problem}. The project runs in this environment. Before you install it, set Rescind's URL "
             "in pyproject.toml.",
@@ -69,7 +71,7 @@ def _read_install_origin() -> dict[str, Any] | None:
         return None
 
 
-def _format_source_url(origin: dict[str, Any]) -> str:
+def _format_requirement_url(origin: dict[str, Any]) -> str:
     """Return the requirement URL, without credentials and without the query string, which may hold a token."""
     parts = urlsplit(str(origin["url"]))
     host = parts.netloc.rpartition("@")[2]
@@ -84,7 +86,7 @@ def _format_source_url(origin: dict[str, Any]) -> str:
     return f"{url}#subdirectory={quote(subdirectory)}" if subdirectory else url
 
 
-def _describe_source_problem(origin: dict[str, Any] | None) -> str | None:
+def _find_install_url_problem(origin: dict[str, Any] | None) -> str | None:
     """Return the reason why the generated project may not be installable, if there is one."""
     if origin is None:
         return "the installer did not record where Rescind came from, so the dependency is commented out"

@@ -38,7 +38,7 @@ def read_input(path: Path, model: type[ModelT]) -> ModelT:
         Stopped: The file is unreadable or its content is invalid.
     """
     document = parse_input_file(path)
-    return _validate_input(document.plain, model, source=format_source_name(path), document=document)
+    return _validate_input(document.plain, model, source=format_input_path(path), document=document)
 
 
 def parse_input_file(path: Path) -> Document:
@@ -46,7 +46,7 @@ def parse_input_file(path: Path) -> Document:
     try:
         return read_document(path)
     except Unreadable as error:
-        raise _build_bad_input_error(f"{format_source_name(path)}: {error}.") from None
+        raise _build_bad_input_error(f"{format_input_path(path)}: {error}.") from None
 
 
 def short_name(path: Path) -> str:
@@ -54,12 +54,12 @@ def short_name(path: Path) -> str:
     return uuid.uuid4().hex[:8] if path == STANDARD_INPUT else path.stem
 
 
-def format_source_name(path: Path) -> str:
+def format_input_path(path: Path) -> str:
     """Return the file's name for use in messages."""
     return "Standard input" if path == STANDARD_INPUT else escape_control_characters(str(path))
 
 
-def checked(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
+def validate_workflow_input(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
     """Validate a JSON value as the input of a new workflow and return it as an instance of `model`.
 
     Raises:
@@ -96,7 +96,7 @@ def _validate_input(
 ) -> ModelT:
     try:
         reject_lone_surrogates(data)
-        instance = _build_input_model(model, data)
+        instance = _validate_with_coercion(model, data)
     except Unreadable as error:
         raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
@@ -113,7 +113,7 @@ def _validate_input(
     return instance
 
 
-def _build_input_model(model: type[ModelT], data: JsonValue) -> ModelT:
+def _validate_with_coercion(model: type[ModelT], data: JsonValue) -> ModelT:
     try:
         return validate_new_input(model, data)
     except ValidationError as error:
@@ -136,17 +136,17 @@ def _coerce_string_fields(data: JsonValue, error: ValidationError) -> JsonValue:
         *parents, last = detail["loc"] or ("",)
         container: Any = converted
         for name in parents:
-            container = container[name] if _can_index(container, name) else None
-        if detail["type"] in ("int_type", "float_type", "bool_type") and _can_index(container, last):
-            container[last] = _parse_exact_json(container[last])
+            container = container[name] if _is_key_or_index(container, name) else None
+        if detail["type"] in ("int_type", "float_type", "bool_type") and _is_key_or_index(container, last):
+            container[last] = _parse_json_if_lossless(container[last])
     return converted
 
 
-def _can_index(value: object, name: str | int) -> bool:
+def _is_key_or_index(value: object, name: str | int) -> bool:
     return (isinstance(value, dict) and name in value) or (isinstance(value, list) and isinstance(name, int))
 
 
-def _parse_exact_json(text: JsonValue) -> JsonValue:
+def _parse_json_if_lossless(text: JsonValue) -> JsonValue:
     """Parse a string as JSON only if it round-trips exactly; otherwise return it unchanged."""
     with suppress(TypeError, ValueError):
         value: JsonValue = json.loads(str(text))

@@ -13,12 +13,12 @@ from typer.core import TyperGroup
 
 from rescind.cli._approvals import add_approval_commands, format_pending_approval
 from rescind.cli._connection import RPC_TIMEOUT, Server, ServerConnector, fetch_namespace_id
-from rescind.cli._events import format_journal_json, render_journal
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import find_saga, open_ledger
+from rescind.cli._find_saga import find_saga, open_ledger
+from rescind.cli._journal_format import format_journal_json, render_journal
+from rescind.cli._ledger_resync import add_restored_command
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._reconciliation import add_reconciliation_commands
-from rescind.cli._restore import add_restored_command
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_saga_status, render_report, render_saga_list
 from rescind.cli._terminal import Text
@@ -75,7 +75,7 @@ def create_operator_app(
 
     def events(saga: SagaArgument, *, as_json: JsonOption = False) -> None:
         """Show a saga's journal: every recorded state change."""
-        view = asyncio.run(_require_saga(connect, ledger(), saga))
+        view = asyncio.run(_load_saga_or_exit(connect, ledger(), saga))
         if as_json:
             typer.echo(format_journal_json(view))
         else:
@@ -103,7 +103,7 @@ def create_operator_app(
     return app
 
 
-async def _require_saga(connect: ServerConnector, dsn: str | None, saga: str) -> SagaView:
+async def _load_saga_or_exit(connect: ServerConnector, dsn: str | None, saga: str) -> SagaView:
     async with open_ledger(dsn) as ledger:
         view = await find_saga(ledger, saga, await _connect_for_namespace_id(connect)) or await find_saga(
             ledger, saga, None
@@ -117,7 +117,7 @@ async def _load_saga_with_approvals(
     connect: ServerConnector, dsn: str | None, saga: str
 ) -> tuple[SagaView, list[OpenGate]]:
     """Return the saga and its pending approvals, whose steps have not started and are therefore not in the view."""
-    view = await _require_saga(connect, dsn, saga)
+    view = await _load_saga_or_exit(connect, dsn, saga)
     async with open_ledger(dsn) as ledger:
         return view, await ledger.gates(view.id) if view.state is SagaState.OPEN else []
 

@@ -15,9 +15,9 @@ from rich.padding import Padding
 
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._input import format_source_name, parse_input_file, short_name
+from rescind.cli._input import format_input_path, parse_input_file, short_name
 from rescind.cli._options import HelpPanel, PreApproveOption
-from rescind.cli._rerun import Again
+from rescind.cli._rerun_guard import Again
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.cli._tools import ToolLoader, require_known_tools
@@ -86,14 +86,14 @@ def plan_command(
             ExecutePlanInput(plan=plan, pre_approved=approved),
             workflow_id or f"plan-{short_name(file)}",
             task_queue,
-            summary=(plan.goal or f"The plan {format_source_name(file)}")[:200],
+            summary=(plan.goal or f"The plan {format_input_path(file)}")[:200],
             details=format_plan_markdown(check_result, plan),
             again=again,
         )
-        raise typer.Exit(asyncio.run(_start_plan(connect, options, check_result.warnings, command)))
+        raise typer.Exit(asyncio.run(_run_and_watch_plan(connect, options, check_result.warnings, command)))
 
 
-async def _start_plan(
+async def _run_and_watch_plan(
     connect: ServerConnector, options: StartOptions, warnings: Sequence[Problem], command: str
 ) -> ExitCode:
     """Print the warnings, run the plan and follow it to its end."""
@@ -113,7 +113,7 @@ def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> 
     more = len(check_result.problems) - _MAX_ROWS_PRINTED
     rest = f"\n  … and {more} more; --json prints them all" if more > 0 else ""
     raise Stopped(
-        f"{format_source_name(file)} is invalid:\n{listed}{rest}\nNothing was started.", ExitCode.BAD_INPUT
+        f"{format_input_path(file)} is invalid:\n{listed}{rest}\nNothing was started.", ExitCode.BAD_INPUT
     )
 
 

@@ -21,14 +21,14 @@ from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, ServerConnector, confirm_unpolled_task_types, fetch_namespace_id
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id, recheck_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import find_saga, open_ledger
+from rescind.cli._find_saga import find_saga, open_ledger
 from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
-from rescind.contract._errors import get_root_message
-from rescind.ledger import HowOpen, OpenEffect, OpenSaga, SagaView
+from rescind.contract._errors import get_cause_message
+from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
 from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
 from rescind.protocol._formatting import format_step_summary
@@ -42,16 +42,16 @@ from rescind.protocol._system_workflows import (
     reconciliation_id,
 )
 from rescind.reconciliation import Action, Answer
-from rescind.reconciliation import _messages as messages
+from rescind.reconciliation import _payloads as messages
 from rescind.reconciliation._client import get_saga_task_queue
-from rescind.reconciliation._messages import parse_operator_action
+from rescind.reconciliation._payloads import parse_operator_action
 
 _MAX_ERROR_CHARS = 300
 _UPDATE_TIMEOUT_SECONDS = 20.0
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
-_COMMANDS_BY_CAUSE: Mapping[HowOpen, tuple[str, ...]] = {
-    HowOpen.IN_DOUBT: ("confirm", "absent"),
-    HowOpen.UNTRIED: ("resolve", "waive"),
+_COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
+    UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
+    UnresolvedReason.UNTRIED: ("resolve", "waive"),
 }
 
 StepArgument: TypeAlias = Annotated[str, typer.Argument(metavar="STEP", help="Step name from `unresolved`.")]
@@ -135,7 +135,7 @@ def _parse_result_option(text: str | None) -> JsonValue:
         raise Stopped(f"Invalid --result: {error}. Nothing was sent.", ExitCode.BAD_INPUT) from None
 
 
-def require_encodable(decision: Mapping[str, JsonValue]) -> None:
+def require_valid_utf8(decision: Mapping[str, JsonValue]) -> None:
     """Raise `Stopped` if the decision contains text that cannot be encoded as UTF-8."""
     try:
         reject_lone_surrogates(dict(decision))
@@ -219,7 +219,7 @@ async def _submit_operator_decision(
 
     Return 0 if the decision resolved the step, or 3 if the step is still unresolved or its lookup disagrees.
     """
-    require_encodable(decision)
+    require_valid_utf8(decision)
     try:
         step = parse_operator_action(verb, dict(decision)).step
     except ApplicationError as error:
@@ -241,7 +241,7 @@ async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, s
         try:
             view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
         except RPCError as error:
-            raise _build_decision_unknown_error(server, error) from None
+            raise _build_decision_rpc_error(server, error) from None
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
     steps = build_report_from_ledger(view).steps
@@ -265,7 +265,7 @@ async def _execute_decision_update(
         await _require_system_worker(server)
         return await (await _start_decision_update(server.client, saga, verb, decision)).result()
     except WorkflowUpdateFailedError as error:
-        raise Stopped(f"{get_root_message(error.cause)}.", ExitCode.BAD_INPUT) from None
+        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except TimeoutError:
         raise Stopped(
             f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
@@ -273,11 +273,11 @@ async def _execute_decision_update(
             ExitCode.UNREACHABLE,
         ) from None
     except RPCError as error:
-        raise _build_decision_unknown_error(server, error) from None
+        raise _build_decision_rpc_error(server, error) from None
 
 
 async def _require_system_worker(server: Server) -> None:
-    if "workflow" in await confirm_unpolled_task_types(server.client, OPERATIONS_QUEUE):
+    if "workflow" in await recheck_unpolled_task_types(server.client, OPERATIONS_QUEUE):
         raise Stopped(
             f"No worker polls the task queue {OPERATIONS_QUEUE!r} at {server.where}. Nothing was sent. Start a worker "
             "whose client has the RescindPlugin.",
@@ -307,7 +307,7 @@ async def _start_decision_update(
         )
 
 
-def _build_decision_unknown_error(server: Server, error: RPCError) -> Stopped:
+def _build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:
     return Stopped(
         f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been applied: "
         "check with `unresolved`, and resubmit it if necessary.",

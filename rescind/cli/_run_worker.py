@@ -16,7 +16,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
-from rescind.cli._connection import Server, wrap_client
+from rescind.cli._connection import Server, server_from_client
 from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._terminal import Text
 from rescind.evidence._exception_utils import error_message, iter_causes
@@ -81,7 +81,7 @@ async def serve(
         Stopped: The ledger is unusable, or the server rejects the worker.
     """
     configure_logging()
-    server = wrap_client(server) if isinstance(server, Client) else server
+    server = server_from_client(server) if isinstance(server, Client) else server
     console = console or Console()
     ready = ready or partial(
         console.print, Text(f"The worker polls the task queue {task_queue!r}. Press Ctrl-C to stop.")
@@ -93,7 +93,7 @@ async def serve(
         activities=activities,
         activity_executor=ThreadPoolExecutor(_MAX_ACTIVITY_THREADS, "activity"),
     )
-    signals = _ShutdownSignals(console, worker)
+    signals = _ShutdownSignalHandler(console, worker)
     running = asyncio.ensure_future(worker.run())
     stopping = asyncio.ensure_future(signals.event.wait())
     asyncio.get_running_loop().call_later(0, _notify_when_polling, worker, running, ready)
@@ -121,7 +121,7 @@ def _notify_when_polling(worker: Worker, running: asyncio.Future[None], ready: C
         asyncio.get_running_loop().call_later(0.02, _notify_when_polling, worker, running, ready)
 
 
-class _ShutdownSignals:
+class _ShutdownSignalHandler:
     """Sets `event` on the first SIGTERM or SIGINT, and exits the process on the second."""
 
     def __init__(self, console: Console, worker: Worker) -> None:

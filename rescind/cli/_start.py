@@ -8,9 +8,9 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.cli._connection import RPC_TIMEOUT, Server, confirm_unpolled_task_types, wrap_client
+from rescind.cli._connection import RPC_TIMEOUT, Server, recheck_unpolled_task_types, server_from_client
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._rerun import confirm_rerun
+from rescind.cli._rerun_guard import confirm_rerun
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import UNREACHABLE_STATUSES, follow_saga
 from rescind.protocol._activity_spec import truncate_summary
@@ -77,9 +77,9 @@ async def require_worker(server: Server | Client, task_queue: str) -> None:
         Stopped: The queue has no workflow poller or no activity poller, or the server cannot be queried.
     """
     if isinstance(server, Client):
-        server = wrap_client(server)
+        server = server_from_client(server)
     try:
-        idle = await confirm_unpolled_task_types(server.client, task_queue)
+        idle = await recheck_unpolled_task_types(server.client, task_queue)
     except RPCError as error:
         raise Stopped(
             f"Cannot check for workers on {task_queue!r} at {server.where}: {error.message}. Nothing was started.",

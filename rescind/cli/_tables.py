@@ -6,7 +6,7 @@ from rich.box import SIMPLE_HEAD
 from rich.console import Group, RenderableType
 from rich.table import Table
 
-from rescind.cli._ledger import needs_operator
+from rescind.cli._find_saga import needs_operator
 from rescind.cli._terminal import Text
 from rescind.ledger import SagaSummary
 from rescind.protocol._report import Outcome, SagaReport, StepReport
@@ -184,15 +184,16 @@ def render_saga_list(sagas: Sequence[tuple[str, str, SagaSummary]]) -> Renderabl
     ]
     widths = [max(map(len, column)) for column in zip(_SAGA_LIST_COLUMNS, *rows, strict=True)]
     lines = (
-        Text(_align_columns(row, widths), "red" if row[1] in _HIGHLIGHTED_STATUSES else "") for row in rows
+        Text(_format_saga_list_row(row, widths), "red" if row[1] in _HIGHLIGHTED_STATUSES else "")
+        for row in rows
     )
-    return Group(Text(_align_columns(_SAGA_LIST_COLUMNS, widths), "bold"), *lines)
+    return Group(Text(_format_saga_list_row(_SAGA_LIST_COLUMNS, widths), "bold"), *lines)
 
 
 _SAGA_LIST_COLUMNS = ("started", "state", "steps", "outstanding", "saga")
 
 
-def _align_columns(row: Sequence[str], widths: Sequence[int]) -> str:
+def _format_saga_list_row(row: Sequence[str], widths: Sequence[int]) -> str:
     started, state, steps, outstanding, _ = widths
     return f"{row[0]:{started}}  {row[1]:{state}}  {row[2]:>{steps}}  {row[3]:>{outstanding}}  {row[4]}"
 

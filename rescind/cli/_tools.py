@@ -17,7 +17,7 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import Risk
 from rescind.parsing import nearest
 from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
-from rescind.plans._export import anthropic_tools, mcp_tools, openai_tools
+from rescind.plans._tool_export import anthropic_tools, mcp_tools, openai_tools
 
 ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""

@@ -13,15 +13,15 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, ServerConnector, confirm_unpolled_task_types, fetch_namespace_id
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id, recheck_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import find_saga, open_ledger
+from rescind.cli._find_saga import find_saga, open_ledger
 from rescind.cli._options import HelpPanel, SagaArgument, WhoOption, get_login_name
-from rescind.cli._rerun import format_other_applied_sagas, select_other_applied_sagas
+from rescind.cli._rerun_guard import format_other_applied_sagas, select_other_applied_sagas
 from rescind.cli._tables import render_nothing_to_undo, render_undo_preview
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import FinishedSaga, follow_saga
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger import SagaSummary, SagaView
 from rescind.ledger._report import list_workflow_sagas, strip_namespace
 from rescind.protocol._keys import make_foreign_saga_id
@@ -29,7 +29,7 @@ from rescind.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput, undo_id
 from rescind.recovery import start_undo
-from rescind.recovery._messages import UNDO_REFUSED
+from rescind.recovery._payloads import UNDO_REFUSED
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind.worker._workflow_status import describe_owner_workflow
 
@@ -113,7 +113,7 @@ class _UndoCommand:
         in_namespace = view.id.startswith(f"{namespace}/")
         saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
         queue = (await describe_owner_workflow(server.client, saga)).task_queue
-        await _require_workers(server, queue)
+        await _require_undo_workers(server, queue)
         return saga, queue, select_other_applied_sagas(others, view.id)
 
     def _raise_not_in_namespace(self, view: SagaView | None) -> NoReturn:
@@ -205,7 +205,7 @@ class _UndoCommand:
             ) from None
         except WorkflowFailureError as error:
             code = ExitCode.BAD_INPUT if _find_failure_type(error) == "NoSuchStep" else ExitCode.UNREACHABLE
-            raise Stopped(f"Not undone: {get_root_message(error)}. Nothing was changed.", code) from None
+            raise Stopped(f"Not undone: {get_cause_message(error)}. Nothing was changed.", code) from None
         return preview
 
 
@@ -216,10 +216,10 @@ def _validate_operator_name(who: str) -> str:
     raise Stopped(message, ExitCode.BAD_INPUT)
 
 
-async def _require_workers(server: Server, queue: str | None) -> None:
-    unpolled = await confirm_unpolled_task_types(server.client, OPERATIONS_QUEUE)
+async def _require_undo_workers(server: Server, queue: str | None) -> None:
+    unpolled = await recheck_unpolled_task_types(server.client, OPERATIONS_QUEUE)
     idle = [OPERATIONS_QUEUE] if "workflow" in unpolled else []
-    if queue and "activity" in await confirm_unpolled_task_types(server.client, queue):
+    if queue and "activity" in await recheck_unpolled_task_types(server.client, queue):
         idle.append(queue)
     if idle:
         names = " or ".join(map(repr, idle))
@@ -240,10 +240,10 @@ async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]
             return FinishedSaga(SagaReport.model_validate(cause.details[0]))
         code = ExitCode.BAD_INPUT if _find_failure_type(error) == UNDO_REFUSED else ExitCode.NOT_CLEAN
         raise Stopped(
-            f"The undo stopped early: {get_root_message(error)}. Its progress is recorded; run the command again to "
+            f"The undo stopped early: {get_cause_message(error)}. Its progress is recorded; run the command again to "
             f"continue. ({server.where})"
             if code is ExitCode.NOT_CLEAN
-            else f"{get_root_message(error)}.",
+            else f"{get_cause_message(error)}.",
             code,
         ) from None
 

@@ -21,16 +21,22 @@ from temporalio.client import (
 from temporalio.exceptions import ApplicationError, CancelledError, FailureError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.agents._messages import AGENT_REFUSED
+from rescind.agents._payloads import AGENT_REFUSED
 from rescind.cli._connection import RPC_TIMEOUT, Server, fetch_namespace_id, find_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import open_ledger
+from rescind.cli._find_saga import open_ledger
 from rescind.cli._tables import format_step_line, format_step_note, render_report, render_steps
 from rescind.cli._terminal import Text, format_command
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger._report import build_report_from_ledger
-from rescind.plans._messages import PLAN_REFUSED
-from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport, get_compensation_status
+from rescind.plans._payloads import PLAN_REFUSED
+from rescind.protocol._report import (
+    CompensationStatus,
+    Outcome,
+    SagaReport,
+    StepReport,
+    get_compensation_status,
+)
 from rescind.protocol._states import OUTSTANDING_STATES
 from rescind.recovery._history import read_steps_from_history, root_failure_message
 from rescind.saga._saga import QUERY
@@ -84,7 +90,7 @@ async def wait_for_saga_result(server: Server, handle: WorkflowHandle[Any, Any])
         result = await handle.result()
     except WorkflowFailureError as error:
         return await _build_failure_result(server, handle, error.cause)
-    report = await _load_recorded_report(server, handle)
+    report = await _load_merged_report(server, handle)
     return FinishedSaga(report.model_copy(update={"outcome": Outcome.COMPLETED}), result)
 
 
@@ -98,23 +104,23 @@ async def _build_failure_result(
             return FinishedSaga(SagaReport.model_validate(cause.details[0]))
         except ValidationError:
             pass  # a report from another version; fall back to the ledger
-    report = await _load_recorded_report(server, handle)
-    error = report.error or (get_root_message(cause) if isinstance(cause, FailureError) else str(cause))
-    steps = [step.model_copy(update={"compensation": _infer_compensation(step)}) for step in report.steps]
+    report = await _load_merged_report(server, handle)
+    error = report.error or (get_cause_message(cause) if isinstance(cause, FailureError) else str(cause))
+    steps = [step.model_copy(update={"compensation": _infer_undo_status(step)}) for step in report.steps]
     outcome = _infer_outcome(steps, cause)
     updates = {"outcome": outcome, "error": error, "steps": steps}
     return FinishedSaga(report.model_copy(update=updates), remark=_explain_incomplete_undo(cause, outcome))
 
 
-def _infer_compensation(step: StepReport) -> Compensation:
+def _infer_undo_status(step: StepReport) -> CompensationStatus:
     is_outstanding = step.state in OUTSTANDING_STATES and step.changed
-    remains = is_outstanding or step.compensation is Compensation.FAILED
+    remains = is_outstanding or step.compensation is CompensationStatus.FAILED
     return get_compensation_status(step.state, changed=step.changed, remains=remains)
 
 
 def _infer_outcome(steps: list[StepReport], cause: BaseException) -> Outcome:
     """Infer an outcome that the workflow did not report. It is undone only if no effect is outstanding."""
-    if any(step.compensation is Compensation.FAILED for step in steps):
+    if any(step.compensation is CompensationStatus.FAILED for step in steps):
         return Outcome.INCOMPLETE
     return Outcome.CANCELED if isinstance(cause, CancelledError) else Outcome.UNDONE
 
@@ -128,7 +134,7 @@ def _explain_incomplete_undo(cause: BaseException, outcome: Outcome) -> str | No
     )
 
 
-async def _load_recorded_report(server: Server, handle: WorkflowHandle[Any, Any]) -> SagaReport:
+async def _load_merged_report(server: Server, handle: WorkflowHandle[Any, Any]) -> SagaReport:
     """Return the ledger's report with step summaries from history, or the history's report without a ledger."""
     from_history = await build_report_from_history(server, handle, await handle.describe())
     from_ledger = await _load_ledger_report(server, from_history.saga)
@@ -177,7 +183,7 @@ async def follow_saga(
         Stopped: The workflow does not exist, no worker picked it up, or the server is unreachable.
     """
     try:
-        result = await _poll_until_closed(server, handle, console, closing, (watch_command, command))
+        result = await _watch_until_closed(server, handle, console, closing, (watch_command, command))
     except asyncio.CancelledError:
         console.print(Text(f"\nThe saga keeps running. To watch it again: {watch_command}"), soft_wrap=True)
         return ExitCode.INTERRUPTED
@@ -187,7 +193,7 @@ async def follow_saga(
     return result.code
 
 
-async def _poll_until_closed(
+async def _watch_until_closed(
     server: Server,
     handle: WorkflowHandle[Any, Any],
     console: Console,
@@ -283,14 +289,14 @@ def _build_watch_error(error: RPCError, workflow_id: str, server: Server, watch_
 async def poll_progress(server: Server, handle: WorkflowHandle[Any, Any]) -> SagaProgress:
     """Query the saga's progress, falling back to its history. Polling adds no history events."""
     description = await handle.describe(rpc_timeout=RPC_TIMEOUT)
-    picked_up = _is_picked_up(description)
+    picked_up = _has_worker_started(description)
     report, responded = await _query_report(handle) if picked_up else (None, False)
     stall_reason = None if responded else await _diagnose_stall(server, description)
     return SagaProgress(
         report=report or await build_report_from_history(server, handle, description),
         from_query=responded,
         picked_up=picked_up,
-        remarks=_describe_retries(description),
+        remarks=_format_retries_by_step(description),
         stall_reason=stall_reason,
     )
 
@@ -317,7 +323,7 @@ async def build_report_from_history(
     return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[step.report for step in steps])
 
 
-def _is_picked_up(description: WorkflowExecutionDescription) -> bool:
+def _has_worker_started(description: WorkflowExecutionDescription) -> bool:
     pending = description.raw_description.pending_workflow_task
     waiting = pending.state == PendingWorkflowTaskState.PENDING_WORKFLOW_TASK_STATE_SCHEDULED
     return description.history_length > 2 or not (waiting and pending.attempt <= 1)
@@ -336,7 +342,7 @@ async def _diagnose_stall(server: Server, description: WorkflowExecutionDescript
     return f"no worker on the task queue {description.task_queue!r} is responding"
 
 
-def _describe_retries(description: WorkflowExecutionDescription) -> dict[str, str]:
+def _format_retries_by_step(description: WorkflowExecutionDescription) -> dict[str, str]:
     retries: dict[str, str] = {}
     for pending in description.raw_description.pending_activities:
         if pending.attempt > 1 and pending.HasField("last_failure"):

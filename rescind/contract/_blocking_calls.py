@@ -44,14 +44,14 @@ def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Ite
         if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
             if not inspect.iscoroutinefunction(value):
                 yield from _iter_blocking_calls(value, seen)
-        elif (path := _resolve_blocking_name(value, attributes)) is not None:
+        elif (path := _get_name_if_blocking(value, attributes)) is not None:
             yield path
     for module in _iter_imported_modules(function.__code__):
         if module.split(".")[0] in BLOCKING_PACKAGES:
             yield module
 
 
-def _resolve_blocking_name(value: Any, attributes: tuple[str, ...]) -> str | None:
+def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
     """Return the dotted name of the referenced callable if it blocks."""
     path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
     for attribute in attributes:

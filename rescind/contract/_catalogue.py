@@ -29,7 +29,7 @@ class Catalogue:
                 problem = "another tool has this name; tool names must be unique in the ledger"
                 raise ToolRefused(tool.name, [problem])
             by_name[tool.name] = tool
-            _claim_activity_names(tool, activities)
+            _reserve_activity_names(tool, activities)
         self._tools: Mapping[str, AnyTool] = MappingProxyType(by_name)
 
     def __getitem__(self, name: str) -> AnyTool:
@@ -62,7 +62,7 @@ def _revalidate_tool(tool: AnyTool) -> AnyTool:
     return Tool(**dict(tool))
 
 
-def _claim_activity_names(tool: AnyTool, owners: dict[str, str]) -> None:
+def _reserve_activity_names(tool: AnyTool, owners: dict[str, str]) -> None:
     for name in get_activity_names(tool).values():
         if name in owners:
             owner = "this tool" if owners[name] == tool.name else repr(owners[name])

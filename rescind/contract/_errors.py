@@ -113,7 +113,7 @@ def raise_if_taken_over(error: BaseException) -> None:
     """Raise `SagaTakenOver` if an activity or child workflow failed because the saga has a new owner."""
     failure = error.cause if isinstance(error, ChildWorkflowError) else error
     if failure is not None and get_failure_type(failure) == TAKEN_OVER_FAILURE_TYPE:
-        raise SagaTakenOver(get_root_message(error)) from error
+        raise SagaTakenOver(get_cause_message(error)) from error
 
 
 _WRAPPER_FAILURE_TYPES = frozenset(
@@ -121,7 +121,7 @@ _WRAPPER_FAILURE_TYPES = frozenset(
 )
 
 
-def get_root_message(error: BaseException) -> str:
+def get_cause_message(error: BaseException) -> str:
     """Return the message of the first cause that is not a Temporal or saga wrapper.
 
     Deeper causes are ignored: a tool's `bucket 'a' does not exist` is more useful than its client library's `404`.
@@ -131,7 +131,7 @@ def get_root_message(error: BaseException) -> str:
         if not _is_wrapper_error(cause):
             break
     message = error.message if isinstance(error, FailureError) else error_message(error)
-    return sanitize_message(message) or type(error).__name__
+    return truncate_and_escape(message) or type(error).__name__
 
 
 def _is_wrapper_error(error: BaseException) -> bool:
@@ -146,7 +146,7 @@ _MAX_DETAILS_BYTES = 500_000
 _MAX_CAUSE_DEPTH = 50
 
 
-def sanitize_message(message: str) -> str:
+def truncate_and_escape(message: str) -> str:
     """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
     excess = len(message) - _MAX_MESSAGE_CHARS
     if excess > _MAX_TRUNCATION_NOTE_CHARS:
@@ -164,13 +164,13 @@ def format_validation_errors(error: ValidationError, root: str) -> list[str]:
     return [f"{'.'.join(map(str, detail['loc'])) or root}: {detail['msg']}" for detail in error.errors()]
 
 
-def get_serializable_cause(error: BaseException) -> BaseException | None:
+def error_if_serializable(error: BaseException) -> BaseException | None:
     """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain."""
     chain = list(iter_causes(error))
     if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
         return None
     serializable = all(
-        sanitize_message(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
+        truncate_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
         for cause in chain
     )
     return error if serializable else None

@@ -23,7 +23,7 @@ def dump_request(request: BaseModel) -> JsonValue:
     """
     by_alias = True if _requires_aliases(type(request)) else None
     data: JsonValue = request.model_dump(mode="json", round_trip=True, by_alias=by_alias)
-    return _sort_sets(request, data)
+    return _sort_serialized_sets(request, data)
 
 
 def has_only_finite_numbers(data: JsonValue) -> bool:
@@ -51,21 +51,26 @@ def _strip_keys(names: frozenset[str], data: JsonValue) -> JsonValue:
     return [_strip_keys(names, item) for item in data] if isinstance(data, list) else data
 
 
-def _sort_sets(value: object, data: JsonValue) -> JsonValue:
+def _sort_serialized_sets(value: object, data: JsonValue) -> JsonValue:
     """Sort the lists in `data` that came from sets in `value`, because set order differs between processes."""
     if isinstance(value, RootModel):
-        return _sort_sets(cast("RootModel[object]", value).root, data)
+        return _sort_serialized_sets(cast("RootModel[object]", value).root, data)
     if isinstance(data, dict):
-        return {name: _sort_sets(member, data[name]) for name, member in _iter_source_values(value, data)}
+        return {
+            name: _sort_serialized_sets(member, data[name])
+            for name, member in _pair_keys_with_originals(value, data)
+        }
     if isinstance(data, list) and isinstance(value, AbstractSet | Sequence):
         members = cast("AbstractSet[object] | Sequence[object]", value)
         if len(members) == len(data):
-            ordered = [_sort_sets(member, item) for member, item in zip(members, data, strict=True)]
+            ordered = [
+                _sort_serialized_sets(member, item) for member, item in zip(members, data, strict=True)
+            ]
             return sorted(ordered, key=to_json) if isinstance(value, AbstractSet) else ordered
     return data
 
 
-def _iter_source_values(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, object]]:
+def _pair_keys_with_originals(value: object, data: dict[str, JsonValue]) -> Iterator[tuple[str, object]]:
     """Yield each JSON key with the Python value it came from, or None if that is unknown."""
     if isinstance(value, Mapping):
         members = list(cast("Mapping[object, object]", value).values())

@@ -12,6 +12,7 @@ from pydantic import AliasChoices, BaseModel, Field, ValidationError, model_vali
 from temporalio.common import RetryPolicy
 from typing_extensions import Unpack
 
+from rescind.contract._activity_checks import check_tool_activities, read_activity_signature
 from rescind.contract._errors import ToolRefused, format_validation_errors
 from rescind.contract._models import (
     Absent,
@@ -24,7 +25,6 @@ from rescind.contract._models import (
     ToolResultT,
     Unknown,
 )
-from rescind.contract._validation import check_tool_activities, read_activity_signature
 from rescind.evidence import Proves
 
 ATTEMPT_OVERHEAD = timedelta(seconds=3)
@@ -266,11 +266,11 @@ class Tool(
 
     def stands(self, request: object) -> bool:
         """Return whether a request, given as a model or a dict, matches `stands_if`."""
-        return _field_equals(request, self.stands_if)
+        return _request_field_equals(request, self.stands_if)
 
     def loses(self, request: object) -> bool:
         """Return whether a request, given as a model or a dict, matches `loses_if`."""
-        return _field_equals(request, self.loses_if)
+        return _request_field_equals(request, self.loses_if)
 
     @property
     def repeats(self) -> Repeat:
@@ -288,7 +288,7 @@ class Tool(
         return self.undo_timeout + ATTEMPT_OVERHEAD
 
 
-def _field_equals(request: object, condition: tuple[str, str] | None) -> bool:
+def _request_field_equals(request: object, condition: tuple[str, str] | None) -> bool:
     if condition is None:
         return False
     name, value = condition
@@ -309,7 +309,7 @@ def validate_tool(tool: Tool[Any, Any]) -> None:
         *_check_timeouts(tool),
         *check_tool_activities(activities),
     ]
-    problems += [] if problems else _check_field_options(tool)
+    problems += [] if problems else _check_options_against_models(tool)
     if problems:
         raise ToolRefused(tool.name, problems)
 
@@ -351,7 +351,7 @@ def _check_timeouts(tool: Tool[Any, Any]) -> Iterator[str]:
         )
 
 
-def _check_field_options(tool: Tool[Any, Any]) -> Iterator[str]:
+def _check_options_against_models(tool: Tool[Any, Any]) -> Iterator[str]:
     for path in tool.acts_on:
         unknown = set(re.findall(r"\{(.*?)\}", path)) - set(tool.request_type.model_fields)
         if unknown or not _RESOURCE_PATH_PATTERN.fullmatch(path):

@@ -12,6 +12,7 @@ from rescind.ledger._errors import (
 )
 from rescind.ledger._install import install
 from rescind.ledger._results import (
+    ApproverVote,
     Busy,
     Claimed,
     EffectAddress,
@@ -22,24 +23,23 @@ from rescind.ledger._results import (
     Finished,
     GateAnswer,
     Go,
-    HowOpen,
     JournalLine,
+    LookupFinding,
     OpenEffect,
     OpenGate,
     OpenSaga,
     OpenTool,
+    OutstandingEffectRow,
     Refusal,
     Replay,
     SagaOutline,
     SagaSummary,
     SagaView,
-    Said,
     Sealed,
-    Seen,
-    Standing,
     UndoDone,
     UndoGo,
     Unfinished,
+    UnresolvedReason,
     Wait,
 )
 from rescind.ledger._results import LedgerRefusal as Refused
@@ -47,7 +47,14 @@ from rescind.ledger._verify import Difference, Verified
 from rescind.protocol._keys import seal_digest
 from rescind.protocol._states import GateState
 
+# Names of earlier releases.
+Standing = OutstandingEffectRow
+Seen = LookupFinding
+Said = ApproverVote
+HowOpen = UnresolvedReason
+
 __all__ = [
+    "ApproverVote",
     "Busy",
     "Claimed",
     "Difference",
@@ -69,10 +76,12 @@ __all__ = [
     "LedgerError",
     "LedgerNotInstalled",
     "LedgerUnavailable",
+    "LookupFinding",
     "OpenEffect",
     "OpenGate",
     "OpenSaga",
     "OpenTool",
+    "OutstandingEffectRow",
     "Refusal",
     "Refused",
     "Replay",
@@ -87,6 +96,7 @@ __all__ = [
     "UndoDone",
     "UndoGo",
     "Unfinished",
+    "UnresolvedReason",
     "Verified",
     "Wait",
     "install",

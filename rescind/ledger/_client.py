@@ -15,7 +15,7 @@ from rescind.ledger._connection import (
     StoredJson,
     encode_jsonb,
     encode_optional_jsonb,
-    limit_text,
+    truncate_message,
 )
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerBehind
@@ -29,23 +29,23 @@ from rescind.ledger._results import (
     GateAnswer,
     Go,
     LedgerRefusal,
+    LookupFinding,
     OpenGate,
     OpenSaga,
     OpenTool,
+    OutstandingEffectRow,
     Replay,
     SagaOutline,
     SagaSummary,
     SagaView,
     Sealed,
-    Seen,
     SettleResult,
-    Standing,
     UndoDone,
     UndoGo,
     Unfinished,
     Wait,
 )
-from rescind.ledger._verify import RecordedSaga, Verified
+from rescind.ledger._verify import StoredSagaRows, Verified
 from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 
 _DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | LedgerRefusal] = tagged_union_decoder(
@@ -63,7 +63,9 @@ _DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
 _DECODE_STORED_JSON: ResultDecoder[JsonValue] = single_value_decoder(StoredJson)
 _DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
-_DECODE_OUTSTANDING: ResultDecoder[list[Standing]] = single_value_decoder(list[Standing])
+_DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
+    list[OutstandingEffectRow]
+)
 _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 _DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
     gate=GateAnswer, refused=LedgerRefusal
@@ -82,7 +84,7 @@ _DECODE_SAGA_VIEW: ResultDecoder[SagaView | None] = object_decoder(
 )
 _DECODE_SUMMARIES: ResultDecoder[list[SagaSummary]] = single_value_decoder(list[SagaSummary])
 _DECODE_TOOLS: ResultDecoder[list[OpenTool]] = single_value_decoder(list[OpenTool])
-_DECODE_RECORDED_SAGAS: ResultDecoder[list[RecordedSaga]] = single_value_decoder(list[RecordedSaga])
+_DECODE_RECORDED_SAGAS: ResultDecoder[list[StoredSagaRows]] = single_value_decoder(list[StoredSagaRows])
 _DECODE_UNRESOLVED_SAGA: ResultDecoder[OpenSaga | None] = single_value_decoder(OpenSaga | None)
 _DECODE_UNRESOLVED_SAGAS: ResultDecoder[list[OpenSaga]] = single_value_decoder(list[OpenSaga])
 _DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_union_decoder(
@@ -91,7 +93,7 @@ _DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_uni
 
 
 @dataclass(frozen=True, slots=True)
-class _Watermark:
+class _SweepCounts:
     """The ledger's sweep count `n`, and Temporal's count `behind` while that is higher."""
 
     n: int
@@ -101,7 +103,7 @@ class _Watermark:
 _DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal] = tagged_union_decoder(
     claimed=Claimed, refused=LedgerRefusal
 )
-_DECODE_WATERMARK: ResultDecoder[_Watermark] = object_decoder(_Watermark)
+_DECODE_WATERMARK: ResultDecoder[_SweepCounts] = object_decoder(_SweepCounts)
 _DECODE_OUTLINE: ResultDecoder[SagaOutline | None] = object_decoder(SagaOutline | None)
 _DECODE_UNFINISHED: ResultDecoder[list[Unfinished]] = single_value_decoder(list[Unfinished])
 _DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
@@ -187,7 +189,7 @@ class Ledger(LedgerConnection):
             late: Seconds in which the provider may still act, if the outcome is unknown.
             error: A human-readable error message.
         """
-        args = (outcome.value, encode_optional_jsonb(result), changed, found, late, limit_text(error))
+        args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
         return await self._call_function(
             _DECODE_FINISH, "finish", at.saga, at.key, list(at.seq), attempt, *args
         )
@@ -204,7 +206,7 @@ class Ledger(LedgerConnection):
         The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
         Raises `IllegalTransition` if the effect is not fenced.
         """
-        args = (verdict.value, encode_optional_jsonb(result), limit_text(note))
+        args = (verdict.value, encode_optional_jsonb(result), truncate_message(note))
         response = await self._call_function(_DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args)
         return response.state if isinstance(response, SettleResult) else response
 
@@ -231,16 +233,16 @@ class Ledger(LedgerConnection):
 
         A return value of `APPLIED` means that the effect was applied twice and must be undone again.
         """
-        args = (outcome.value, encode_optional_jsonb(restoration), limit_text(error))
+        args = (outcome.value, encode_optional_jsonb(restoration), truncate_message(error))
         return await self._call_function(_DECODE_EFFECT_STATE, "undo_finish", at.saga, at.key, attempt, *args)
 
     async def give_up(self, at: EffectAddress, why: str) -> RecordState:
         """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
         return await self._call_function(
-            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, limit_text(why)
+            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, truncate_message(why)
         )
 
-    async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[Standing]:
+    async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[OutstandingEffectRow]:
         """Mark the saga as unwinding and return up to `limit` outstanding effects, newest first.
 
         No-op effects are marked undone, and the others are not fenced. Raises `IllegalTransition` if the saga is
@@ -248,7 +250,7 @@ class Ledger(LedgerConnection):
         """
         return await self._call_function(_DECODE_OUTSTANDING, "unwind", saga, epoch, limit)
 
-    async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[Standing]:
+    async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[OutstandingEffectRow]:
         """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""
         return await self._call_function(_DECODE_OUTSTANDING, "part", saga, epoch, list(place))
 
@@ -299,7 +301,7 @@ class Ledger(LedgerConnection):
             note: The reason for the decision.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        args = (digest, verdict, limit_text(who), limit_text(note), word)
+        args = (digest, verdict, truncate_message(who), truncate_message(note), word)
         return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
@@ -325,7 +327,7 @@ class Ledger(LedgerConnection):
         note: str | None = None,
         result: JsonValue = None,
         word: str | None = None,
-        seen: Seen | None = None,
+        seen: LookupFinding | None = None,
     ) -> RecordState | Wait | LedgerRefusal:
         """Record an operator's decision on an effect that is stuck or in doubt.
 
@@ -338,8 +340,16 @@ class Ledger(LedgerConnection):
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
         """
-        lookup = None if seen is None else {"words": limit_text(seen.words), "disagrees": seen.disagrees}
-        args = (verdict.value, limit_text(who), limit_text(note), encode_optional_jsonb(result), word)
+        lookup = (
+            None if seen is None else {"words": truncate_message(seen.words), "disagrees": seen.disagrees}
+        )
+        args = (
+            verdict.value,
+            truncate_message(who),
+            truncate_message(note),
+            encode_optional_jsonb(result),
+            word,
+        )
         lookup_json = None if lookup is None else to_json(lookup).decode()
         response = await self._call_function(
             _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *args, lookup_json
@@ -378,7 +388,7 @@ class Ledger(LedgerConnection):
             part: With `PART`, the keys of the effects to undo.
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
         """
-        args = (extent.value, limit_text(why), list(part), agreed)
+        args = (extent.value, truncate_message(why), list(part), agreed)
         return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
@@ -414,7 +424,7 @@ class Ledger(LedgerConnection):
             why: The reason to show to operators.
         """
         return await self._call_function(
-            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, limit_text(why)
+            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, truncate_message(why)
         )
 
     async def bring_in_step(self, namespace_id: str, who: str) -> bool:

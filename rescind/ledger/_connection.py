@@ -234,7 +234,7 @@ StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
 """A field of a ledger result that was written with `encode_jsonb`."""
 
 
-def limit_text(text: str | None) -> str | None:
+def truncate_message(text: str | None) -> str | None:
     """Truncate a message to 10,000 characters."""
     return None if text is None else text[:10_000]
 

@@ -90,8 +90,8 @@ def install_scripts(
     connection.execute("select pg_advisory_xact_lock(%s)", (_ADVISORY_LOCK_ID,))
     for role in _ROLES:
         _create_role(connection, role, login=False)
-    _become_owner(connection)
-    _install_version(connection, sql_scripts)
+    _assume_owner_role(connection)
+    _migrate_schema(connection, sql_scripts)
     connection.execute("reset role")
     for group, members in (("rescind_worker", workers), ("rescind_reader", readers)):
         for member in members:
@@ -114,7 +114,7 @@ def _create_role(connection: Connection, name: str, *, login: bool) -> None:
         return
 
 
-def _become_owner(connection: Connection) -> None:
+def _assume_owner_role(connection: Connection) -> None:
     try:
         with connection.transaction():
             connection.execute("grant rescind_owner to current_user")
@@ -125,7 +125,7 @@ def _become_owner(connection: Connection) -> None:
     connection.execute("set local search_path = rescind, pg_catalog")
 
 
-def _install_version(connection: Connection, sql_scripts: SqlScripts) -> None:
+def _migrate_schema(connection: Connection, sql_scripts: SqlScripts) -> None:
     connection.execute(_CREATE_VERSION_TABLE_SQL)
     row = connection.execute(
         "select version, checksum from rescind.installed order by version desc limit 1"
@@ -135,12 +135,12 @@ def _install_version(connection: Connection, sql_scripts: SqlScripts) -> None:
             f"The database has a ledger of version {row[0]}; this program supports versions up to {VERSION}. Nothing "
             "was changed. Install with the newest Rescind release that uses this database."
         )
-    checksum = _compute_checksum(sql_scripts)
+    checksum = _hash_sql_scripts(sql_scripts)
     if row == (VERSION, checksum):
         return
     if row:
         _lock_tables(connection)
-    _define_transitions(connection)
+    _create_transition_checks(connection)
     for name in _REPEATABLE_SCRIPTS if row else (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS):
         _run_script(connection, sql_scripts[name])
     connection.execute(
@@ -161,7 +161,7 @@ def _run_script(connection: Connection, script: str) -> None:
     connection.execute(script.encode())
 
 
-def _define_transitions(connection: Connection) -> None:
+def _create_transition_checks(connection: Connection) -> None:
     tables: dict[str, list[tuple[str | None, str]]] = {
         "effect": [(transition.from_, transition.to) for transition in RECORD_TRANSITIONS],
         "saga": [(transition.from_, transition.to) for transition in SAGA_TRANSITIONS],
@@ -175,7 +175,7 @@ def _define_transitions(connection: Connection) -> None:
         )
 
 
-def _compute_checksum(sql_scripts: SqlScripts) -> str:
+def _hash_sql_scripts(sql_scripts: SqlScripts) -> str:
     text = "\n".join(sql_scripts[name] for name in _REPEATABLE_SCRIPTS) + repr(
         (RECORD_TRANSITIONS, SAGA_TRANSITIONS)
     )

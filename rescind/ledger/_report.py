@@ -6,7 +6,13 @@ from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import split_saga_id
-from rescind.protocol._report import Compensation, Outcome, SagaReport, StepReport, get_compensation_status
+from rescind.protocol._report import (
+    CompensationStatus,
+    Outcome,
+    SagaReport,
+    StepReport,
+    get_compensation_status,
+)
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
@@ -112,7 +118,7 @@ def _is_resolved_with_residue(effect: EffectView) -> bool:
     return has_residue and effect.state is RecordState.RESOLVED
 
 
-def _derive_compensation_status(effect: EffectView) -> Compensation:
+def _derive_compensation_status(effect: EffectView) -> CompensationStatus:
     remains = (effect.state in OUTSTANDING_STATES and effect.changed) or _is_resolved_with_residue(effect)
     return get_compensation_status(effect.state, changed=effect.changed, remains=remains)
 

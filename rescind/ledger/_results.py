@@ -193,7 +193,7 @@ class Claimed:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class OutstandingEffectRow:
     """An outstanding effect: intended, applied, undoing, stuck or in doubt."""
 
     key: str
@@ -240,7 +240,7 @@ class Unfinished:
 
 
 @dataclass(frozen=True, slots=True)
-class EffectOutline(Standing):
+class EffectOutline(OutstandingEffectRow):
     """An effect with the data for an undo after completion. JSON values larger than 64 kB are None."""
 
     no_op: bool
@@ -345,7 +345,7 @@ class SagaView:
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class ApproverVote:
     """An approver's decision. `who` is not authenticated."""
 
     who: str
@@ -367,8 +367,8 @@ class GateAnswer:
 
     state: GateState
     people: int
-    given: tuple[Said, ...]
-    refused: Said | None
+    given: tuple[ApproverVote, ...]
+    refused: ApproverVote | None
     left: float
 
 
@@ -383,10 +383,10 @@ class OpenGate:
     people: int
     asked: datetime
     until: datetime
-    given: tuple[Said, ...]
+    given: tuple[ApproverVote, ...]
 
 
-class HowOpen(StrEnum):
+class UnresolvedReason(StrEnum):
     """Why an effect needs an operator.
 
     `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
@@ -414,7 +414,7 @@ class OpenEffect:
     request: StoredJson
     before: StoredJson
     state: RecordState
-    how: HowOpen
+    how: UnresolvedReason
     since: datetime
     error: str | None
     undo_try: int
@@ -439,7 +439,7 @@ class OpenSaga:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class LookupFinding:
     """The lookup's finding (`words`) at the time of an operator's decision, and whether it contradicts the decision."""
 
     words: str

@@ -75,7 +75,7 @@ class ReplayedSaga:
 
 
 @dataclass(frozen=True, slots=True)
-class RecordedSaga:
+class StoredSagaRows:
     """A saga's stored row, effect rows and journal entries."""
 
     id: str
@@ -104,7 +104,7 @@ class Verified:
     lines: int = 0
     differences: list[Difference] = field(default_factory=list[Difference])
 
-    def add(self, saga: RecordedSaga) -> None:
+    def add(self, saga: StoredSagaRows) -> None:
         """Verify another saga and add it to the totals."""
         self.sagas += saga.saga is not None
         self.effects += len(saga.effects)
@@ -124,7 +124,7 @@ def replay_journal(saga: str, entries: Sequence[HashedJournalEntry]) -> Replayed
     return rebuilt
 
 
-def find_inconsistencies(recorded: RecordedSaga) -> Iterator[str]:
+def find_inconsistencies(recorded: StoredSagaRows) -> Iterator[str]:
     """Describe a break in the hash chain or, if it is intact, each difference between the journal and the rows."""
     chain_error = _find_hash_chain_error(recorded)
     if chain_error:
@@ -135,7 +135,7 @@ def find_inconsistencies(recorded: RecordedSaga) -> Iterator[str]:
         row = {name: value for name, value in recorded.saga.items() if name not in {"n", "head"}}
         if not recorded.lines:
             rebuilt.saga.update(id=recorded.id, started=row["started"])
-        yield from _compare_rows("the saga", row, rebuilt.saga)
+        yield from _diff_row_with_journal("the saga", row, rebuilt.saga)
     rows = {row["key"]: row for row in recorded.effects}
     for key in sorted(rows.keys() | rebuilt.effects.keys()):
         if key not in rows:
@@ -143,10 +143,10 @@ def find_inconsistencies(recorded: RecordedSaga) -> Iterator[str]:
         elif key not in rebuilt.effects:
             yield f"effect {key} has a row ({rows[key]['state']!r}), but no journal entry"
         else:
-            yield from _compare_rows(f"effect {key}", rows[key], rebuilt.effects[key])
+            yield from _diff_row_with_journal(f"effect {key}", rows[key], rebuilt.effects[key])
 
 
-def _find_hash_chain_error(recorded: RecordedSaga) -> str | None:
+def _find_hash_chain_error(recorded: StoredSagaRows) -> str | None:
     head = b""
     for n, entry in enumerate(recorded.lines, 1):
         head = entry.compute_hash(recorded.id, n, head)
@@ -160,14 +160,14 @@ def _find_hash_chain_error(recorded: RecordedSaga) -> str | None:
     return None
 
 
-def _compare_rows(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
+def _diff_row_with_journal(subject: str, row: Mapping[str, Any], rebuilt: Mapping[str, Any]) -> Iterator[str]:
     for name in sorted(row.keys() | rebuilt.keys()):
-        actual, expected = (_normalize_column(name, source.get(name)) for source in (row, rebuilt))
+        actual, expected = (_parse_if_timestamp(name, source.get(name)) for source in (row, rebuilt))
         if actual != expected:
             yield f"{subject}: {name} is {_truncated_repr(actual)}, but the journal has {_truncated_repr(expected)}"
 
 
-def _normalize_column(name: str, value: Any) -> Any:
+def _parse_if_timestamp(name: str, value: Any) -> Any:
     """Parse timestamps before comparing them, because sessions write them in different time zones."""
     is_time = name in _TIMESTAMP_COLUMNS and isinstance(value, str) and not value.endswith("infinity")
     return datetime.fromisoformat(value) if is_time else value

@@ -9,7 +9,7 @@ from pathlib import Path as File
 
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import Unreadable, read_input_text, strip_markdown_fence
+from rescind.parsing._input_text import Unreadable, read_input_text, strip_markdown_fence
 from rescind.parsing._json import JsonCommentError, from_json, tokenize_json
 from rescind.parsing._source_map import SourceMap, build_source_map
 from rescind.parsing._string_checks import reject_lone_surrogates

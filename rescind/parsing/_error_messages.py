@@ -58,7 +58,7 @@ def explain_validation_error(
         )
     if kind == "value_error":
         return ErrorExplanation(error["msg"].removeprefix("Value error, ").rstrip("."), "")
-    example = _find_example(model, path)
+    example = _find_schema_example(model, path)
     such_as = f", such as {example}" if example else ""
     if kind == "missing":
         return ErrorExplanation(_MISSING_MESSAGE, f"Add it{such_as}")
@@ -71,12 +71,12 @@ def _explain_invalid_value(error: ErrorDetails, example: str) -> ErrorExplanatio
     kind, value = error["type"], error["input"]
     remedy = f"Example: {example}" if example else ""
     if kind in _TYPE_ERROR_MESSAGES:
-        problem = f"{_TYPE_ERROR_MESSAGES[kind]}{_format_actual_value(value)}"
+        problem = f"{_TYPE_ERROR_MESSAGES[kind]}{_format_got_suffix(value)}"
         return ErrorExplanation(problem, _suggest_conversion(kind, value) or remedy)
     if kind == "string_pattern_mismatch" and example:
-        return ErrorExplanation(f"invalid format{_format_actual_value(value)}", remedy)
+        return ErrorExplanation(f"invalid format{_format_got_suffix(value)}", remedy)
     message = error["msg"]
-    return ErrorExplanation(f"{message[:1].lower()}{message[1:]}{_format_actual_value(value)}", remedy)
+    return ErrorExplanation(f"{message[:1].lower()}{message[1:]}{_format_got_suffix(value)}", remedy)
 
 
 def format_input_value(given: object) -> str:
@@ -88,7 +88,7 @@ def format_input_value(given: object) -> str:
     return truncate_text(json.dumps(given, ensure_ascii=False, default=str), _MAX_VALUE_CHARS)
 
 
-def _format_actual_value(value: object) -> str:
+def _format_got_suffix(value: object) -> str:
     return f", got {format_input_value(value)}"
 
 
@@ -101,7 +101,7 @@ def _suggest_conversion(kind: str, value: object) -> str:
     return ""
 
 
-def _find_example(model: type[BaseModel], path: ValuePath) -> str:
+def _find_schema_example(model: type[BaseModel], path: ValuePath) -> str:
     examples = (example for schema in _find_schemas_at(model, path) for example in schema.get("examples", ()))
     return next((str(example) for example in examples), "")
 

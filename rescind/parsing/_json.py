@@ -10,7 +10,7 @@ from typing import Literal, NoReturn
 
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import Unreadable
+from rescind.parsing._input_text import Unreadable
 from rescind.parsing._source_map import Token, build_source_map
 
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]:,]|[^\s{}\[\]:,"]+', re.DOTALL)

@@ -18,17 +18,19 @@ def walk_schemas(
             yield {}
         else:
             yield schema
-            yield from walk_schemas(_get_branches(schema, definitions), definitions, depth - 1)
+            yield from walk_schemas(_expand_ref_or_union(schema, definitions), definitions, depth - 1)
 
 
 def get_leaf_schemas(schemas: Iterable[Schema], definitions: Schema) -> tuple[Schema, ...]:
     """Return the alternatives that remain once all references and unions are expanded."""
     return tuple(
-        schema for schema in walk_schemas(schemas, definitions) if not _get_branches(schema, definitions)
+        schema
+        for schema in walk_schemas(schemas, definitions)
+        if not _expand_ref_or_union(schema, definitions)
     )
 
 
-def _get_branches(schema: Schema, definitions: Schema) -> list[Schema]:
+def _expand_ref_or_union(schema: Schema, definitions: Schema) -> list[Schema]:
     if reference := schema.get("$ref"):
         return [definitions.get(str(reference).rpartition("/")[2], {})]
     return list(schema.get("anyOf") or schema.get("oneOf", ()))

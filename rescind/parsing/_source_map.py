@@ -41,7 +41,7 @@ class SourceMap:
 
 
 @dataclass(slots=True)
-class _OpenCollection:
+class _UnclosedMapOrList:
     """A map or list that is still being scanned."""
 
     path: ValuePath
@@ -59,7 +59,7 @@ class _OpenCollection:
 def build_source_map(tokens: Iterable[Token]) -> SourceMap:
     """Build a source map, covering as much of a malformed text as possible."""
     source_map = SourceMap()
-    stack: list[_OpenCollection] = []
+    stack: list[_UnclosedMapOrList] = []
     for token in tokens:
         if token.kind == "end":
             if not stack:
@@ -69,7 +69,9 @@ def build_source_map(tokens: Iterable[Token]) -> SourceMap:
         parent = stack[-1] if stack else None
         if parent and parent.is_map and parent.key is None:
             if token.name in parent.keys:
-                source_map.twice.append(format_duplicate_key(token.name, parent.keys[token.name], token.line))
+                source_map.twice.append(
+                    duplicate_key_message(token.name, parent.keys[token.name], token.line)
+                )
             parent.key = token.name
             parent.keys[token.name] = token.line
             continue
@@ -78,11 +80,11 @@ def build_source_map(tokens: Iterable[Token]) -> SourceMap:
         if token.kind == "value":
             source_map.written[path] = token.source
         else:
-            stack.append(_OpenCollection(path, token.kind == "map"))
+            stack.append(_UnclosedMapOrList(path, token.kind == "map"))
     return source_map
 
 
-def format_duplicate_key(key: str, first: int, second: int) -> str:
+def duplicate_key_message(key: str, first: int, second: int) -> str:
     """Return the error message for a duplicate key."""
     location = f"on line {first}" if first == second else f"on lines {first} and {second}"
     return f"duplicate key {key[:80]!r} {location}"

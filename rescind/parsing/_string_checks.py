@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import Unreadable
+from rescind.parsing._input_text import Unreadable
 from rescind.parsing._source_map import ValuePath
 
 _SURROGATE = re.compile("[\ud800-\udfff]")

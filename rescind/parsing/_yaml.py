@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 import yaml
 from pydantic import JsonValue
 
-from rescind.parsing._decoding import MAX_INPUT_BYTES, Unreadable
-from rescind.parsing._source_map import Token, format_duplicate_key
+from rescind.parsing._input_text import MAX_INPUT_BYTES, Unreadable
+from rescind.parsing._source_map import Token, duplicate_key_message
 
 _LITERALS: dict[str, JsonValue] = {
     **dict.fromkeys(("", "~", "null", "Null", "NULL")),
@@ -39,8 +39,8 @@ def parse_yaml(text: str) -> JsonValue:
     Raises:
         Unreadable: The YAML is invalid, has a duplicate key or an accidental comment, or expands too far.
     """
-    builder = _ValueBuilder(text.splitlines())
-    for event in _parse_events(text):
+    builder = _JsonValueBuilder(text.splitlines())
+    for event in _iter_yaml_events(text):
         builder.handle_event(event)
     if not builder.documents:
         raise Unreadable("the input is empty")
@@ -50,7 +50,7 @@ def parse_yaml(text: str) -> JsonValue:
 
 def tokenize_yaml(text: str) -> Iterator[Token]:
     """Yield the tokens of a YAML text."""
-    for event in _parse_events(text):
+    for event in _iter_yaml_events(text):
         line = _get_line_number(event)
         match event:
             case yaml.MappingStartEvent():
@@ -68,7 +68,7 @@ def tokenize_yaml(text: str) -> Iterator[Token]:
                 pass
 
 
-def _parse_events(text: str) -> Iterator[yaml.Event]:
+def _iter_yaml_events(text: str) -> Iterator[yaml.Event]:
     try:
         yield from yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.MarkedYAMLError as error:
@@ -111,7 +111,7 @@ class _PartialCollection:
     merged: list[JsonValue] = field(default_factory=list[JsonValue])
 
 
-class _ValueBuilder:
+class _JsonValueBuilder:
     """Builds a JSON value from parser events, with a limit on alias expansion."""
 
     def __init__(self, lines: list[str]) -> None:
@@ -222,7 +222,7 @@ class _ValueBuilder:
         if ":\u00a0" in key:
             raise Unreadable(f"line {line}: a no-break space follows ':'. Replace it with a regular space")
         if key in parent.lines:
-            raise Unreadable(format_duplicate_key(key, parent.lines[key], line))
+            raise Unreadable(duplicate_key_message(key, parent.lines[key], line))
         parent.key, parent.lines[key] = key, line
 
     def _define_anchor(self, anchor: str | None, value: JsonValue, start_size: int) -> None:

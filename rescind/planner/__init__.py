@@ -1,6 +1,6 @@
 """Generates plans with an LLM and validates them against the tool catalogue. Requires the `planner` extra."""
 
-from rescind.planner._activity import planner_activities
+from rescind.planner._draft_activity import planner_activities
 from rescind.planner._llm import NotReady, require_ready
 from rescind.planner._propose import ModelFailed, planner_worker, propose
 from rescind.planner._workflow import ProposePlan

@@ -23,7 +23,7 @@ from pydantic_ai.tools import ToolDefinition
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.agents._messages import (
+from rescind.agents._payloads import (
     MODEL_TURN_ACTIVITY,
     Function,
     ModelToolCall,
@@ -32,7 +32,7 @@ from rescind.agents._messages import (
     ToolCallResult,
 )
 from rescind.planner._constants import MODEL_FAILED
-from rescind.planner._llm import InvalidModelResponseError, open_model
+from rescind.planner._llm import InvalidModelResponseError, open_model_client
 from rescind.worker._heartbeats import auto_heartbeat
 
 AGENT_PROMPT = """\
@@ -53,7 +53,7 @@ async def request_model_turn(params: ModelTurnInput) -> ModelTurnResult:
     """Send the conversation to the model and return its response."""
     try:
         with auto_heartbeat():
-            async with open_model(params.model, params.patience) as model:
+            async with open_model_client(params.model, params.patience) as model:
                 messages = _build_messages(params)
                 parameters = _build_request_parameters(params.functions)
                 response = await model_request(model, messages, model_request_parameters=parameters)
@@ -80,7 +80,7 @@ def _build_messages(params: ModelTurnInput) -> list[ModelMessage]:
     ]
     for turn in params.turns:
         messages.append(_deserialize_response(turn.said))
-        messages.append(ModelRequest(parts=[_to_request_part(result) for result in turn.heard]))
+        messages.append(ModelRequest(parts=[_tool_result_to_part(result) for result in turn.heard]))
     return messages
 
 
@@ -90,7 +90,7 @@ def _deserialize_response(serialized: JsonValue) -> ModelResponse:
     return message
 
 
-def _to_request_part(result: ToolCallResult) -> ModelRequestPart:
+def _tool_result_to_part(result: ToolCallResult) -> ModelRequestPart:
     if not result.call:
         return UserPromptPart(result.words)
     return ToolReturnPart(tool_name=result.function, content=result.words, tool_call_id=result.call)

@@ -43,7 +43,7 @@ def require_ready(model: str) -> None:
 
 
 @asynccontextmanager
-async def open_model(name: str, timeout_seconds: float) -> AsyncGenerator[Model]:
+async def open_model_client(name: str, timeout_seconds: float) -> AsyncGenerator[Model]:
     """Yield a model client, limit the block's duration, and convert errors raised in it.
 
     Raises:
@@ -65,19 +65,19 @@ async def open_model(name: str, timeout_seconds: float) -> AsyncGenerator[Model]
         raise _classify_http_error(name, error) from None
     except ModelAPIError as error:
         raise _model_failed_error(
-            f"The request to {name} failed: {_sanitize_error(error)}", retryable=True
+            f"The request to {name} failed: {_redact_and_shorten(error)}", retryable=True
         ) from None
     except UnexpectedModelBehavior as error:
-        raise InvalidModelResponseError(_sanitize_error(error.__cause__ or error)) from None
+        raise InvalidModelResponseError(_redact_and_shorten(error.__cause__ or error)) from None
     except UserError as error:
-        raise ApplicationError(_sanitize_error(error), type=MODEL_NOT_READY, non_retryable=True) from None
+        raise ApplicationError(_redact_and_shorten(error), type=MODEL_NOT_READY, non_retryable=True) from None
 
 
 async def request_draft(
     model: str, *, instructions: str, prompt: str, schema: dict[str, Any], timeout_seconds: float
 ) -> dict[str, JsonValue]:
-    """Return the model's unvalidated draft, which may not match `schema`. See `open_model` for errors."""
-    async with open_model(model, timeout_seconds) as client:
+    """Return the model's unvalidated draft, which may not match `schema`. See `open_model_client` for errors."""
+    async with open_model_client(model, timeout_seconds) as client:
         return await _send_plan_request(client, instructions, prompt, schema)
 
 
@@ -92,16 +92,16 @@ async def _send_plan_request(
     result = await agent.run(prompt)
     for call in result.response.tool_calls:
         if isinstance(call.args, str):
-            _require_strict_json(call.args)
+            _reject_duplicate_keys(call.args)
     return dict(result.output)
 
 
-def _require_strict_json(arguments: str) -> None:
+def _reject_duplicate_keys(arguments: str) -> None:
     """Reject duplicate keys, of which the client silently keeps the last."""
     try:
         parse_document(arguments, is_json=True)
     except Unreadable as error:
-        raise InvalidModelResponseError(_sanitize_error(error)) from None
+        raise InvalidModelResponseError(_redact_and_shorten(error)) from None
 
 
 def _create_model(name: str) -> Model:
@@ -110,7 +110,7 @@ def _create_model(name: str) -> Model:
     try:
         model = infer_model(name)
     except Exception as error:  # noqa: BLE001  (each provider raises its own type for missing configuration)
-        raise NotReady(f"Cannot use {name}: {_sanitize_error(error)}") from None
+        raise NotReady(f"Cannot use {name}: {_redact_and_shorten(error)}") from None
     client = getattr(model, "client", None)
     if hasattr(client, "max_retries"):
         setattr(client, "max_retries", 0)  # noqa: B010  (the type is provider-specific; Temporal handles retries)
@@ -125,7 +125,7 @@ def _classify_http_error(model: str, error: ModelHTTPError) -> ApplicationError:
         return ApplicationError(message, type=MODEL_NOT_READY, non_retryable=True)
     wait = (error.headers or {}).get("retry-after", "")
     return _model_failed_error(
-        f"{model} returned HTTP {code}: {_sanitize_error(error.body or 'no body')}",
+        f"{model} returned HTTP {code}: {_redact_and_shorten(error.body or 'no body')}",
         retryable=code in _RETRYABLE_STATUSES or code >= 500,
         wait=min(float(wait), _MAX_RETRY_AFTER_SECONDS) if wait.isdecimal() else None,
     )
@@ -136,6 +136,6 @@ def _model_failed_error(message: str, *, retryable: bool, wait: float | None = N
     return ApplicationError(message, type=MODEL_FAILED, non_retryable=not retryable, next_retry_delay=delay)
 
 
-def _sanitize_error(error: object) -> str:
+def _redact_and_shorten(error: object) -> str:
     """Reduce an error to one short line without secrets, because it is stored in the workflow history."""
     return truncate_text(redact_secrets_in_text(" ".join(str(error).split())), _MAX_ERROR_CHARS)

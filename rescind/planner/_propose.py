@@ -16,8 +16,8 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind.contract._errors import RescindError
 from rescind.contract._tool import Tool
-from rescind.planner._activity import planner_activities
 from rescind.planner._constants import MODEL_NOT_READY
+from rescind.planner._draft_activity import planner_activities
 from rescind.planner._llm import NotReady
 from rescind.planner._workflow import ProposePlan
 from rescind.plans import ANSWERS, PlanRequest, Proposal

@@ -11,15 +11,7 @@ from rescind.plans._catalogue_entry import (
     load_grade_lookup,
     unverified,
 )
-from rescind.plans._export import (
-    anthropic_tools,
-    called_arguments,
-    called_tool,
-    function_name,
-    mcp_tools,
-    openai_tools,
-)
-from rescind.plans._messages import (
+from rescind.plans._payloads import (
     ANSWERS,
     ASK_MODEL,
     ExecutePlanInput,
@@ -31,13 +23,22 @@ from rescind.plans._messages import (
     StepDone,
     StepStatus,
 )
-from rescind.plans._messages import PlanDraftResult as Answer
-from rescind.plans._plan import Fault, Plan, Problem, Retry, Skip, Step, Substitute
+from rescind.plans._payloads import PlanDraftResult as Answer
+from rescind.plans._plan import Plan, Problem, ProblemCode, Retry, Skip, Step, Substitute
 from rescind.plans._preview import Left, StepPreview, preview
+from rescind.plans._tool_export import (
+    anthropic_tools,
+    called_arguments,
+    called_tool,
+    function_name,
+    mcp_tools,
+    openai_tools,
+)
 from rescind.plans._validate import Checked, check
 from rescind.plans._workflow import ExecutePlan
 
 # Names of earlier releases.
+Fault = ProblemCode
 Ask = PlanRequest
 Became = StepStatus
 Continuing = ReplanOptions
@@ -63,6 +64,7 @@ __all__ = [
     "PlanOrder",
     "PlanRequest",
     "Problem",
+    "ProblemCode",
     "Proposal",
     "ProvenGrade",
     "Question",

@@ -9,7 +9,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool
-from rescind.plans._messages import (
+from rescind.plans._payloads import (
     MAX_REPORTED_PROBLEMS,
     REDACT_PROGRESS,
     VALIDATE_PLAN,

@@ -11,14 +11,14 @@ from typing import Any, TypeAlias
 
 from pydantic import Field
 
-from rescind.adapters._undoable import get_declaration_warnings
+from rescind.adapters._undoable import get_safeguard_warnings
 from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.plans._schema import copy_model_schema
-from rescind.protocol._certificate import certified_grades, read_certificates
+from rescind.protocol._conformance_report import certified_grades, read_certificates
 
 ProvenGrade = CertifiedGrade
 """Alias of `CertifiedGrade`."""
@@ -115,7 +115,7 @@ def entry_of(tool: AnyTool, grade_of: GradeOf = unverified) -> CatalogueEntry:
         grade=grade_of(tool.name) if tool.is_reversible else None,
         undo_within=tool.undo_within,
         timeout=tool.timeout,
-        lacks=get_declaration_warnings(tool),
+        lacks=get_safeguard_warnings(tool),
         request=copy_model_schema(tool.request_type, "validation"),
         result=copy_model_schema(tool.result_type, "serialization"),
     )

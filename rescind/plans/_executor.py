@@ -13,9 +13,9 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool, Catalogue
-from rescind.contract._errors import StepFailed, get_root_message
+from rescind.contract._errors import StepFailed, get_cause_message
 from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
-from rescind.plans._messages import (
+from rescind.plans._payloads import (
     ExecutedStep,
     FailedStep,
     PlanProgress,
@@ -69,7 +69,7 @@ class PlanExecutor:
                 self._to_executed_step(self._steps[name], done, result) for (name, done), result in completed
             ],
             failed=[
-                FailedStep(step=self._steps[name], error=truncate_error(get_root_message(error)))
+                FailedStep(step=self._steps[name], error=truncate_error(get_cause_message(error)))
                 for name, error in failed.items()
             ],
             not_begun=[
@@ -90,12 +90,12 @@ class PlanExecutor:
         return ExecutedStep(step=executed, result=result)
 
     async def _run_stage(self, steps: Sequence[Step]) -> None:
-        waiting = _ReadyQueue(steps)
+        waiting = _PendingSteps(steps)
         while waiting.ready or self._running:
             while waiting.ready and len(self._running) < self._plan.parallel:
                 step = waiting.ready.popleft()
                 task = asyncio.create_task(self._run_step(step))
-                task.add_done_callback(_retrieve_exception)
+                task.add_done_callback(_silence_task_error)
                 self._running[task] = step.id
             finished, _ = await workflow.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
             for task in finished:
@@ -116,7 +116,7 @@ class PlanExecutor:
                 failed = error
             else:
                 self._results[step.id] = result
-                previous_error = get_root_message(failed) if failed else None
+                previous_error = get_cause_message(failed) if failed else None
                 self.done[step.id] = StepDone(
                     became=StepStatus.DONE, tool=tool, tries=attempts, result=result, error=previous_error
                 )
@@ -125,7 +125,7 @@ class PlanExecutor:
         if not step.can_be_skipped:
             raise failed
         self.done[step.id] = StepDone(
-            became=StepStatus.SKIPPED, tool=tool, tries=attempts, error=get_root_message(failed)
+            became=StepStatus.SKIPPED, tool=tool, tries=attempts, error=get_cause_message(failed)
         )
 
     async def _run_alternative(self, step: Step, tool: AnyTool, arguments: Arguments) -> JsonValue:
@@ -137,7 +137,7 @@ class PlanExecutor:
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise
-            message = f"Read-only step {step.id} failed: {get_root_message(error)}"
+            message = f"Read-only step {step.id} failed: {get_cause_message(error)}"
             raise StepFailed(message, step=step.id, absent=True) from error
         data: JsonValue = result.model_dump(mode="json")
         return data
@@ -154,7 +154,7 @@ class PlanExecutor:
         return request
 
 
-class _ReadyQueue:
+class _PendingSteps:
     """The unstarted steps of a stage, in plan order, with their unfinished dependencies."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
@@ -177,7 +177,7 @@ class _ReadyQueue:
                 self.ready.append(self._steps[step_id])
 
 
-def _retrieve_exception(task: asyncio.Task[None]) -> None:
+def _silence_task_error(task: asyncio.Task[None]) -> None:
     """Retrieve the task's exception, because nothing awaits it once another step has failed the plan."""
     if not task.cancelled():
         task.exception()

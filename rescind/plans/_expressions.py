@@ -115,10 +115,10 @@ def find_expressions(
         for index, item in enumerate(value):
             yield from find_expressions(item, (*path, index), (*target, index))
     elif isinstance(value, dict):
-        yield from _find_in_object(value, path, target, in_join=in_join)
+        yield from _object_expressions(value, path, target, in_join=in_join)
 
 
-def _find_in_object(
+def _object_expressions(
     value: dict[str, JsonValue], path: ValuePath, target: ValuePath, *, in_join: bool
 ) -> Iterator[LocatedExpression]:
     try:
@@ -130,12 +130,12 @@ def _find_in_object(
         yield LocatedExpression(path, target, expression, in_join)
     match expression:
         case Reference(has_otherwise=True, otherwise=otherwise) if in_join:
-            yield from _find_in_join_part(otherwise, (*path, "otherwise"), target)
+            yield from _join_part_expressions(otherwise, (*path, "otherwise"), target)
         case Reference(otherwise=otherwise):
             yield from find_expressions(otherwise, (*path, "otherwise"), target)
         case Join(parts=parts):
             for index, part in enumerate(parts):
-                yield from _find_in_join_part(part, (*path, "$join", index), target)
+                yield from _join_part_expressions(part, (*path, "$join", index), target)
         case Literal():
             pass
         case None:
@@ -143,7 +143,9 @@ def _find_in_object(
                 yield from find_expressions(item, (*path, key), (*target, key))
 
 
-def _find_in_join_part(part: JsonValue, path: ValuePath, target: ValuePath) -> Iterator[LocatedExpression]:
+def _join_part_expressions(
+    part: JsonValue, path: ValuePath, target: ValuePath
+) -> Iterator[LocatedExpression]:
     is_other_object = isinstance(part, dict) and "$ref" not in part and "$join" not in part
     if part is None or isinstance(part, list) or is_other_object:
         yield LocatedExpression(

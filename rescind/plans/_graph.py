@@ -16,7 +16,7 @@ from rescind.approvals import approvals_for
 from rescind.contract._catalogue import AnyTool
 from rescind.plans._catalogue_entry import is_irreversible
 from rescind.plans._parse import ParsedPlan
-from rescind.plans._plan import Arguments, Fault, Problem, Step, ValuePath, make_problem
+from rescind.plans._plan import Arguments, Problem, ProblemCode, Step, ValuePath, make_problem
 
 _MAX_STEPS_IN_MESSAGE = 5
 
@@ -55,10 +55,10 @@ def analyze_graph(
 ) -> GraphAnalysis:
     """Compute the stages and validate the steps against each other."""
     indexes, steps = list(parsed.steps), list(parsed.steps.values())
-    alternatives = [_resolve_alternatives(step, tools) for step in steps]
+    alternatives = [_list_possible_calls(step, tools) for step in steps]
     validator = _GraphValidator([("steps", index) for index in indexes], steps, alternatives, dependencies)
     analysis = GraphAnalysis()
-    traits = [_classify_step(calls) for calls in alternatives]
+    traits = [_get_step_traits(calls) for calls in alternatives]
     analysis.stages = compute_stages(dependencies, traits)
     analysis.problems += validator.check_resource_conflicts(analysis.stages)
     if parsed.frame is not None:
@@ -70,7 +70,7 @@ def analyze_graph(
     return analysis
 
 
-def _resolve_alternatives(
+def _list_possible_calls(
     step: Step, tools: Mapping[str, AnyTool]
 ) -> list[tuple[ValuePath, AnyTool, Arguments]]:
     return [(subpath, tools[name], arguments) for subpath, name, arguments in step.tries() if name in tools]
@@ -99,7 +99,7 @@ class StepTraits:
         return self.may_fail and not self.is_irreversible
 
 
-def _classify_step(alternatives: Sequence[tuple[ValuePath, AnyTool, Arguments]]) -> StepTraits:
+def _get_step_traits(alternatives: Sequence[tuple[ValuePath, AnyTool, Arguments]]) -> StepTraits:
     """Classify a step by its worst alternative. An unknown tool counts as reversible and able to fail."""
     return StepTraits(
         is_irreversible=any(is_irreversible(tool, arguments) for _, tool, arguments in alternatives),
@@ -127,24 +127,24 @@ class _GraphValidator:
                 f"{self._format_step_ids(pivots[:limit]) or 'its partial effects'} cannot be undone"
             )
             remedy = f"Remove it, move it to a separate plan, or set points_of_no_return: {len(pivots)}"
-            yield make_problem(Fault.POINTS_OF_NO_RETURN, self.paths[step], message, remedy)
+            yield make_problem(ProblemCode.POINTS_OF_NO_RETURN, self.paths[step], message, remedy)
 
     def check_early_pivots(
         self, traits: Sequence[StepTraits], schedule: Sequence[Sequence[int]]
     ) -> Iterator[Problem]:
         """Report irreversible steps that dependencies force ahead of steps that may fail."""
-        for step, dependents in find_early_pivots(self.graph, traits, schedule):
+        for step, dependents in find_early_irreversible(self.graph, traits, schedule):
             message = (
                 f"{self.steps[step].id} cannot be undone and runs before {self._format_step_ids(dependents)}, which "
                 "may fail. Its effect would then remain for an operator to resolve"
             )
             remedy = "Remove the dependency so that it runs last, or accept the risk"
-            yield make_problem(Fault.EARLY_POINT_OF_NO_RETURN, self.paths[step], message, remedy)
+            yield make_problem(ProblemCode.EARLY_POINT_OF_NO_RETURN, self.paths[step], message, remedy)
 
     def check_resource_conflicts(self, schedule: Sequence[Sequence[int]]) -> Iterator[Problem]:
         """Report unordered writes to one resource, and irreversible writes that break an earlier step's undo."""
-        writes = ResourceConflicts(self._collect_resources(lambda tool: not tool.read_only))
-        undoable = ResourceConflicts(self._collect_resources(lambda tool: tool.is_reversible))
+        writes = ResourceOverlapIndex(self._collect_resources(lambda tool: not tool.read_only))
+        undoable = ResourceOverlapIndex(self._collect_resources(lambda tool: tool.is_reversible))
         earlier = 0
         irreversible = self._collect_resources(is_irreversible)
         for stage in schedule:
@@ -166,7 +166,7 @@ class _GraphValidator:
             "conflict"
         )
         remedy = f'Specify their order, for example with "needs": ["{self.steps[conflicts[0]].id}"]'
-        return make_problem(Fault.NO_ORDER, (*self.paths[step], "needs"), message, remedy)
+        return make_problem(ProblemCode.NO_ORDER, (*self.paths[step], "needs"), message, remedy)
 
     def _report_broken_undo(self, step: int, overwritten: list[int]) -> Problem:
         message = (
@@ -174,7 +174,7 @@ class _GraphValidator:
             "whose undo would then find unexpected state"
         )
         remedy = "Remove it, or move it to a separate plan that runs after this one"
-        return make_problem(Fault.TAKES_UNDO_AWAY, self.paths[step], message, remedy)
+        return make_problem(ProblemCode.TAKES_UNDO_AWAY, self.paths[step], message, remedy)
 
     def check_undo_windows(self, required: float | None) -> Iterator[Problem]:
         """Report steps that do not stay undoable for as long as the plan requires."""
@@ -191,7 +191,7 @@ class _GraphValidator:
                 window = f"can be undone for {within:g} s" if can_undo else "cannot be undone"
                 message = f"{tool.name} {window}, but the plan must stay undoable for {required:g} s"
                 remedy = "Reduce undo_within, or use another tool"
-                yield make_problem(Fault.UNDO_WINDOW, (*path, *subpath), message, remedy)
+                yield make_problem(ProblemCode.UNDO_WINDOW, (*path, *subpath), message, remedy)
 
     def check_approvals(self, pre_approved: Collection[str] | None) -> Iterator[Problem]:
         """Report steps that require approval but are not pre-approved."""
@@ -202,7 +202,7 @@ class _GraphValidator:
                     reason = "permanently destroys data" if tool.loses(arguments) else "cannot be undone"
                     message = f"{tool.name} {reason} and is not approved"
                     remedy = f"Add {tool.name} to the pre-approved tools"
-                    yield make_problem(Fault.NOT_APPROVED, (*path, *subpath, "tool"), message, remedy)
+                    yield make_problem(ProblemCode.NOT_APPROVED, (*path, *subpath, "tool"), message, remedy)
 
     def check_duplicate_steps(self) -> Iterator[Problem]:
         """Report writing steps that repeat an earlier step."""
@@ -214,7 +214,7 @@ class _GraphValidator:
             if first != index:
                 message = f"{step.id} has the same tool and arguments as {self.steps[first].id}"
                 yield make_problem(
-                    Fault.SAME_STEP, self.paths[index], message, "Remove one, unless both are intended"
+                    ProblemCode.SAME_STEP, self.paths[index], message, "Remove one, unless both are intended"
                 )
 
     def _collect_resources(self, predicate: Callable[[AnyTool], bool]) -> list[list[ResourcePath]]:
@@ -313,7 +313,7 @@ def compute_stages(graph: DependencyGraph, traits: Sequence[StepTraits]) -> list
     return schedule
 
 
-def find_early_pivots(
+def find_early_irreversible(
     graph: DependencyGraph, traits: Sequence[StepTraits], schedule: Sequence[Sequence[int]]
 ) -> Iterator[tuple[int, list[int]]]:
     """Return each irreversible step that precedes steps that may fail, with the steps that force this order."""
@@ -403,7 +403,7 @@ def _format_resource_segment(tool: AnyTool, arguments: Arguments, name: str) -> 
     return value if isinstance(value, str) else None if value is None else str(value)
 
 
-class ResourceConflicts:
+class ResourceOverlapIndex:
     """Finds steps whose resources are equal or nested. Results are bitsets."""
 
     def __init__(self, resources: Sequence[Sequence[ResourcePath]]) -> None:

@@ -16,8 +16,17 @@ from rescind.parsing import (
     format_input_value,
     validate_new_input,
 )
-from rescind.plans._plan import MAX_STEPS, Fault, Plan, PlanOptions, Problem, Step, ValuePath, make_problem
-from rescind.protocol._messages import MAX_PAYLOAD_BYTES
+from rescind.plans._plan import (
+    MAX_STEPS,
+    Plan,
+    PlanOptions,
+    Problem,
+    ProblemCode,
+    Step,
+    ValuePath,
+    make_problem,
+)
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 MAX_PLAN_DEPTH = 32
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -50,13 +59,13 @@ def parse_plan(data: JsonValue) -> ParsedPlan:
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):
-        problem = _report_malformed((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')
+        problem = _malformed_problem((), "a plan must be an object", 'Use {"goal": "...", "steps": [...]}')
         return ParsedPlan(problems=[problem])
     options = {name: value for name, value in data.items() if name != "steps"}
     parsed.frame = _parse_model(PlanOptions, options, (), parsed.problems, suggest)
     steps = data.get("steps")
     if not isinstance(steps, list) or not steps:
-        parsed.problems.append(_report_missing_steps(steps))
+        parsed.problems.append(_missing_steps_problem(steps))
         return parsed
     for index, item in enumerate(steps):
         step = _parse_model(Step, item, ("steps", index), parsed.problems, suggest)
@@ -65,26 +74,26 @@ def parse_plan(data: JsonValue) -> ParsedPlan:
     return parsed
 
 
-def _report_missing_steps(steps: JsonValue) -> Problem:
+def _missing_steps_problem(steps: JsonValue) -> Problem:
     if steps is None or steps == []:
-        return _report_malformed(("steps",), "the plan has no steps", "Add at least one step")
+        return _malformed_problem(("steps",), "the plan has no steps", "Add at least one step")
     remedy = "Use a list: start each step with '- ' in YAML, or enclose the steps in [ ] in JSON"
-    return _report_malformed(("steps",), f"steps is {format_input_value(steps)}", remedy)
+    return _malformed_problem(("steps",), f"steps is {format_input_value(steps)}", remedy)
 
 
 def _check_plan_limits(data: JsonValue) -> Iterator[Problem]:
     if deeper_than(data, MAX_PLAN_DEPTH):
-        yield _report_too_large(
+        yield _too_large_problem(
             (), f"the plan is nested more than {MAX_PLAN_DEPTH} levels deep", "Reduce the nesting"
         )
     elif (size := _measure_json_bytes(data)) is None:
-        yield _report_malformed((), "the plan contains invalid Unicode", "Remove the lone surrogates")
+        yield _malformed_problem((), "the plan contains invalid Unicode", "Remove the lone surrogates")
     elif size > MAX_PAYLOAD_BYTES:
         message = f"the plan exceeds the Temporal payload limit of {MAX_PAYLOAD_BYTES} bytes"
-        yield _report_too_large((), message, "Split it, or pass references to large data")
+        yield _too_large_problem((), message, "Split it, or pass references to large data")
     elif isinstance(data, dict) and isinstance(steps := data.get("steps"), list) and len(steps) > MAX_STEPS:
         message = f"the plan has {len(steps)} steps; the limit is {MAX_STEPS}"
-        yield _report_too_large(("steps",), message, "Split it into several plans")
+        yield _too_large_problem(("steps",), message, "Split it into several plans")
 
 
 def _measure_json_bytes(data: JsonValue) -> int | None:
@@ -100,25 +109,21 @@ def _parse_model(
     try:
         return validate_new_input(model, data)
     except ValidationError as error:
-        problems += [
-            _report_field_error(model, item, path, suggest) for item in error.errors(include_url=False)
-        ]
+        problems += [_field_problem(model, item, path, suggest) for item in error.errors(include_url=False)]
         return None
 
 
-def _report_field_error(
-    model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: Nearest
-) -> Problem:
+def _field_problem(model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: Nearest) -> Problem:
     location: ValuePath = tuple(item for item in error["loc"] if item not in ("retry", "substitute", "skip"))
     explanation = explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
     name = str(location[-1]) if location else ""
     remedy = explanation.remedy or "Correct the value"
-    return _report_malformed((*path, *location), explanation.about(name), remedy)
+    return _malformed_problem((*path, *location), explanation.about(name), remedy)
 
 
-def _report_malformed(path: ValuePath, message: str, remedy: str) -> Problem:
-    return make_problem(Fault.NOT_A_PLAN, path, message, remedy)
+def _malformed_problem(path: ValuePath, message: str, remedy: str) -> Problem:
+    return make_problem(ProblemCode.NOT_A_PLAN, path, message, remedy)
 
 
-def _report_too_large(path: ValuePath, message: str, remedy: str) -> Problem:
-    return make_problem(Fault.TOO_LARGE, path, message, remedy)
+def _too_large_problem(path: ValuePath, message: str, remedy: str) -> Problem:
+    return make_problem(ProblemCode.TOO_LARGE, path, message, remedy)

@@ -118,7 +118,7 @@ ValuePath: TypeAlias = tuple[str | int, ...]
 """The keys and indexes that lead to a value in a plan."""
 
 
-class Fault(StrEnum):
+class ProblemCode(StrEnum):
     """The machine-readable code of a `Problem`."""
 
     NOT_A_PLAN = "not_a_plan"
@@ -152,7 +152,7 @@ class Problem(FrozenModel):
         remedy: How to fix it.
     """
 
-    fault: Fault
+    fault: ProblemCode
     place: str
     message: str
     remedy: str
@@ -161,7 +161,7 @@ class Problem(FrozenModel):
         return f"{self.place or '/'}: {self.message}. {self.remedy}"
 
 
-def make_problem(fault: Fault, path: ValuePath, message: str, remedy: str) -> Problem:
+def make_problem(fault: ProblemCode, path: ValuePath, message: str, remedy: str) -> Problem:
     """Create a `Problem` located at `path`."""
     return Problem(fault=fault, place=to_json_pointer(path), message=message, remedy=remedy)
 

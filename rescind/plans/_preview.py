@@ -16,7 +16,7 @@ from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import FrozenModel
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
-from rescind.plans._messages import PlanProgress
+from rescind.plans._payloads import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
 from rescind.plans._validate import Checked, check
 from rescind.protocol._formatting import escape_control_characters
@@ -82,7 +82,7 @@ def format_step_preview(step: StepPreview) -> list[str]:
     if step.needs:
         output.append(f"needs: {', '.join(step.needs)}")
     output += [f"on failure: {escape_control_characters(fallback)}" for fallback in step.otherwise]
-    output.append(f"if it fails: {_format_failure_impact(step)}")
+    output.append(f"if it fails: {_format_steps_to_undo(step)}")
     return [*output, *(f"   and {effect.step} remains: {effect.why}" for effect in step.left)]
 
 
@@ -95,7 +95,7 @@ def _format_undo(step: StepPreview) -> str:
     return f"{step.undo} ({step.grade.value}{window})"
 
 
-def _format_failure_impact(step: StepPreview) -> str:
+def _format_steps_to_undo(step: StepPreview) -> str:
     if not step.undone:
         return "nothing to undo"
     more = step.undone_count - len(step.undone)
@@ -128,11 +128,11 @@ def preview(
     """
     if checked.plan is None or checked.problems:
         raise ValueError("Cannot preview an invalid plan. Fix the errors in `checked.problems` first")
-    dry_run = _DryRun([*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of)
+    dry_run = _PreviewBuilder([*done, *checked.plan.steps], checked.stages, tools, pre_approved, grade_of)
     return dry_run.preview_steps()
 
 
-class _DryRun:
+class _PreviewBuilder:
     def __init__(
         self,
         steps: Sequence[Step],

@@ -28,7 +28,7 @@ def redact_secrets_in_text(text: str) -> str:
     return str(redact_secrets(text))
 
 
-def may_be_redacted(text: str) -> bool:
+def has_redaction_marker(text: str) -> bool:
     """Return whether the text contains what could be a placeholder for a secret."""
     return re.search(r"\[[\w.-]+\]", text) is not None
 

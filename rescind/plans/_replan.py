@@ -16,9 +16,9 @@ from temporalio.exceptions import (
 )
 
 from rescind.approvals import is_denied
-from rescind.contract._errors import StepFailed, get_root_message
+from rescind.contract._errors import StepFailed, get_cause_message
 from rescind.plans._executor import PlanExecutor
-from rescind.plans._messages import (
+from rescind.plans._payloads import (
     ANSWERS,
     ASK_MODEL,
     REDACT_PROGRESS,
@@ -33,7 +33,7 @@ from rescind.plans._messages import (
     truncate_error,
 )
 from rescind.plans._plan import Problem, Step
-from rescind.plans._redaction import may_be_redacted
+from rescind.plans._redaction import has_redaction_marker
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
 from rescind.protocol._activity_spec import choose_heartbeat_timeout
 from rescind.protocol._formatting import escape_control_characters
@@ -96,7 +96,7 @@ _MAX_PROBLEMS_IN_MESSAGE = 3
 
 
 @dataclass(frozen=True, slots=True)
-class _Replan:
+class _ReplannedSteps:
     """The new steps. `summary` lists their IDs, or explains why there are none."""
 
     summary: str
@@ -137,7 +137,7 @@ class Replanner:
         replan = await self._request_replan(options, self._executor.get_progress(failures))
         return await self._record_and_approve(replan, failures, ask=not options.approved)
 
-    async def _request_replan(self, options: ReplanOptions, progress: PlanProgress) -> _Replan:
+    async def _request_replan(self, options: ReplanOptions, progress: PlanProgress) -> _ReplannedSteps:
         try:
             summary = "redact secrets from model input"
             redacted = await start_internal_activity(
@@ -163,19 +163,19 @@ class Replanner:
         steps = proposal.plan.steps
         # The error is hashed into the approval digest, and a deploy may reword it, so prefer the history's copy.
         # The digest covers the unredacted text, which a redacted copy cannot provide.
-        recorded = None if may_be_redacted(redacted.failed[0].error) else redacted.failed[0].error
+        recorded = None if has_redaction_marker(redacted.failed[0].error) else redacted.failed[0].error
         step_ids = ", ".join(step.id for step in steps)
-        return _Replan(step_ids, steps, validation.stages, validation.dry_run, recorded)
+        return _ReplannedSteps(step_ids, steps, validation.stages, validation.dry_run, recorded)
 
     async def _record_and_approve(
-        self, replan: _Replan, failures: Mapping[str, StepFailed], *, ask: bool
+        self, replan: _ReplannedSteps, failures: Mapping[str, StepFailed], *, ask: bool
     ) -> list[list[str]]:
         """Record the replan, or why there is none, as a step. Return no stages if it is absent or not approved."""
         first = next(iter(failures.values()))
         # Replay recomputes this request's approval digest, so a request that has steps must not change format.
         request = ReplanRequest(
             after=", ".join(failures),
-            error=replan.recorded_error or truncate_error(get_root_message(first)),
+            error=replan.recorded_error or truncate_error(get_cause_message(first)),
             then=replan.summary,
             plan=replan.dry_run,
             steps=replan.steps,
@@ -193,8 +193,8 @@ def _can_replan_after(failed: StepFailed) -> bool:
     return failed.absent and not is_denied(failed)
 
 
-def _make_empty_replan(reason: str) -> _Replan:
-    return _Replan(reason, [], [])
+def _make_empty_replan(reason: str) -> _ReplannedSteps:
+    return _ReplannedSteps(reason, [], [])
 
 
 def _explain_missing_plan(proposal: Proposal) -> str:
@@ -212,4 +212,4 @@ def _explain_request_failure(error: ActivityError) -> str:
     if isinstance(cause, TimeoutError) and cause.type is TimeoutType.SCHEDULE_TO_START:
         seconds = SCHEDULE_TO_START_TIMEOUT.total_seconds()
         return f"no worker picked up the model request within {seconds:.0f} seconds; the command that ran it has exited"
-    return f"the model request for a new plan failed: {escape_control_characters(get_root_message(error))}"
+    return f"the model request for a new plan failed: {escape_control_characters(get_cause_message(error))}"

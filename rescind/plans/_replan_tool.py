@@ -44,13 +44,13 @@ async def accept_replan(call: Call[ReplanRequest]) -> ReplanResult:
 
 
 @activity.defn(name="plan.go_back")
-async def undo_replan(_: Receipt[ReplanRequest, ReplanResult]) -> Restoration:
+async def undo_noop(_: Receipt[ReplanRequest, ReplanResult]) -> Restoration:
     """Do nothing: each new step has its own undo."""
     return Restoration.nothing("replanning has no effect; the new steps are undone individually")
 
 
 @activity.defn(name="plan.find_going_on")
-async def find_replan(_: Call[ReplanRequest]) -> Applied[ReplanResult] | Absent | Unknown:
+async def lookup_always_absent(_: Call[ReplanRequest]) -> Applied[ReplanResult] | Absent | Unknown:
     """Return `Absent`: a replan has no external effect."""
     return Absent()
 
@@ -59,8 +59,8 @@ REPLAN_TOOL = Tool(
     name="plan.go_on",
     description="Continue with new steps after a failure. Each new step has its own undo.",
     forward=accept_replan,
-    compensate=undo_replan,
-    lookup=find_replan,
+    compensate=undo_noop,
+    lookup=lookup_always_absent,
     is_reversible=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=5),

@@ -37,11 +37,11 @@ def get_model_schema(model: type[BaseModel], mode: SchemaMode) -> dict[str, Any]
 
 def _add_field_descriptions(schema: dict[str, Any]) -> dict[str, Any]:
     for definition in (schema, *schema.get("$defs", {}).values()):
-        _move_attribute_docs(definition)
+        _move_docs_to_fields(definition)
     return schema
 
 
-def _move_attribute_docs(schema: dict[str, Any]) -> None:
+def _move_docs_to_fields(schema: dict[str, Any]) -> None:
     """Move the docstring's `Attributes:` entries from the model's description to its fields."""
     summary, heading, attributes = schema.get("description", "").partition(_ATTRIBUTES_HEADING)
     if not heading:
@@ -69,7 +69,7 @@ _ANY_SCHEMA: Schema = {}
 
 
 @dataclass(frozen=True, slots=True)
-class SchemaType:
+class SchemaUnion:
     """A union of schemas with `$ref` and `anyOf` expanded, and the definitions that nested schemas refer to."""
 
     alternatives: tuple[Schema, ...]
@@ -88,37 +88,37 @@ class NoSuchField(Exception):
         self.name, self.known = name, sorted(known)
 
 
-def to_schema_type(schema: Schema) -> SchemaType:
+def to_schema_union(schema: Schema) -> SchemaUnion:
     """Return the type that a root schema describes."""
     return _expand_schema(schema, schema.get("$defs", {}))
 
 
-def get_child_type(parent: SchemaType, name: str | int) -> SchemaType:
+def get_child_type(parent: SchemaUnion, name: str | int) -> SchemaUnion:
     """Return the type of a field or item, or raise `NoSuchField`."""
     children = [
         part for alternative in parent.alternatives for part in _get_child_schemas(alternative, str(name))
     ]
     if not children:
         raise NoSuchField(str(name), _get_field_names(parent))
-    return SchemaType(get_leaf_schemas(children, parent.definitions), parent.definitions)
+    return SchemaUnion(get_leaf_schemas(children, parent.definitions), parent.definitions)
 
 
-def get_type_at_path(parent: SchemaType, path: Iterable[str]) -> SchemaType:
+def get_type_at_path(parent: SchemaUnion, path: Iterable[str]) -> SchemaUnion:
     """Return the type at `path`, nullable if any segment may be missing, or raise `NoSuchField`."""
     missing = False
     for name in path:
         missing = missing or any(_can_be_missing(alternative, name) for alternative in parent.alternatives)
         parent = get_child_type(parent, name)
-    return SchemaType((*parent.alternatives, _NULL_SCHEMA), parent.definitions) if missing else parent
+    return SchemaUnion((*parent.alternatives, _NULL_SCHEMA), parent.definitions) if missing else parent
 
 
-def without_null(source: SchemaType) -> SchemaType:
+def without_null(source: SchemaUnion) -> SchemaUnion:
     """Remove null from a union."""
     non_null = tuple(alternative for alternative in source.alternatives if alternative.get("type") != "null")
-    return SchemaType(non_null, source.definitions)
+    return SchemaUnion(non_null, source.definitions)
 
 
-def is_assignable(source: SchemaType, target: SchemaType, depth: int = MAX_SCHEMA_DEPTH) -> bool:
+def is_assignable(source: SchemaUnion, target: SchemaUnion, depth: int = MAX_SCHEMA_DEPTH) -> bool:
     """Return whether `target` accepts every alternative of `source`."""
     return depth == 0 or all(
         any(
@@ -129,8 +129,8 @@ def is_assignable(source: SchemaType, target: SchemaType, depth: int = MAX_SCHEM
     )
 
 
-def _expand_schema(schema: Schema, definitions: Schema) -> SchemaType:
-    return SchemaType(get_leaf_schemas([schema], definitions), definitions)
+def _expand_schema(schema: Schema, definitions: Schema) -> SchemaUnion:
+    return SchemaUnion(get_leaf_schemas([schema], definitions), definitions)
 
 
 def _get_child_schemas(schema: Schema, name: str) -> list[Schema]:
@@ -157,7 +157,7 @@ def _can_be_missing(schema: Schema, name: str) -> bool:
     return schema.get("type") in ("null", "array") or name not in schema.get("properties", {})
 
 
-def _get_field_names(parent: SchemaType) -> set[str]:
+def _get_field_names(parent: SchemaUnion) -> set[str]:
     return {name for alternative in parent.alternatives for name in alternative.get("properties", {})}
 
 
@@ -189,10 +189,10 @@ def _is_object_assignable(
     fields: Schema = source.get("properties", {})
     if any(name not in fields for name in target.get("required", [])):
         return False
-    target_type, values = SchemaType((target,), target_defs), _get_map_value_schemas(source)
+    target_type, values = SchemaUnion((target,), target_defs), _get_map_value_schemas(source)
     if values and not is_assignable(
-        SchemaType(get_leaf_schemas(values, source_defs), source_defs),
-        SchemaType(get_leaf_schemas(_get_map_value_schemas(target), target_defs), target_defs),
+        SchemaUnion(get_leaf_schemas(values, source_defs), source_defs),
+        SchemaUnion(get_leaf_schemas(_get_map_value_schemas(target), target_defs), target_defs),
     ):
         return False
     try:

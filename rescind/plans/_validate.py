@@ -24,18 +24,18 @@ from rescind.plans._expressions import (
 )
 from rescind.plans._graph import DependencyGraph, analyze_graph, build_graph
 from rescind.plans._parse import ParsedPlan, parse_plan
-from rescind.plans._plan import Arguments, Fault, Plan, Problem, Step, ValuePath, make_problem
+from rescind.plans._plan import Arguments, Plan, Problem, ProblemCode, Step, ValuePath, make_problem
 from rescind.plans._schema import (
     NoSuchField,
-    SchemaType,
+    SchemaUnion,
     get_child_type,
     get_model_schema,
     get_type_at_path,
     is_assignable,
-    to_schema_type,
+    to_schema_union,
     without_null,
 )
-from rescind.protocol._messages import MAX_PAYLOAD_BYTES
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 MAX_ARGUMENT_PROBLEMS = 20
 """Per step. Without a limit, every value could produce an error."""
@@ -51,10 +51,10 @@ def check_arguments(
     """Validate the literal arguments and `otherwise` defaults against the tool's request model."""
     if len(to_json(arguments)) > MAX_PAYLOAD_BYTES:
         message = f"the arguments exceed the Temporal payload limit of {MAX_PAYLOAD_BYTES} bytes"
-        return [make_problem(Fault.TOO_LARGE, path, message, "Pass a reference to the data instead")]
+        return [make_problem(ProblemCode.TOO_LARGE, path, message, "Pass a reference to the data instead")]
     problems = list(_check_request_model(tool, unwrap_literals(arguments), path, expressions, suggest))
     if any(isinstance(item.expression, Reference) and item.expression.has_otherwise for item in expressions):
-        unresolved = [item for item in expressions if not _has_otherwise(item)]
+        unresolved = [item for item in expressions if not _is_ref_with_default(item)]
         reported = {item.place for item in problems}
         with_defaults = unwrap_literals(apply_reference_defaults(arguments))
         model_problems = _check_request_model(tool, with_defaults, path, unresolved, suggest)
@@ -62,7 +62,7 @@ def check_arguments(
     return problems[:MAX_ARGUMENT_PROBLEMS]
 
 
-def _has_otherwise(located: LocatedExpression) -> bool:
+def _is_ref_with_default(located: LocatedExpression) -> bool:
     expression = located.expression
     return isinstance(expression, Reference) and expression.has_otherwise and not located.in_join
 
@@ -79,11 +79,11 @@ def _check_request_model(
         validate_new_input(tool.request_type, arguments)
     except ValidationError as error:
         for item in error.errors(include_url=False):
-            if not _is_expression_error(item, targets):
-                yield _report_argument_error(tool, item, arguments, path, suggest)
+            if not _is_error_at_expression(item, targets):
+                yield _argument_problem(tool, item, arguments, path, suggest)
 
 
-def _is_expression_error(error: ErrorDetails, targets: set[ValuePath]) -> bool:
+def _is_error_at_expression(error: ErrorDetails, targets: set[ValuePath]) -> bool:
     """Return whether the error concerns an expression, whose value is not known until run time."""
     location = error["loc"]
     if error["type"] == "extra_forbidden" and location in targets:
@@ -97,7 +97,7 @@ def _is_under_path(location: ValuePath, target: ValuePath) -> bool:
     return all(any(segment == name for segment in segments) for name in target)
 
 
-def _report_argument_error(
+def _argument_problem(
     tool: AnyTool, error: ErrorDetails, arguments: JsonValue, path: ValuePath, suggest: Nearest
 ) -> Problem:
     subpath = _find_error_path(arguments, error["loc"], missing=error["type"] == "missing")
@@ -105,7 +105,7 @@ def _report_argument_error(
     hint = f"run `tools {tool.name} --json` to see the schema"
     message = explanation.about(str(subpath[-1]) if subpath else "")
     remedy = explanation.remedy or "Correct the value"
-    return make_problem(Fault.BAD_ARGUMENTS, (*path, *subpath), message, f"{remedy}; {hint}")
+    return make_problem(ProblemCode.BAD_ARGUMENTS, (*path, *subpath), message, f"{remedy}; {hint}")
 
 
 def _find_error_path(arguments: JsonValue, location: ValuePath, *, missing: bool) -> ValuePath:
@@ -171,14 +171,14 @@ def check(
     by_name = {tool.name: tool for tool in tools}
     problems = [*parsed.problems, *_check_steps(parsed, by_name, plain)]
     steps = list(parsed.steps.values())
-    dependencies = build_graph(_index_dependencies(steps, len(done)))
+    dependencies = build_graph(_dependency_indexes(steps, len(done)))
     if not isinstance(dependencies, DependencyGraph):
         return Checked(
-            plan=plan, problems=_exclude_finished_steps([*problems, *_report_cycles(parsed, dependencies)])
+            plan=plan, problems=_drop_done_step_problems([*problems, *_cycle_problems(parsed, dependencies)])
         )
     analysis = analyze_graph(parsed, dependencies, by_name, pre_approved)
     placeholders = list(_check_placeholders(parsed))
-    problems = _exclude_finished_steps(
+    problems = _drop_done_step_problems(
         [*problems, *analysis.problems, *(issue for issue, names_step in placeholders if names_step)]
     )
     new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
@@ -186,7 +186,7 @@ def check(
     return Checked(
         plan=plan,
         problems=problems,
-        warnings=_exclude_finished_steps(warnings),
+        warnings=_drop_done_step_problems(warnings),
         stages=[] if problems else [stage for stage in new if stage],
     )
 
@@ -201,7 +201,7 @@ def _check_placeholders(parsed: ParsedPlan) -> Iterator[tuple[Problem, bool]]:
                 if names_step or placeholder.written.startswith("{{"):
                     path = ("steps", index, *subpath, "arguments", *placeholder.place)
                     message = f"{placeholder.written} is not substituted and would be sent literally"
-                    yield make_problem(Fault.UNFILLED, path, message, _PLACEHOLDER_REMEDY), names_step
+                    yield make_problem(ProblemCode.UNFILLED, path, message, _PLACEHOLDER_REMEDY), names_step
 
 
 _PLACEHOLDER_REMEDY = (
@@ -210,7 +210,7 @@ _PLACEHOLDER_REMEDY = (
 )
 
 
-def _exclude_finished_steps(problems: Iterable[Problem]) -> list[Problem]:
+def _drop_done_step_problems(problems: Iterable[Problem]) -> list[Problem]:
     """Drop problems in finished steps, which have negative indexes and can no longer be fixed."""
     return [item for item in problems if not item.place.startswith("/steps/-")]
 
@@ -223,12 +223,14 @@ def _check_steps(
     for index, step in parsed.steps.items():
         if step.id in by_id:
             message = f"duplicate step ID {step.id!r}"
-            yield make_problem(Fault.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID")
+            yield make_problem(
+                ProblemCode.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID"
+            )
         by_id.setdefault(step.id, step)
     for index, step in parsed.steps.items():
-        yield from _check_needs(step, ("steps", index, "needs"), scope)
+        yield from _check_dependency_ids(step, ("steps", index, "needs"), scope)
         yield from _check_skip_is_last(step, ("steps", index, "on_failure"))
-        yield from _check_alternatives(step, ("steps", index), scope)
+        yield from _check_tool_calls(step, ("steps", index), scope)
 
 
 def _find_malformed_step_ids(parsed: ParsedPlan, data: JsonValue | Plan) -> frozenset[str]:
@@ -248,25 +250,25 @@ class ReferenceScope:
     suggest: Nearest
 
 
-def _check_needs(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
+def _check_dependency_ids(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
     for index, need in enumerate(step.needs):
         if need in step.needs[:index]:
             yield make_problem(
-                Fault.DUPLICATE, (*path, index), f"{need!r} is listed twice", "Remove the duplicate"
+                ProblemCode.DUPLICATE, (*path, index), f"{need!r} is listed twice", "Remove the duplicate"
             )
         elif need not in scope.steps and need not in scope.malformed_ids:
             remedy = f"Use a step ID from this plan.{scope.suggest(need, scope.steps)}"
-            yield make_problem(Fault.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
+            yield make_problem(ProblemCode.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
 
 
 def _check_skip_is_last(step: Step, path: ValuePath) -> Iterator[Problem]:
     for index, fallback in enumerate(step.on_failure[:-1]):
         if fallback.action == "skip":
             message = "fallbacks after a skip are unreachable"
-            yield make_problem(Fault.NOT_A_PLAN, (*path, index), message, "Make skip the last fallback")
+            yield make_problem(ProblemCode.NOT_A_PLAN, (*path, index), message, "Make skip the last fallback")
 
 
-def _check_alternatives(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
+def _check_tool_calls(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
     for subpath, name, arguments in step.tries():
         arguments_path = (*path, *subpath, "arguments")
         tool = scope.tools.get(name)
@@ -275,7 +277,7 @@ def _check_alternatives(step: Step, path: ValuePath, scope: ReferenceScope) -> I
             if tool_path == subpath:
                 message = f"there is no tool {name[:80]!r}"
                 remedy = f"Run `tools` to list the available tools.{scope.suggest(name, scope.tools)}"
-                yield make_problem(Fault.UNKNOWN_TOOL, (*path, *tool_path, "tool"), message, remedy)
+                yield make_problem(ProblemCode.UNKNOWN_TOOL, (*path, *tool_path, "tool"), message, remedy)
             continue
         expressions = list(find_expressions(arguments, arguments_path, ()))
         yield from check_arguments(tool, arguments, arguments_path, expressions, scope.suggest)
@@ -283,23 +285,25 @@ def _check_alternatives(step: Step, path: ValuePath, scope: ReferenceScope) -> I
             yield from check_expression(expression, tool, step.id, scope)
 
 
-def _index_dependencies(steps: Sequence[Step], done: int) -> list[frozenset[int]]:
+def _dependency_indexes(steps: Sequence[Step], done: int) -> list[frozenset[int]]:
     """Return each step's dependencies as indexes, ignoring unknown IDs. New steps depend on the first `done` steps."""
     indexes = {step.id: index for index, step in reversed(list(enumerate(steps)))}
     named = (frozenset(indexes[name] for name in get_dependencies(step) if name in indexes) for step in steps)
     return [needs.union(range(done)) if position >= done else needs for position, needs in enumerate(named)]
 
 
-def _report_cycles(parsed: ParsedPlan, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
+def _cycle_problems(parsed: ParsedPlan, cycles: Sequence[Sequence[int]]) -> Iterator[Problem]:
     indexes, steps = list(parsed.steps), list(parsed.steps.values())
     for cycle in cycles:
         chain = " needs ".join(steps[step].id for step in (*cycle, cycle[0]))
         remedy = "Remove one of these dependencies or references"
-        yield make_problem(Fault.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy)
+        yield make_problem(
+            ProblemCode.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy
+        )
 
 
-_STRING_TYPE = to_schema_type({"type": "string"})
-_JOIN_PART_TYPE = to_schema_type({"anyOf": [{"type": "string"}, {"type": "number"}, {"type": "boolean"}]})
+_STRING_TYPE = to_schema_union({"type": "string"})
+_JOIN_PART_TYPE = to_schema_union({"anyOf": [{"type": "string"}, {"type": "number"}, {"type": "boolean"}]})
 
 
 def check_expression(
@@ -309,83 +313,88 @@ def check_expression(
     expression = located.expression
     if isinstance(expression, str):
         yield make_problem(
-            Fault.BAD_REFERENCE, located.path, expression, "See the plan documentation for the syntax"
+            ProblemCode.BAD_REFERENCE, located.path, expression, "See the plan documentation for the syntax"
         )
         return
     target = _JOIN_PART_TYPE if located.in_join else _get_argument_type(tool, located.target)
     if not isinstance(expression, Reference):
         if target is not None and not is_assignable(_STRING_TYPE, target):
-            yield _report_wrong_type(located, "$join", _STRING_TYPE, target, tool)
+            yield _wrong_type_problem(located, "$join", _STRING_TYPE, target, tool)
         return
-    sources = _resolve_source_types(located, expression, step, scope)
+    sources = _get_reference_types(located, expression, step, scope)
     if isinstance(sources, Problem):
         yield sources
     elif target is not None:
         yield from _check_reference_types(located, expression, sources, target, tool)
 
 
-def _resolve_source_types(
+def _get_reference_types(
     located: LocatedExpression, expression: Reference, step: str, scope: ReferenceScope
-) -> list[SchemaType] | Problem:
+) -> list[SchemaUnion] | Problem:
     """Return the reference's possible types: one for the referenced step's tool and one per substitute."""
     if expression.step == step:
         message = f"{expression} refers to its own step"
-        return make_problem(Fault.BAD_REFERENCE, located.path, message, "Refer to an earlier step")
+        return make_problem(ProblemCode.BAD_REFERENCE, located.path, message, "Refer to an earlier step")
     referenced = scope.steps.get(expression.step)
     if expression.step in scope.malformed_ids:
         return []
     if referenced is None:
         message = f"there is no step {expression.step!r}"
         remedy = f"Refer to a step of this plan.{scope.suggest(expression.step, scope.steps)}"
-        return make_problem(Fault.UNKNOWN_STEP, located.path, message, remedy)
+        return make_problem(ProblemCode.UNKNOWN_STEP, located.path, message, remedy)
     if referenced.can_be_skipped and not expression.has_otherwise:
         message = f"{expression} may be missing because step {expression.step} can be skipped"
-        return make_problem(Fault.MAY_BE_MISSING, located.path, message, 'Add a default with "otherwise"')
+        return make_problem(
+            ProblemCode.MAY_BE_MISSING, located.path, message, 'Add a default with "otherwise"'
+        )
     names = dict.fromkeys(name for _, name, _ in referenced.tries())
     try:
         return [_get_result_type(scope.tools[name], expression) for name in names if name in scope.tools]
     except NoSuchField as error:
         message = f"cannot resolve {expression}: there is no field {error.name!r}"
         remedy = f"Refer to a field of the result.{scope.suggest(error.name, error.known)}"
-        return make_problem(Fault.UNKNOWN_FIELD, located.path, message, remedy)
+        return make_problem(ProblemCode.UNKNOWN_FIELD, located.path, message, remedy)
 
 
 def _check_reference_types(
     located: LocatedExpression,
     expression: Reference,
-    sources: list[SchemaType],
-    target: SchemaType,
+    sources: list[SchemaUnion],
+    target: SchemaUnion,
     tool: AnyTool,
 ) -> Iterator[Problem]:
     for source in sources:
         non_null = without_null(source)
         if not is_assignable(non_null, target):
-            yield _report_wrong_type(located, str(expression), non_null, target, tool)
+            yield _wrong_type_problem(located, str(expression), non_null, target, tool)
         elif not expression.has_otherwise and not is_assignable(source, target):
             message = f"{expression} may be null, which {tool.name} does not accept here"
             remedy = 'Add a default with "otherwise", or refer to a field that is always present'
-            yield make_problem(Fault.MAY_BE_MISSING, located.path, message, remedy)
+            yield make_problem(ProblemCode.MAY_BE_MISSING, located.path, message, remedy)
 
 
-def _get_result_type(tool: AnyTool, expression: Reference) -> SchemaType:
-    result_type = to_schema_type(get_model_schema(tool.result_type, "serialization"))
+def _get_result_type(tool: AnyTool, expression: Reference) -> SchemaUnion:
+    result_type = to_schema_union(get_model_schema(tool.result_type, "serialization"))
     return get_type_at_path(result_type, expression.path)
 
 
-def _get_argument_type(tool: AnyTool, path: ValuePath) -> SchemaType | None:
+def _get_argument_type(tool: AnyTool, path: ValuePath) -> SchemaUnion | None:
     """Return the type of a request field, or None for an unknown field, which argument validation reports."""
     try:
         return functools.reduce(
-            get_child_type, path, to_schema_type(get_model_schema(tool.request_type, "validation"))
+            get_child_type, path, to_schema_union(get_model_schema(tool.request_type, "validation"))
         )
     except NoSuchField:
         return None
 
 
-def _report_wrong_type(
-    located: LocatedExpression, subject: str, source: SchemaType, target: SchemaType, tool: AnyTool
+def _wrong_type_problem(
+    located: LocatedExpression, subject: str, source: SchemaUnion, target: SchemaUnion, tool: AnyTool
 ) -> Problem:
     message = f"{subject} has type {source}, but {tool.name} expects {target}"
     return make_problem(
-        Fault.WRONG_TYPE, located.path, message, "Refer to a field of that type, or build a string with $join"
+        ProblemCode.WRONG_TYPE,
+        located.path,
+        message,
+        "Refer to a field of that type, or build a string with $join",
     )

@@ -9,7 +9,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import StepFailed
 from rescind.plans._executor import PlanExecutor
-from rescind.plans._messages import (
+from rescind.plans._payloads import (
     EXECUTE_PLAN_WORKFLOW,
     PLAN_REFUSED,
     VALIDATE_PLAN,

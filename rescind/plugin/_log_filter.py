@@ -7,7 +7,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.protocol._formatting import escape_control_characters
-from rescind.protocol._messages import FailedAttempt
+from rescind.protocol._payloads import FailedAttempt
 
 _BUG_TYPES = (
     ArithmeticError,

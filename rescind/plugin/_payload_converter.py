@@ -35,7 +35,7 @@ from temporalio.converter import (
 from temporalio.plugin import SimplePlugin
 
 from rescind.evidence._exception_utils import iter_causes
-from rescind.protocol._messages import FinalStepTable
+from rescind.protocol._payloads import FinalStepTable
 
 _PROBE = FinalStepTable(["a"])
 """A model that Temporal's default converter cannot decode."""
@@ -61,7 +61,7 @@ def with_pydantic_support(converter: DataConverter | None) -> DataConverter:
     return replace(converter, payload_converter_class=_wrap_converter_class(base))
 
 
-def is_replaced_by_plugins(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
+def any_plugin_sets_converter(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
     """Return whether one of the plugins sets a payload converter. Such a plugin may accept only the default one."""
     original = converter = converter or DataConverter.default
     for plugin in plugins:
@@ -137,7 +137,7 @@ class _PydanticTypeConverter(JSONTypeConverter):
         self._pydantic = converter
 
     def to_typed_value(self, hint: type, value: Any) -> Any:
-        if not (_is_decoded_as_plain_container(hint) or _is_union_of_models(hint)):
+        if not (_is_decoded_as_plain_container(hint) or _is_union_with_model(hint)):
             return JSONTypeConverter.Unhandled
         try:
             return self._pydantic.from_payload(Payload(data=to_json(value)), hint)
@@ -151,7 +151,7 @@ def _is_model(hint: object) -> bool:
     return inspect.isclass(hint) and issubclass(hint, BaseModel)
 
 
-def _is_union_of_models(hint: object) -> bool:
+def _is_union_with_model(hint: object) -> bool:
     return typing.get_origin(hint) in (typing.Union, UnionType) and any(map(_is_model, typing.get_args(hint)))
 
 
@@ -175,7 +175,7 @@ class _PicklableConverterMeta(ABCMeta):
     delegate_class: type[PayloadConverter]
 
 
-class _DelegatingConverter(PayloadConverter, WithSerializationContext, metaclass=_PicklableConverterMeta):
+class _RescindModelConverter(PayloadConverter, WithSerializationContext, metaclass=_PicklableConverterMeta):
     """Converts Rescind's models itself and delegates all other values to the application's converter."""
 
     def __init__(self, delegate: PayloadConverter | None = None) -> None:
@@ -198,7 +198,7 @@ class _DelegatingConverter(PayloadConverter, WithSerializationContext, metaclass
             for payload, hint in zip(payloads, type_hints, strict=False)
         ]
 
-    def with_context(self, context: SerializationContext) -> _DelegatingConverter:
+    def with_context(self, context: SerializationContext) -> _RescindModelConverter:
         if not isinstance(self._delegate, WithSerializationContext):
             return self
         delegate = self._delegate.with_context(context)
@@ -208,7 +208,7 @@ class _DelegatingConverter(PayloadConverter, WithSerializationContext, metaclass
 @functools.cache
 def _wrap_converter_class(base: type[PayloadConverter]) -> type[PayloadConverter]:
     wrapper: Any = _PicklableConverterMeta(
-        f"{base.__name__}WithRescind", (_DelegatingConverter,), {"delegate_class": base}
+        f"{base.__name__}WithRescind", (_RescindModelConverter,), {"delegate_class": base}
     )
     return cast("type[PayloadConverter]", wrapper)
 

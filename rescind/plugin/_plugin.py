@@ -21,15 +21,19 @@ from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.ledger._discovery import resolve_ledger_dsn
 from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
-from rescind.plugin._payload_converter import is_replaced_by_plugins, supports_pydantic, with_pydantic_support
-from rescind.plugin._sandbox import skip_unused_context_lookups, with_passthrough
+from rescind.plugin._payload_converter import (
+    any_plugin_sets_converter,
+    supports_pydantic,
+    with_pydantic_support,
+)
+from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
 from rescind.plugin._system_worker import SystemWorker, build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
-from rescind.saga._interceptor import LocalActivityInterceptor, SagaInterceptor
+from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
@@ -123,7 +127,7 @@ class RescindPlugin(SimplePlugin):
         if (
             original
             and self in plugins
-            and is_replaced_by_plugins(original, plugins[plugins.index(self) + 1 :])
+            and any_plugin_sets_converter(original, plugins[plugins.index(self) + 1 :])
         ):
             config["data_converter"] = original
         return config
@@ -138,10 +142,10 @@ class RescindPlugin(SimplePlugin):
         config = super().configure_worker(config)
         has_cache = config.get("max_cached_workflows", 1) > 0  # without one the SDK drops local activities
         if self._quick_steps and has_cache:
-            config["interceptors"] = [*config.get("interceptors", ()), LocalActivityInterceptor()]
+            config["interceptors"] = [*config.get("interceptors", ()), EnableQuickStepsInterceptor()]
         runner = self._with_passthrough(config.get("workflow_runner"), config.get("workflows", ()))
         config["workflow_runner"] = (
-            skip_unused_context_lookups(runner, client.data_converter) if client else runner
+            skip_serialization_context(runner, client.data_converter) if client else runner
         )
         if not config.get("graceful_shutdown_timeout"):
             config["graceful_shutdown_timeout"] = self._longest_tool_timeout()

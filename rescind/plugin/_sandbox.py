@@ -8,7 +8,7 @@ from temporalio.converter import DataConverter, WithSerializationContext, Workfl
 from temporalio.worker import WorkflowRunner
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
-from rescind._temporal_compat import ContextFreeRunner, is_tested_sdk
+from rescind._temporal_compat import NoSerializationContextRunner, is_tested_sdk
 from rescind.contract._catalogue import AnyTool
 
 _LOG = logging.getLogger(__name__)
@@ -50,14 +50,18 @@ def _is_defined_in(module: str, cls: type) -> bool:
     return f"{cls.__module__}.".startswith(f"{module}.")
 
 
-def skip_unused_context_lookups(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
+def skip_serialization_context(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
     """Return a faster runner if the converter uses no serialization context. A custom runner is kept."""
-    if not is_tested_sdk() or type(runner) is not SandboxedWorkflowRunner or _uses_contexts(converter):
+    if (
+        not is_tested_sdk()
+        or type(runner) is not SandboxedWorkflowRunner
+        or _uses_serialization_context(converter)
+    ):
         return runner
-    return ContextFreeRunner(restrictions=runner.restrictions, runner_class=runner.runner_class)
+    return NoSerializationContextRunner(restrictions=runner.restrictions, runner_class=runner.runner_class)
 
 
-def _uses_contexts(converter: DataConverter) -> bool:
+def _uses_serialization_context(converter: DataConverter) -> bool:
     parts = (converter.payload_codec, converter.failure_converter)
     return (
         converter.external_storage is not None

@@ -9,7 +9,7 @@ from temporalio.api.common.v1 import Payload
 
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import FrozenModel
-from rescind.protocol._messages import SagaRef
+from rescind.protocol._payloads import SagaRef
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 
 SAGA_HEADER = "rescind-saga"
@@ -23,7 +23,7 @@ NumberRanges = tuple[tuple[int, int], ...]
 """Ascending, inclusive `(first, last)` ranges."""
 
 
-class ParentContext(FrozenModel):
+class ChildSagaPosition(FrozenModel):
     """The position of a child saga in its root saga.
 
     Attributes:
@@ -62,7 +62,7 @@ class SagaCheckpoint(FrozenModel):
     idle: dict[str, NumberRanges] = Field(default={})
     parts: dict[str, SagaCheckpoint] = Field(default={})
     beside: tuple[str, ...] = ()
-    under: ParentContext | None = None
+    under: ChildSagaPosition | None = None
 
     def standing(self) -> Iterator[str]:
         """Yield the applied steps, including no-ops."""

@@ -57,11 +57,11 @@ def format_step_summary(tool: str, request: BaseModel | JsonValue) -> str:
     if not isinstance(request, BaseModel | dict):
         return tool
     fields = request.items() if isinstance(request, dict) else request
-    pairs = (f"{name}={value}" for name, value in fields if is_summary_value(value))
+    pairs = (f"{name}={value}" for name, value in fields if fits_in_summary(value))
     return " ".join((tool, *pairs))
 
 
-def is_summary_value(value: object) -> bool:
+def fits_in_summary(value: object) -> bool:
     """Return whether a request value is short enough for a step summary."""
     return isinstance(value, str | int) and len(str(value)) <= _MAX_SUMMARY_FIELD_CHARS
 

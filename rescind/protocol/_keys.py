@@ -55,7 +55,7 @@ def split_saga_id(saga: str) -> tuple[str, str]:
     return workflow_id, run_id
 
 
-def make_step_key(saga: str, step: str) -> str:
+def make_effect_key(saga: str, step: str) -> str:
     """Return a step's effect key, which omits the namespace and survives retries, resets and continue-as-new."""
     return f"{saga.partition('/')[2] if get_foreign_namespace_id(saga) else saga}/{step}"
 

@@ -24,7 +24,7 @@ MAX_REPORT_STEPS = 30
 _MAX_REPORT_RESULT_BYTES = 300_000
 
 
-def count_records(records: Iterable[Record]) -> StepCounts:
+def count_by_status(records: Iterable[Record]) -> StepCounts:
     """Count the records by status."""
     steps = list(records)
     return StepCounts(
@@ -51,7 +51,7 @@ def sort_newest_first(records: Iterable[Record]) -> list[Record]:
     return sorted(records, key=lambda record: record.seq, reverse=True)
 
 
-class Compensation(StrEnum):
+class CompensationStatus(StrEnum):
     """The status of a step's undo in a report."""
 
     COMPENSATED = "COMPENSATED"
@@ -66,7 +66,7 @@ class StepReport(BaseModel):
     tool: str
     summary: str
     state: RecordState
-    compensation: Compensation | None = None
+    compensation: CompensationStatus | None = None
     restoration: Restoration | None = None
     changed: bool = True
     recovered_by_lookup: bool = False
@@ -120,7 +120,7 @@ class SagaReport(BaseModel):
     @property
     def left(self) -> list[StepReport]:
         """The listed steps that could not be undone."""
-        return [step for step in self.steps if step.compensation is Compensation.FAILED]
+        return [step for step in self.steps if step.compensation is CompensationStatus.FAILED]
 
     @property
     def tally(self) -> StepCounts:
@@ -155,8 +155,12 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     )
 
 
-def get_compensation_status(state: RecordState, *, changed: bool, remains: bool) -> Compensation:
+def get_compensation_status(state: RecordState, *, changed: bool, remains: bool) -> CompensationStatus:
     """Return a step's status after an unwind. `remains` means that its effect is, or may be, still in place."""
     if remains:
-        return Compensation.FAILED
-    return Compensation.COMPENSATED if state is RecordState.UNDONE and changed else Compensation.NOT_NEEDED
+        return CompensationStatus.FAILED
+    return (
+        CompensationStatus.COMPENSATED
+        if state is RecordState.UNDONE and changed
+        else CompensationStatus.NOT_NEEDED
+    )

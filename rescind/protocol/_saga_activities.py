@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._checkpoint import BeginUnwindInput
-from rescind.protocol._messages import (
+from rescind.protocol._payloads import (
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,
-    CompletedSagas,
+    CompletedSagaIds,
     FinalStepTable,
     SagaRef,
     StoreReportInput,
@@ -19,7 +19,7 @@ BEGIN_UNWIND_ACTIVITY = ActivitySpec("rescind.open_unwind", BeginUnwindInput, Be
 BEGIN_CHILD_UNWIND_ACTIVITY = ActivitySpec("rescind.open_part", BeginChildUnwindInput, BeginUnwindResult)
 MARK_STUCK_ACTIVITY: ActivitySpec[UndoInput, None] = ActivitySpec("rescind.give_up", UndoInput, None)
 STORE_REPORT_ACTIVITY = ActivitySpec("rescind.report", StoreReportInput, FinalStepTable)
-FIND_COMPLETED_SAGAS_ACTIVITY = ActivitySpec("rescind.done_before", SagaRef, CompletedSagas)
+FIND_COMPLETED_SAGAS_ACTIVITY = ActivitySpec("rescind.done_before", SagaRef, CompletedSagaIds)
 HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
     "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
 )

@@ -7,7 +7,7 @@ from datetime import datetime
 from pydantic import BaseModel, JsonValue
 
 from rescind.contract._models import FrozenModel, Grade, Restoration
-from rescind.protocol._messages import UndoSpec
+from rescind.protocol._payloads import UndoSpec
 from rescind.protocol._states import CLEARED_STATES, RecordState
 
 

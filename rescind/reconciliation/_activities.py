@@ -12,16 +12,24 @@ from pydantic_core import to_json
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import format_validation_errors, sanitize_message
+from rescind.contract._errors import format_validation_errors, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Unknown
-from rescind.ledger import EffectAddress, HowOpen, OpenEffect, Refused, Seen, TakenOver, Wait
+from rescind.ledger import (
+    EffectAddress,
+    LookupFinding,
+    OpenEffect,
+    Refused,
+    TakenOver,
+    UnresolvedReason,
+    Wait,
+)
 from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._keys import make_step_key
-from rescind.protocol._messages import SagaRef, build_undo_spec
+from rescind.protocol._keys import make_effect_key
+from rescind.protocol._payloads import SagaRef, build_undo_spec
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import AlertConfig
-from rescind.reconciliation._messages import (
+from rescind.reconciliation._payloads import (
     Action,
     OperatorActionInput,
     OperatorActionResult,
@@ -34,9 +42,9 @@ from rescind.reconciliation._reconciler import (
     LIST_UNRESOLVED_ACTIVITY,
     OPERATOR_ACTION_ACTIVITY,
 )
-from rescind.worker._attempt import AttemptContext, reject_before_image
-from rescind.worker._call import build_call
-from rescind.worker._failures import sanitized_message
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._call import build_tool_call
+from rescind.worker._failures import truncated_message
 from rescind.worker._result import serialize_result
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 from rescind.worker._search_attributes import has_state_attribute
@@ -108,11 +116,11 @@ def _to_unresolved_step(runtime: WorkerRuntime, params: SagaRef, effect: OpenEff
     reason = effect.error or "reason unknown"
     undo_spec, cause = build_undo_spec(tool) if tool else None, effect.how
     if tool and undo_spec and effect.state is RecordState.STUCK and tool.stands(effect.request):
-        undo_spec, cause = undo_spec.model_copy(update={"compensate": None}), HowOpen.UNTRIED
+        undo_spec, cause = undo_spec.model_copy(update={"compensate": None}), UnresolvedReason.UNTRIED
     if tool is None:
         reason = f"{reason}; the tool {effect.tool!r} is not registered on this worker"
     return UnresolvedStep(
-        step=effect.key.removeprefix(make_step_key(params.saga, "")),
+        step=effect.key.removeprefix(make_effect_key(params.saga, "")),
         seq=effect.seq,
         tool=effect.tool,
         summary=runtime.summarize_step(effect.tool, effect.request),
@@ -200,11 +208,11 @@ class OperatorActionHandler:
             return None
         ends_at = compute_attempt_deadline(tool.undo_timeout)
         try:
-            call = build_call(tool, self.params.key, effect.request)
-            attempt = AttemptContext(effect.before, reject_before_image, ends_at, asyncio.get_running_loop())
+            call = build_tool_call(tool, self.params.key, effect.request)
+            attempt = AttemptContext(effect.before, forbid_before_image, ends_at, asyncio.get_running_loop())
             lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=tool.undo_timeout)
         except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
-            return Unknown(why=f"it failed with {type(error).__name__}: {sanitized_message(error)}")
+            return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
         if self.params.verb is Action.ABSENT and isinstance(lookup_result, Applied):
             raise action_rejected_error(
                 f"{self.params.step} cannot be declared absent: the lookup finds the effect. Run `rescind confirm` to "
@@ -236,11 +244,11 @@ class OperatorActionHandler:
         return serialize_result(self.tool, result).value
 
 
-def _compare_lookup_with_action(action: Action, lookup_result: LookupResult) -> Seen:
+def _compare_lookup_with_action(action: Action, lookup_result: LookupResult) -> LookupFinding:
     match lookup_result:
         case Applied():
-            return Seen("the lookup still finds the effect", disagrees=action is Action.RESOLVE)
+            return LookupFinding("the lookup still finds the effect", disagrees=action is Action.RESOLVE)
         case Absent():
-            return Seen("the lookup does not find the effect", disagrees=action is Action.CONFIRM)
+            return LookupFinding("the lookup does not find the effect", disagrees=action is Action.CONFIRM)
         case Unknown(why=reason):
-            return Seen(f"the lookup was inconclusive: {sanitize_message(reason)}")
+            return LookupFinding(f"the lookup was inconclusive: {truncate_and_escape(reason)}")

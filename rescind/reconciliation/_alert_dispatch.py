@@ -10,13 +10,13 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import provider_key, split_saga_id
 from rescind.protocol._system_workflows import ReconcileInput, ReconciliationProgress
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
-from rescind.reconciliation._messages import (
+from rescind.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
     format_unresolved_cause,
@@ -87,9 +87,9 @@ class AlertDispatcher:
             if is_cancelled_exception(error):
                 self.was_interrupted = True
                 return
-            self.delivery_errors[channel] = get_root_message(error)
+            self.delivery_errors[channel] = get_cause_message(error)
             workflow.logger.error(
-                "alert %s was not delivered to %s: %s", alert.key, channel, get_root_message(error)
+                "alert %s was not delivered to %s: %s", alert.key, channel, get_cause_message(error)
             )
         else:
             self.delivery_errors.pop(channel, None)

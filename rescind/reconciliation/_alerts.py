@@ -43,7 +43,7 @@ class OpenLine(FrozenModel):
     to_do: str
 
 
-class SweepQuestion(FrozenModel):
+class SweepFinding(FrozenModel):
     """A sweep finding: a problem that the sweeper cannot resolve automatically.
 
     Attributes:
@@ -90,7 +90,7 @@ class Alert(FrozenModel):
     failed_at: str | None = None
     total: int = 0
     effects: list[OpenLine] = Field(default=[])
-    questions: list[SweepQuestion] = Field(default=[])
+    questions: list[SweepFinding] = Field(default=[])
     closed: list[str] = Field(default=[])
 
     @property

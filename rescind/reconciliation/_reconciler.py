@@ -11,12 +11,12 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 from temporalio.workflow import ActivityHandle
 
-from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_failure_type, get_root_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_cause_message, get_failure_type
 from rescind.contract._models import Restoration
-from rescind.ledger import HowOpen
+from rescind.ledger import UnresolvedReason
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import split_saga_id
-from rescind.protocol._messages import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
+from rescind.protocol._payloads import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
@@ -28,7 +28,7 @@ from rescind.reconciliation._alert_dispatch import (
     get_alert_severity,
 )
 from rescind.reconciliation._alerts import Alert, Severity
-from rescind.reconciliation._messages import (
+from rescind.reconciliation._payloads import (
     Action,
     Answer,
     OperatorActionInput,
@@ -82,7 +82,7 @@ class Reconciler:
         self.progress = params.progress.model_copy(deep=True)
         self.status: ReconciliationStatus | None = None
         self._params = params
-        self._activities = ReconciliationActivities(params)
+        self._activities = ReconcileActivityCaller(params)
         self._alerts = AlertDispatcher(params, self._activities.send_alert, self.progress)
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._refresh_lock = asyncio.Lock()
@@ -95,7 +95,7 @@ class Reconciler:
             try:
                 status = await self._activities.list_unresolved()
             except ActivityError as error:
-                _raise_unwrapped(error)
+                _raise_activity_cause(error)
             self.status = status
         self._track_closed_steps(status, closed)
         self._track_new_steps(status)
@@ -172,7 +172,7 @@ class Reconciler:
         try:
             return await self._activities.record_action(step, action, decision, self.status.epoch)
         except ActivityError as error:
-            _raise_unwrapped(error)
+            _raise_activity_cause(error)
 
     async def _retry_for_operator(self, step: UnresolvedStep, *, confirmed: bool) -> RetryOutcome:
         """Retry a step, waiting and reloading the epoch whenever another workflow has claimed the saga."""
@@ -180,7 +180,7 @@ class Reconciler:
             assert self.status is not None  # noqa: S101  (loaded by the caller)
             try:
                 epoch, tries = self.status.epoch, step.tries
-                return await retry_step(self._activities, step, epoch, tries=tries, confirmed=confirmed)
+                return await retry_step_undo(self._activities, step, epoch, tries=tries, confirmed=confirmed)
             except EpochChangedError:
                 await workflow.sleep(_TAKEOVER_RETRY_DELAY)
                 await self.refresh_status()
@@ -192,7 +192,7 @@ class Reconciler:
             if step not in self.status.steps:
                 return  # an operator acted first
             try:
-                state, message = await retry_step(self._activities, step, self.status.epoch, tries=1)
+                state, message = await retry_step_undo(self._activities, step, self.status.epoch, tries=1)
             except EpochChangedError:
                 return
             self._track_outcome(
@@ -248,12 +248,12 @@ def _can_set_state_attribute(status: ReconciliationStatus) -> bool:
     return status.shown and workflow.patched(STATE_ATTRIBUTE_PATCH)
 
 
-def _raise_unwrapped(error: ActivityError) -> NoReturn:
+def _raise_activity_cause(error: ActivityError) -> NoReturn:
     """Raise the cause of an activity failure without the ActivityError wrapper."""
     if is_cancelled_exception(error):
         raise error
     failure_type = get_failure_type(error)
-    raise ApplicationError(get_root_message(error), type=failure_type, non_retryable=True) from error
+    raise ApplicationError(get_cause_message(error), type=failure_type, non_retryable=True) from error
 
 
 InputT = TypeVar("InputT")
@@ -261,7 +261,7 @@ InputT = TypeVar("InputT")
 ResultT = TypeVar("ResultT")
 
 
-class ReconciliationActivities:
+class ReconcileActivityCaller:
     """Starts the activities of one reconciliation on the task queue that has the saga's tools."""
 
     def __init__(self, params: ReconcileInput) -> None:
@@ -294,11 +294,13 @@ class ReconciliationActivities:
         The lookup is skipped after a conflict, because it does not compare state the way a compensation does.
         """
         step_ref = self._build_step_ref(step, epoch).model_dump()
-        params = UndoInput(**step_ref, last_try=step.undo_try + tries, look_first=step.how is HowOpen.FAILED)
+        params = UndoInput(
+            **step_ref, last_try=step.undo_try + tries, look_first=step.how is UnresolvedReason.FAILED
+        )
         activity_id = self._next_activity_id(f"{step.step}/undo")
         summary = f"undo: {step.summary}"
         name = str(reversal.compensate)
-        return _step_activities.start_from_undo_spec(
+        return _step_activities.start_activity_with_undo_options(
             name,
             params,
             Restoration,
@@ -313,7 +315,7 @@ class ReconciliationActivities:
         """Repeat the lookup for a step that is in doubt."""
         params, summary = self._build_step_ref(step, epoch), f"look up outcome: {step.summary}"
         activity_id, name = self._next_activity_id(f"{step.step}/settle"), reversal.settle
-        return _step_activities.start_from_undo_spec(
+        return _step_activities.start_activity_with_undo_options(
             name, params, StepResult, activity_id, summary, reversal=reversal, queue=self._queue
         )
 
@@ -355,8 +357,8 @@ class EpochChangedError(Exception):
     """Another workflow has claimed the saga since the last refresh. Nothing was changed."""
 
 
-async def retry_step(
-    activities: ReconciliationActivities,
+async def retry_step_undo(
+    activities: ReconcileActivityCaller,
     step: UnresolvedStep,
     epoch: int,
     *,
@@ -381,19 +383,19 @@ async def retry_step(
     except ActivityError as error:
         if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
             raise EpochChangedError from error
-        return RecordState.STUCK, get_root_message(error)
+        return RecordState.STUCK, get_cause_message(error)
 
 
 async def _undo_or_mark_stuck(
-    activities: ReconciliationActivities, step: UnresolvedStep, reversal: UndoSpec, epoch: int, tries: int
+    activities: ReconcileActivityCaller, step: UnresolvedStep, reversal: UndoSpec, epoch: int, tries: int
 ) -> RetryOutcome:
     if reversal.compensate is None:
         await activities.mark_stuck(step, epoch)
         return RecordState.STUCK, "the step is irreversible and remains applied"
     restoration = await activities.undo(step, reversal, epoch, tries=tries)
-    return RecordState.UNDONE, _format_restoration(restoration)
+    return RecordState.UNDONE, _format_undo_grade(restoration)
 
 
-def _format_restoration(restoration: Restoration) -> str:
+def _format_undo_grade(restoration: Restoration) -> str:
     detail = f" ({restoration.detail})" if restoration.detail else ""
     return f"{restoration.grade.value}{detail}"

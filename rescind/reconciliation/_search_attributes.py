@@ -11,7 +11,7 @@ from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.approvals._messages import WAITS_FOR_ATTRIBUTE
+from rescind.approvals._payloads import WAITS_FOR_ATTRIBUTE
 from rescind.contract._errors import RescindError
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 
@@ -53,7 +53,7 @@ async def ensure_search_attributes(client: Client) -> None:
         temporalio.service.RPCError: The server is unavailable.
     """
     try:
-        missing = await _list_missing_names(client)
+        missing = await _missing_attribute_names(client)
     except RPCError as error:
         if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
             raise
@@ -75,11 +75,11 @@ async def ensure_search_attributes(client: Client) -> None:
 
 async def find_missing_attributes(client: Client) -> tuple[list[str], str]:
     """Return the missing search attributes and the command that registers them. Raise RPCError if listing fails."""
-    missing = await _list_missing_names(client)
+    missing = await _missing_attribute_names(client)
     return missing, _format_register_command(client, missing)
 
 
-async def _list_missing_names(client: Client) -> list[str]:
+async def _missing_attribute_names(client: Client) -> list[str]:
     request = ListSearchAttributesRequest(namespace=client.namespace)
     registered = await client.operator_service.list_search_attributes(request, retry=True)
     return [name for name in SEARCH_ATTRIBUTE_NAMES if name not in registered.custom_attributes]
@@ -110,7 +110,7 @@ async def _register_attributes(client: Client, missing: list[str], command: str)
                 f"administrator to run: {command}"
             ) from error
     for _ in range(_MAX_REGISTRATION_POLLS):
-        if not set(missing) & set(await _list_missing_names(client)):
+        if not set(missing) & set(await _missing_attribute_names(client)):
             return
         await asyncio.sleep(0.5)
 

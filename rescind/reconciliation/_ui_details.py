@@ -8,7 +8,7 @@ from datetime import datetime
 from rescind.protocol._formatting import escape_markdown, table_row
 from rescind.protocol._system_workflows import ReconciliationProgress
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS
-from rescind.reconciliation._messages import (
+from rescind.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
     format_unresolved_cause,
@@ -33,7 +33,7 @@ def format_reconciliation_details(
     if status.total > MAX_ALERT_ITEMS:
         lines += ["", f"and {status.total - MAX_ALERT_ITEMS} more"]
     if status.steps:
-        lines += ["", *_format_next_due(status.steps, progress)]
+        lines += ["", *_format_next_alert_and_retry(status.steps, progress)]
     if progress.closed:
         lines += ["", "Closed:", ""]
         lines += [f"- {escape_markdown(f'{step}: {message}')}" for step, message in progress.closed.items()]
@@ -50,7 +50,9 @@ def _format_step_row(step: UnresolvedStep) -> str:
     return table_row((step.step, step.summary, cause, since, step.known, get_suggested_action(step.how)))
 
 
-def _format_next_due(steps: Sequence[UnresolvedStep], progress: ReconciliationProgress) -> list[str]:
+def _format_next_alert_and_retry(
+    steps: Sequence[UnresolvedStep], progress: ReconciliationProgress
+) -> list[str]:
     lines = [f"Next alert: {_format_timestamp(progress.next_alert)} UTC"] if progress.next_alert else []
     if progress.next_retry and any(step.is_retried_automatically for step in steps):
         lines.append(f", next automatic retry: {_format_timestamp(progress.next_retry)} UTC")

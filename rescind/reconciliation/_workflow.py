@@ -8,7 +8,7 @@ from pydantic import JsonValue
 from temporalio import workflow
 
 from rescind.protocol._system_workflows import RECONCILE_WORKFLOW, REFRESH_SIGNAL, Reconciled, ReconcileInput
-from rescind.reconciliation._messages import (
+from rescind.reconciliation._payloads import (
     Action,
     Answer,
     ReconciliationStatus,

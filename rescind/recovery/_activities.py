@@ -15,11 +15,11 @@ from temporalio.service import RPCError
 
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.reconciliation._alerts import AlertConfig
-from rescind.recovery._claim_activity import SagaClaimAttempt
-from rescind.recovery._messages import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind.recovery._claim_activity import SagaClaimer
+from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind.recovery._preview_activity import UndoPreviewBuilder
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_ACTIVITY, PreviewUndoInput, SagaUndoPreview
-from rescind.recovery._sweep_activity import SweepRun
+from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
 from rescind.worker._search_attributes import has_state_attribute
@@ -32,15 +32,15 @@ def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) ->
 
     @activity.defn(name=CLAIM_SAGA_ACTIVITY.name)
     async def take_over(params: UndoSagaInput) -> ClaimSagaResult:
-        claim = await SagaClaimAttempt(runtime, params).run()
+        claim = await SagaClaimer(runtime, params).run()
         return claim.model_copy(update={"shown": await has_state_attribute(activity.client())})
 
     @activity.defn(name=SWEEP_ACTIVITY.name)
     async def sweep(params: SweepInput) -> SweepResult:
         client, info = activity.client(), activity.info()
-        result = await shield_attempt(SweepRun(runtime, client, params, alerting).run())
+        result = await shield_attempt(Sweeper(runtime, client, params, alerting).run())
         if params.quiet:
-            await _delete_idle_sweep(client, params.quiet)
+            await _delete_sweep_execution(client, params.quiet)
         if not result.is_idle or info.workflow_id is None or info.workflow_run_id is None:
             return result
         current_run = IdleSweepRef(workflow_id=info.workflow_id, run_id=info.workflow_run_id)
@@ -53,7 +53,7 @@ def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) ->
     return (take_over, sweep, preview)
 
 
-async def _delete_idle_sweep(client: Client, sweep_run: IdleSweepRef) -> None:
+async def _delete_sweep_execution(client: Client, sweep_run: IdleSweepRef) -> None:
     """Delete a sweep's workflow execution. If the server disallows that, retention removes it later."""
     execution = WorkflowExecution(workflow_id=sweep_run.workflow_id, run_id=sweep_run.run_id)
     request = DeleteWorkflowExecutionRequest(namespace=client.namespace, workflow_execution=execution)

@@ -13,24 +13,24 @@ from temporalio.service import RPCError
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
 from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver
-from rescind.protocol._keys import make_step_key, split_saga_id
-from rescind.protocol._messages import build_undo_spec
-from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_records, select_report_steps
+from rescind.protocol._keys import make_effect_key, split_saga_id
+from rescind.protocol._payloads import build_undo_spec
+from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import UndoSagaInput, undo_id
-from rescind.recovery._messages import ClaimSagaResult, undo_rejected_error
+from rescind.recovery._payloads import ClaimSagaResult, undo_rejected_error
 from rescind.recovery._undo_workflow import summarize_critical_steps, undo_approval_digest
 from rescind.saga._saga import QUERY
 from rescind.worker._failures import taken_over_error
 from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
+from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
 
 _REPORT_QUERY_TIMEOUT = timedelta(seconds=15)
 """Long enough for a busy worker to respond."""
 
 
-class SagaClaimAttempt:
+class SagaClaimer:
     """One attempt to claim a saga for an undo."""
 
     def __init__(self, runtime: WorkerRuntime, params: UndoSagaInput) -> None:
@@ -87,7 +87,7 @@ class SagaClaimAttempt:
         return await self._read_outline()
 
     def _require_open_undo_windows(self, outline: SagaOutline) -> None:
-        if closed_windows := expired_undo_windows(
+        if closed_windows := format_expired_windows(
             self.runtime.catalogue, outline, self._select_requested_effects(outline)
         ):
             raise undo_rejected_error(f"the undo window has expired: {'; '.join(closed_windows)}")
@@ -106,7 +106,7 @@ class SagaClaimAttempt:
         full_extent = Extent.WHOLE if params.committed else Extent.UNFINISHED
         extent = full_extent if params.steps is None else Extent.PART
         reason = f"{params.who}: {params.why}"
-        step_keys = [make_step_key(params.saga, step) for step in params.steps or ()]
+        step_keys = [make_effect_key(params.saga, step) for step in params.steps or ()]
         try:
             claimant = undo_id(params.saga)
             claim = await self.runtime.ledger.claim(
@@ -124,9 +124,9 @@ class SagaClaimAttempt:
 
     async def _require_owner_closed(self) -> None:
         owner = await describe_owner_workflow(activity.client(), self.params.saga)
-        if owner.state is OwnerState.RUNNING:
+        if owner.state is SagaWorkflowState.RUNNING:
             raise undo_rejected_error("the workflow is running; cancel it to undo its steps")
-        if owner.state is OwnerState.COMPLETED:
+        if owner.state is SagaWorkflowState.COMPLETED:
             await self.runtime.ledger.promote(self.saga)
 
     def _select_requested_effects(self, outline: SagaOutline) -> Iterable[EffectOutline]:
@@ -154,7 +154,7 @@ class SagaClaimAttempt:
         steps_to_undo = [record.step for record in page]
         listed = select_report_steps(records, len(page) + MAX_REPORT_STEPS, first=set(steps_to_undo))
         chosen = {record.step for record in listed}
-        unlisted = count_records(record for record in records if record.step not in chosen)
+        unlisted = count_by_status(record for record in records if record.step not in chosen)
         return ClaimSagaResult(
             epoch=epoch, records=listed, beyond=unlisted, take_back=steps_to_undo, more=more
         )
@@ -177,7 +177,7 @@ class SagaClaimAttempt:
         )
 
     def _get_step_id(self, effect: EffectOutline) -> str:
-        return effect.key.removeprefix(make_step_key(self.params.saga, ""))
+        return effect.key.removeprefix(make_effect_key(self.params.saga, ""))
 
 
 def undo_window_seconds_left(catalogue: Catalogue, saga: SagaOutline, effect: EffectOutline) -> float | None:
@@ -193,7 +193,7 @@ def undo_window_seconds_left(catalogue: Catalogue, saga: SagaOutline, effect: Ef
     return None if window is None else window.total_seconds() - saga.since_seal
 
 
-def expired_undo_windows(
+def format_expired_windows(
     catalogue: Catalogue, saga: SagaOutline, effects: Iterable[EffectOutline]
 ) -> list[str]:
     """Describe each outstanding step whose undo window has expired."""

@@ -16,7 +16,7 @@ from temporalio.converter import DataConverter
 
 from rescind.contract._models import Restoration
 from rescind.contract._tool import ATTEMPT_OVERHEAD, MAX_QUICK_TIMEOUT
-from rescind.protocol._messages import FailedAttempt, ForwardInput, StepRef, StepResult, UndoInput
+from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepRef, StepResult, UndoInput
 from rescind.protocol._report import StepReport
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES, RecordState

@@ -10,7 +10,7 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from rescind.ledger import EffectAddress, Ledger
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.recovery._history import HistoryStep, read_steps_from_history
-from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
+from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
 
 _MAX_CLOCK_SKEW = timedelta(minutes=10)
 """Assumed upper bound on the skew between Temporal's clock and the ledger's."""
@@ -67,7 +67,7 @@ async def _iter_possibly_lost_steps(client: Client, since: datetime) -> AsyncIte
         if running or (
             steps
             and (await describe_owner_workflow(client, steps[0].params.saga)).state
-            is not OwnerState.COMPLETED
+            is not SagaWorkflowState.COMPLETED
         ):
             for history_step in steps:
                 yield history_step

@@ -13,21 +13,21 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import sanitize_message
+from rescind.contract._errors import truncate_and_escape
 from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectOutline, SagaOutline
 from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._keys import make_step_key
+from rescind.protocol._keys import make_effect_key
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind.recovery._claim_activity import expired_undo_windows, undo_window_seconds_left
-from rescind.recovery._messages import MAX_PREVIEW_STEPS
+from rescind.recovery._claim_activity import format_expired_windows, undo_window_seconds_left
+from rescind.recovery._payloads import MAX_PREVIEW_STEPS
 from rescind.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, StepUndoPreview
-from rescind.worker._attempt import AttemptContext, reject_before_image
-from rescind.worker._call import build_call
-from rescind.worker._failures import sanitized_message
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._call import build_tool_call
+from rescind.worker._failures import truncated_message
 from rescind.worker._result import serialize_result
 from rescind.worker._runtime import WorkerRuntime, compute_attempt_deadline
-from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
+from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
 
 _MAX_PREVIEW_LOOKUPS = 100
 """Only the newest steps are looked up. The rest are listed without a lookup result."""
@@ -75,7 +75,7 @@ class UndoPreviewBuilder:
     def _select_requested_effects(self, saga: SagaOutline) -> Sequence[EffectOutline]:
         if self.params.step is None:
             return saga.effects
-        key = make_step_key(self.params.saga, str(self.params.step))
+        key = make_effect_key(self.params.saga, str(self.params.step))
         if all(effect.key != key for effect in saga.effects):
             names = ", ".join(self._get_step_id(effect) for effect in saga.effects[:50])
             message = f"the saga has no step {self.params.step}; it has {names or 'none'}"
@@ -91,13 +91,13 @@ class UndoPreviewBuilder:
     async def _get_rejection_reason(
         self, saga: SagaOutline, outstanding: Sequence[EffectOutline]
     ) -> str | None:
-        if expired := expired_undo_windows(self.runtime.catalogue, saga, outstanding):
+        if expired := format_expired_windows(self.runtime.catalogue, saga, outstanding):
             return f"the undo window has expired: {'; '.join(expired)}"
         if not saga.epoch:
             owner = await describe_owner_workflow(activity.client(), self.params.saga)
-            if owner.state is OwnerState.RUNNING:
+            if owner.state is SagaWorkflowState.RUNNING:
                 return "the workflow is running; cancel it to undo its steps"
-            completed = saga.state is SagaState.SEALED and owner.state is OwnerState.COMPLETED
+            completed = saga.state is SagaState.SEALED and owner.state is SagaWorkflowState.COMPLETED
         else:
             completed = False
         if self.params.step is not None and saga.state is not SagaState.COMMITTED and not completed:
@@ -129,19 +129,19 @@ class UndoPreviewBuilder:
         """Return a description of the lookup's result and whether the undo should expect a conflict."""
         limit = min(tool.undo_timeout, _PREVIEW_LOOKUP_TIMEOUT)
         attempt = AttemptContext(
-            effect.before, reject_before_image, compute_attempt_deadline(limit), asyncio.get_running_loop()
+            effect.before, forbid_before_image, compute_attempt_deadline(limit), asyncio.get_running_loop()
         )
         try:
-            call = build_call(tool, effect.key, effect.request)
+            call = build_tool_call(tool, effect.key, effect.request)
             async with asyncio.timeout(limit.total_seconds()):
                 lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=limit)
         except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)
-            return f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}"[:300], False
+            return f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"[:300], False
         match lookup_result:
             case Absent():
-                return "no longer exists, or now has another owner", False
+                return "not found by its lookup: it was removed or replaced", False
             case Unknown(why=reason):
-                return f"the lookup was inconclusive: {sanitize_message(reason)}"[:300], False
+                return f"the lookup was inconclusive: {truncate_and_escape(reason)}"[:300], False
             case Applied(result=result):
                 changed = _list_changed_fields(effect.result, serialize_result(tool, result).value)
                 if changed and effect.state is RecordState.APPLIED:
@@ -149,7 +149,7 @@ class UndoPreviewBuilder:
                 return "exists", False
 
     def _get_step_id(self, effect: EffectOutline) -> str:
-        return effect.key.removeprefix(make_step_key(self.params.saga, ""))
+        return effect.key.removeprefix(make_effect_key(self.params.saga, ""))
 
 
 def _is_irreversible(effect: EffectOutline, tool: AnyTool) -> bool:

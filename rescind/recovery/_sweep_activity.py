@@ -18,26 +18,26 @@ from rescind.ledger import Claimed, LedgerBehind, LedgerUnavailable, TakenOver, 
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import UndoSagaInput, reconciliation_id, undo_id
-from rescind.reconciliation._alerts import AlertConfig, SweepQuestion
+from rescind.reconciliation._alerts import AlertConfig, SweepFinding
 from rescind.reconciliation._client import ensure_reconciliation
 from rescind.recovery._sweep_alerts import (
     SweepAlertInput,
     blocked_activity_finding,
     ledger_behind_finding,
-    many_gone_finding,
+    missing_workflows_finding,
     not_committed_finding,
-    sealed_and_gone_finding,
+    sealed_orphan_finding,
     stalled_workflow_finding,
     sweep_error_finding,
     unswept_namespace_findings,
 )
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.recovery._undo_workflow import start_undo
-from rescind.worker._failures import sanitized_message
+from rescind.worker._failures import truncated_message
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._workflow_status import (
-    OwnerState,
-    OwnerWorkflow,
+    OwnerWorkflowStatus,
+    SagaWorkflowState,
     describe_owner_workflow,
     describe_workflow_or_none,
 )
@@ -81,10 +81,10 @@ class _SweepTally:
     undoing: list[str] = field(default_factory=list[str])
     reconciling: list[str] = field(default_factory=list[str])
     stalled: list[str] = field(default_factory=list[str])
-    findings: list[SweepQuestion] = field(default_factory=list[SweepQuestion])
+    findings: list[SweepFinding] = field(default_factory=list[SweepFinding])
 
 
-class SweepRun:
+class Sweeper:
     """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others."""
 
     def __init__(
@@ -116,7 +116,7 @@ class SweepRun:
             return self._add_alert_state(behind, round_over=False)
         next_after = await self._sweep_pages(params.after)
         if self.tally.too_many_gone:
-            self.tally.findings.append(many_gone_finding(self.tally.gone, self.tally.scanned))
+            self.tally.findings.append(missing_workflows_finding(self.tally.gone, self.tally.scanned))
         self.tally.findings += unswept_namespace_findings(
             await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
         )
@@ -137,7 +137,7 @@ class SweepRun:
     async def _sweep_page(self, page: Sequence[Unfinished]) -> None:
         tally = self.tally
         owners = await self._map_concurrently(self._describe_owner, page)
-        gone = [saga for saga, owner in owners.items() if owner.state is OwnerState.GONE]
+        gone = [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.GONE]
         tally.scanned += len(page)
         tally.gone += [strip_namespace(saga.saga) for saga in gone]
         tally.too_many_gone = tally.too_many_gone or self._has_too_many_gone(len(gone), len(page))
@@ -147,12 +147,12 @@ class SweepRun:
         return gone > self.params.sweeping.many_gone and gone > total / 2
 
     async def _handle_sagas(
-        self, owners: Mapping[Unfinished, OwnerWorkflow], skipped: Sequence[Unfinished]
+        self, owners: Mapping[Unfinished, OwnerWorkflowStatus], skipped: Sequence[Unfinished]
     ) -> None:
         """Reload and handle each saga, because its workflow may have advanced after the page was read."""
-        closed: dict[str, tuple[Unfinished, OwnerWorkflow]] = {}
+        closed: dict[str, tuple[Unfinished, OwnerWorkflowStatus]] = {}
         for saga, owner in owners.items():
-            if owner.state is OwnerState.RUNNING:
+            if owner.state is SagaWorkflowState.RUNNING:
                 self._handle_running(saga, owner)
             elif saga not in skipped:
                 closed[saga.saga] = saga, owner
@@ -189,33 +189,33 @@ class SweepRun:
     def _record_failure(self, saga: Unfinished, error: Exception) -> None:
         """Leave a saga to the next sweep, and add a finding unless the error is transient."""
         name = strip_namespace(saga.saga)
-        activity.logger.error("the sweeper could not process %s: %s", name, sanitized_message(error))
+        activity.logger.error("the sweeper could not process %s: %s", name, truncated_message(error))
         if not _is_transient(error):
-            self.tally.findings.append(sweep_error_finding(name, sanitized_message(error)))
+            self.tally.findings.append(sweep_error_finding(name, truncated_message(error)))
 
-    async def _describe_owner(self, saga: Unfinished) -> OwnerWorkflow:
+    async def _describe_owner(self, saga: Unfinished) -> OwnerWorkflowStatus:
         """Describe the saga's own workflow or, once the saga has been claimed, its undo workflow."""
         if not saga.epoch:
             return await describe_owner_workflow(self.client, strip_namespace(saga.saga))
         undo = await describe_workflow_or_none(self.client, undo_id(strip_namespace(saga.saga)))
         running = undo is not None and undo.status is WorkflowExecutionStatus.RUNNING
         if running:
-            return OwnerWorkflow(OwnerState.RUNNING, "being undone")
+            return OwnerWorkflowStatus(SagaWorkflowState.RUNNING, "being undone")
         previous = await describe_owner_workflow(self.client, strip_namespace(saga.saga))
-        return OwnerWorkflow(
-            OwnerState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue
+        return OwnerWorkflowStatus(
+            SagaWorkflowState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue
         )
 
-    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         match owner.state:
-            case OwnerState.COMPLETED:
+            case SagaWorkflowState.COMPLETED:
                 await self._handle_completed(saga, owner)
-            case OwnerState.GONE:
+            case SagaWorkflowState.GONE:
                 await self._handle_gone(saga, owner)
             case _:
                 await self._recover_saga(saga, owner)
 
-    def _handle_running(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         self.tally.running += 1
         if owner.task_failures >= self.params.sweeping.stalled_after:
             self.tally.stalled.append(strip_namespace(saga.saga))
@@ -225,7 +225,7 @@ class SweepRun:
             finding = blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
             self.tally.findings.append(finding)
 
-    async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         if saga.state is SagaState.SEALED:
             await self.runtime.ledger.promote(saga.saga)
             self.tally.promoted += 1
@@ -234,15 +234,15 @@ class SweepRun:
         else:
             await self._recover_saga(saga, owner)
 
-    async def _handle_gone(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _handle_gone(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         if saga.quiet < self.params.sweeping.grace.total_seconds():
             return
         if saga.state is SagaState.SEALED:
-            self.tally.findings.append(sealed_and_gone_finding(strip_namespace(saga.saga)))
+            self.tally.findings.append(sealed_orphan_finding(strip_namespace(saga.saga)))
             return
         await self._recover_saga(saga, owner)
 
-    async def _recover_saga(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _recover_saga(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         """Undo the saga, reconcile it if only unresolved steps remain, or close it if nothing is outstanding."""
         if saga.undoable:
             await self._start_undo(saga, owner)
@@ -251,7 +251,7 @@ class SweepRun:
         else:
             await self._close_saga(saga, owner)
 
-    async def _start_undo(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _start_undo(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         name = strip_namespace(saga.saga)
         reason = f"its workflow is {owner.status_text}"
         step_ids = tuple(key.removeprefix(f"{name}/") for key in saga.part)
@@ -270,7 +270,7 @@ class SweepRun:
             await ensure_reconciliation(self.client, name)
             self.tally.reconciling.append(name)
 
-    async def _close_saga(self, saga: Unfinished, owner: OwnerWorkflow) -> None:
+    async def _close_saga(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         try:
             reason = f"{_SWEEPER_ACTOR_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
             claim = await self.runtime.ledger.claim(

@@ -12,14 +12,14 @@ from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.ledger import LedgerBehind
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import provider_key
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
-from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepQuestion
+from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
 from rescind.saga._start_activity import start_internal_activity
 
 SWEEP_ALERT_WORKFLOW = "rescind.Ask"
@@ -73,7 +73,7 @@ async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
         )
     except ActivityError as error:
         workflow.logger.error(
-            "alert %s was not delivered to %s: %s", params.alert.key, channel, get_root_message(error)
+            "alert %s was not delivered to %s: %s", params.alert.key, channel, get_cause_message(error)
         )
         return channel
     return None
@@ -93,12 +93,12 @@ class SweepAlertState(FrozenModel):
         next_alert: When the next alert is due. None means at the next sweep.
     """
 
-    open: list[SweepQuestion] = Field(default=[])
+    open: list[SweepFinding] = Field(default=[])
     seen: list[str] = Field(default=[])
     alerts: int = 0
     next_alert: datetime | None = None
 
-    def merge_findings(self, findings: Sequence[SweepQuestion], *, round_over: bool) -> SweepAlertState:
+    def merge_findings(self, findings: Sequence[SweepFinding], *, round_over: bool) -> SweepAlertState:
         """Return the state after another sweep. A new finding restarts the alert schedule."""
         known = {finding.key for finding in self.open}
         latest = {finding.key: finding for finding in findings}
@@ -147,9 +147,9 @@ class SweepAlertState(FrozenModel):
 _MAX_EXAMPLE_SAGAS = 3
 
 
-def many_gone_finding(sagas: Sequence[str], scanned: int) -> SweepQuestion:
+def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFinding:
     """Report that Temporal does not know the workflows of many sagas."""
-    return SweepQuestion(
+    return SweepFinding(
         key="many-gone",
         what=(
             f"{len(sagas)} of {scanned} unfinished sagas have a workflow that is unknown to Temporal "
@@ -160,9 +160,9 @@ def many_gone_finding(sagas: Sequence[str], scanned: int) -> SweepQuestion:
     )
 
 
-def not_committed_finding(saga: str, outstanding: int) -> SweepQuestion:
+def not_committed_finding(saga: str, outstanding: int) -> SweepFinding:
     """Report a workflow that completed without sealing or undoing its saga."""
-    return SweepQuestion(
+    return SweepFinding(
         key=f"not-committed/{saga}",
         what=(
             f"{saga} has completed without a commit: the workflow swallowed an exception from the saga's block, or "
@@ -173,9 +173,9 @@ def not_committed_finding(saga: str, outstanding: int) -> SweepQuestion:
     )
 
 
-def sweep_error_finding(saga: str, reason: str) -> SweepQuestion:
+def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
     """Report a saga that the sweeper failed to inspect or recover."""
-    return SweepQuestion(
+    return SweepFinding(
         key=f"not-looked-at/{saga}",
         what=f"the sweeper cannot process {saga}: {reason}",
         world="its steps are still applied; other sagas are unaffected",
@@ -183,9 +183,9 @@ def sweep_error_finding(saga: str, reason: str) -> SweepQuestion:
     )
 
 
-def sealed_and_gone_finding(saga: str) -> SweepQuestion:
+def sealed_orphan_finding(saga: str) -> SweepFinding:
     """Report a sealed saga whose workflow is no longer known to Temporal."""
-    return SweepQuestion(
+    return SweepFinding(
         key=f"sealed-and-gone/{saga}",
         what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
         world="its steps are still applied; nothing was undone",
@@ -193,9 +193,9 @@ def sealed_and_gone_finding(saga: str) -> SweepQuestion:
     )
 
 
-def stalled_workflow_finding(saga: str, failures: int) -> SweepQuestion:
+def stalled_workflow_finding(saga: str, failures: int) -> SweepFinding:
     """Report a running workflow whose workflow task keeps failing."""
-    return SweepQuestion(
+    return SweepFinding(
         key=f"stalled/{saga}",
         what=(
             f"{saga} is stalled: its workflow task has failed {failures} times because of a bug or an incompatible "
@@ -206,9 +206,9 @@ def stalled_workflow_finding(saga: str, failures: int) -> SweepQuestion:
     )
 
 
-def blocked_activity_finding(saga: str, reason: str) -> SweepQuestion:
+def blocked_activity_finding(saga: str, reason: str) -> SweepFinding:
     """Report a running workflow that waits for an activity that keeps failing."""
-    return SweepQuestion(
+    return SweepFinding(
         key=f"held-up/{saga}",
         what=f"{saga} is blocked: {reason}",
         world="its steps are still applied, and the workflow makes no progress",
@@ -218,9 +218,9 @@ def blocked_activity_finding(saga: str, reason: str) -> SweepQuestion:
     )
 
 
-def ledger_behind_finding(error: LedgerBehind) -> SweepQuestion:
+def ledger_behind_finding(error: LedgerBehind) -> SweepFinding:
     """Report a ledger that has recorded fewer sweeps than Temporal."""
-    return SweepQuestion(
+    return SweepFinding(
         key="ledger-behind",
         what=f"{str(error).partition(': ')[0]}: it was restored from an older backup or is the wrong database",
         world="sagas are paused; no step is started, undone or settled",
@@ -228,10 +228,10 @@ def ledger_behind_finding(error: LedgerBehind) -> SweepQuestion:
     )
 
 
-def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepQuestion]:
+def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepFinding]:
     """Report namespaces that have unfinished sagas and no active sweeper."""
     return [
-        SweepQuestion(
+        SweepFinding(
             key=f"unattended/{namespace_id}",
             what=(
                 f"the namespace with ID {namespace_id} has unfinished sagas and has not been swept for an hour: its "

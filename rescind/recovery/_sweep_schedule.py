@@ -91,14 +91,16 @@ async def fetch_sweep_count(client: Client) -> int | None:
         recent = (await client.get_schedule_handle(SWEEP_ID).describe()).info.recent_actions
         if not recent or not isinstance(recent[-1].action, ScheduleActionExecutionStartWorkflow):
             return None
-        return await _read_sweep_count(client, recent[-1].action)
+        return await _sweep_count_from_run(client, recent[-1].action)
     except RPCError as error:
         if error.status in _SCHEDULE_UNREADABLE_STATUSES:
             return None
         raise
 
 
-async def _read_sweep_count(client: Client, sweep_run: ScheduleActionExecutionStartWorkflow) -> int | None:
+async def _sweep_count_from_run(
+    client: Client, sweep_run: ScheduleActionExecutionStartWorkflow
+) -> int | None:
     """Return the count from a sweep's result, falling back to its last completion result."""
     count: int | None = None
     handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)

@@ -16,8 +16,8 @@ from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
     StepFailed,
     UndoIncomplete,
+    get_cause_message,
     get_failure_type,
-    get_root_message,
     raise_if_taken_over,
 )
 from rescind.contract._models import Grade, Restoration
@@ -25,10 +25,10 @@ from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown, format_step_summary
-from rescind.protocol._keys import approval_digest, make_step_key, split_saga_id
-from rescind.protocol._messages import UndoInput
+from rescind.protocol._keys import approval_digest, make_effect_key, split_saga_id
 from rescind.protocol._operator_input import MAX_NOTE_CHARS
-from rescind.protocol._report import Compensation, Outcome, SagaReport
+from rescind.protocol._payloads import UndoInput
+from rescind.protocol._report import CompensationStatus, Outcome, SagaReport
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState
@@ -40,9 +40,9 @@ from rescind.protocol._system_workflows import (
     UndoSagaInput,
     undo_id,
 )
-from rescind.reconciliation._messages import Action, OperatorActionInput, OperatorInput
+from rescind.reconciliation._payloads import Action, OperatorActionInput, OperatorInput
 from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
-from rescind.recovery._messages import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
+from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
 from rescind.saga._approvals import ApprovalCoordinator
 from rescind.saga._concurrency import run_shielded
 from rescind.saga._failure_messages import raise_unwind_outcome
@@ -70,21 +70,23 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
     summaries = [
         f"{effect.key.rpartition('/')[2]}: {format_step_summary(effect.tool, effect.request)}"
         for effect in effects
-        if effect.state in OUTSTANDING_STATES and not effect.no_op and _is_critical(catalogue, effect.tool)
+        if effect.state in OUTSTANDING_STATES
+        and not effect.no_op
+        and _is_undoable_critical_tool(catalogue, effect.tool)
     ]
     summaries.reverse()
     more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
     return [*summaries[:_MAX_LISTED_CRITICAL_STEPS], f"and {more} more"] if more > 0 else summaries
 
 
-def _is_critical(catalogue: Catalogue, name: str) -> bool:
+def _is_undoable_critical_tool(catalogue: Catalogue, name: str) -> bool:
     tool = catalogue.get(name)
     return tool is not None and tool.risk is Risk.CRITICAL and tool.compensate is not None
 
 
 def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
     """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
-    key = make_step_key(params.saga, _UNDO_APPROVAL_STEP)
+    key = make_effect_key(params.saga, _UNDO_APPROVAL_STEP)
     return approval_digest(_UNDO_APPROVAL_TOOL, _build_approval_request(params, critical), key)
 
 
@@ -227,7 +229,7 @@ async def _claim_saga(params: UndoSagaInput) -> ClaimSagaResult:
     except ActivityError as error:
         raise_if_taken_over(error)
         failure_type = get_failure_type(error)
-        raise ApplicationError(get_root_message(error), type=failure_type, non_retryable=True) from error
+        raise ApplicationError(get_cause_message(error), type=failure_type, non_retryable=True) from error
 
 
 async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, record: Record) -> None:
@@ -247,8 +249,8 @@ async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, 
         )
     except ActivityError as error:
         raise_if_taken_over(error)
-        workflow.logger.error("%s needs an operator: %s", record.step, get_root_message(error))
-        context.set_state(record, RecordState.STUCK, error=get_root_message(error))
+        workflow.logger.error("%s needs an operator: %s", record.step, get_cause_message(error))
+        context.set_state(record, RecordState.STUCK, error=get_cause_message(error))
         return
     # Same wording as the detail that the ledger's SQL function `resolve` stores.
     detail = f"left standing, says {params.who}: {params.why}"
@@ -268,7 +270,9 @@ async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: 
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
     summary = "; ".join(waived_steps.values())
     steps = [
-        step.model_copy(update={"compensation": Compensation.FAILED}) if step.step in waived_steps else step
+        step.model_copy(update={"compensation": CompensationStatus.FAILED})
+        if step.step in waived_steps
+        else step
         for step in report.steps
     ]
     raise UndoIncomplete(

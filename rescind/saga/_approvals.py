@@ -16,11 +16,11 @@ from rescind.approvals._decisions import (
     ApprovalDecision,
     Verdict,
     approvals_for,
-    find_pending_step,
     make_invalid_decision_error,
+    match_decision_to_step,
     parse_approval_decision,
 )
-from rescind.approvals._messages import (
+from rescind.approvals._payloads import (
     POLL_APPROVAL_ACTIVITY,
     RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
@@ -31,7 +31,7 @@ from rescind.approvals._messages import (
     RequestApprovalInput,
 )
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import SagaRefused, StepFailed, get_root_message, raise_if_taken_over
+from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
 from rescind.contract._tool import Risk
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import approval_digest
@@ -95,7 +95,7 @@ class ApprovalCoordinator:
             if is_cancelled_exception(error):
                 self._clear_pending(record, _CANCELLED_MESSAGE)
                 raise asyncio.CancelledError from error
-            self._clear_pending(record, get_root_message(error))
+            self._clear_pending(record, get_cause_message(error))
             raise_if_taken_over(error)
             _raise_approval_failure(record, error)
         except asyncio.CancelledError:
@@ -212,7 +212,7 @@ class ApprovalCoordinator:
 
     def _validate_decision(self, decision: ApprovalDecision) -> None:
         if not self._is_early_decision(decision):
-            find_pending_step(decision, self._get_pending_approvals())
+            match_decision_to_step(decision, self._get_pending_approvals())
 
     def _is_early_decision(self, decision: ApprovalDecision) -> bool:
         """Return whether the request activity is still running; approvers can see the request in the ledger first."""
@@ -231,7 +231,7 @@ class ApprovalCoordinator:
         if self._is_early_decision(decision):
             await workflow.wait_condition(lambda: not self._is_early_decision(decision))
         waiting = self._get_pending_approvals()
-        step = find_pending_step(decision, waiting)
+        step = match_decision_to_step(decision, waiting)
         record = next(candidate for candidate in self._context.records if candidate.step == step)
         info = workflow.current_update_info()
         status = await self._record_decision(
@@ -241,7 +241,7 @@ class ApprovalCoordinator:
             raise make_invalid_decision_error(status.refused)
         if step in self._pending:
             self._pending[step] = status
-        return _format_decision_result(step, waiting[step].people, status)
+        return _format_approval_reply(step, waiting[step].people, status)
 
     def _record_decision(
         self, record: Record, digest: str, verdict: Verdict, decision: ApprovalDecision, decision_id: str
@@ -261,7 +261,7 @@ class ApprovalCoordinator:
         )
 
 
-def _format_decision_result(step: str, approvers: int, status: ApprovalStatus) -> str:
+def _format_approval_reply(step: str, approvers: int, status: ApprovalStatus) -> str:
     if status.state is GateState.WAITING:
         more = approvers - len(status.given)
         return (

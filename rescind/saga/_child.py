@@ -22,13 +22,13 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowHandle
 
 from rescind._temporal_compat import get_workflow_name
-from rescind.contract._errors import StepFailed, get_failure_type, get_root_message, raise_if_taken_over
+from rescind.contract._errors import StepFailed, get_cause_message, get_failure_type, raise_if_taken_over
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
-from rescind.protocol._checkpoint import ParentContext, SagaCheckpoint
+from rescind.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import shorten_id
-from rescind.protocol._messages import ChildWorkflowRef
+from rescind.protocol._payloads import ChildWorkflowRef
 from rescind.protocol._report import SagaReport
 from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind.protocol._states import RecordState
@@ -89,7 +89,7 @@ def _shorten_child_id(full_id: str) -> str:
 async def _execute_child_step(
     context: SagaContext, record: Record, workflow_type: str, arg: object, child_id: str
 ) -> ChildSagaResult:
-    parent = ParentContext(
+    parent = ChildSagaPosition(
         saga=context.saga,
         epoch=context.epoch,
         step=record.step,
@@ -136,7 +136,7 @@ def _record_child_failure(context: SagaContext, record: Record, error: ChildWork
         context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
     state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
-    context.set_state(record, state, error=get_root_message(error))
+    context.set_state(record, state, error=get_cause_message(error))
 
 
 def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
@@ -171,7 +171,7 @@ async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> Child
     first = workflow.wait([child, poller], return_when=asyncio.FIRST_COMPLETED)
     await await_shielded(asyncio.ensure_future(first), child.cancel)
     if not child.done():
-        raise _make_missed_close_error(child)
+        raise _make_lost_close_event_error(child)
     poller.cancel()
     return await child
 
@@ -190,7 +190,7 @@ async def _poll_until_child_closed(child: ChildWorkflowHandle[Any, Any]) -> None
         interval = min(2 * interval, _MAX_POLL_INTERVAL)
 
 
-def _make_missed_close_error(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
+def _make_lost_close_event_error(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
     info = workflow.info()
     error = ChildWorkflowError(
         "Child Workflow execution closed",

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from temporalio import workflow
 
-from rescind.protocol._messages import MAX_PAYLOAD_BYTES
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 T = TypeVar("T")
 

@@ -13,12 +13,12 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ActivityCancellationType
 
-from rescind.contract._errors import SagaTakenOver, get_root_message, raise_if_taken_over
+from rescind.contract._errors import SagaTakenOver, get_cause_message, raise_if_taken_over
 from rescind.contract._models import FrozenModel
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import provider_key, seal_digest
-from rescind.protocol._messages import SealInput
+from rescind.protocol._payloads import SealInput
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.saga import _step_activities
 from rescind.saga._state import SagaContext
@@ -49,7 +49,7 @@ def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction
     return (failures or errors)[0]
 
 
-def unwrap_taken_over(error: BaseException | None) -> None:
+def raise_takeover_from_group(error: BaseException | None) -> None:
     """Raise a `SagaTakenOver` out of an exception group, which would fail the workflow task indefinitely."""
     errors = [] if error is None else list(iter_leaf_errors(error))
     if errors == [error]:
@@ -141,7 +141,7 @@ async def _send_failure_notice(notifier: FailureNotifier, number: int, notice: F
             cancellation_type=ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
         )
     except ActivityError as error:
-        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, get_root_message(error))
+        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, get_cause_message(error))
 
 
 async def seal_saga(context: SagaContext) -> ExitAction | BaseException:

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from temporalio.exceptions import is_cancelled_exception
 
-from rescind.contract._errors import SagaUndone, UndoIncomplete, get_serializable_cause
+from rescind.contract._errors import SagaUndone, UndoIncomplete, error_if_serializable
 from rescind.contract._models import Grade
 from rescind.protocol._report import Outcome, SagaReport
 
@@ -33,9 +33,9 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
             f"{message}. The undo is NOT complete; an operator must resolve: {_format_unresolved_steps(report)}. The "
             f"rest is undone{_format_residue(report)}{_format_untracked_calls(report)}",
             report,
-        ) from get_serializable_cause(error)
+        ) from error_if_serializable(error)
     undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
-    raise SagaUndone(f"{message}. {undone}", report) from get_serializable_cause(error)
+    raise SagaUndone(f"{message}. {undone}", report) from error_if_serializable(error)
 
 
 def _format_unresolved_steps(report: SagaReport) -> str:

@@ -25,9 +25,9 @@ from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaite
 from rescind.contract._catalogue import Catalogue
 from rescind.protocol._checkpoint import SAGA_HEADER
 from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
-from rescind.saga._propagation import SagaHeaderInterceptor, has_saga, run_with_inherited_saga
+from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga, workflow_has_saga
 from rescind.saga._saga import QUERY
-from rescind.saga._ui_details import LiveDetails, current_live_details
+from rescind.saga._ui_details import LazyStepTable, current_live_details
 from rescind.saga._undoable_interceptor import UndoableCallInterceptor
 
 
@@ -46,14 +46,14 @@ def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequenc
         )
         return f"{name} was given {len(args)} arguments, but takes {len(parameters)}: {expected}"
     for param, value in zip(parameters, args, strict=False):
-        if _is_model(param.annotation) and not isinstance(value, param.annotation):
+        if _is_pydantic_class(param.annotation) and not isinstance(value, param.annotation):
             actual = "null" if value is None else f"a {type(value).__name__}"
             type_name = _format_parameter_type(param)
             return f"{name} was given {actual} for `{param.name}`, which must be a JSON object of {type_name}"
     return ""
 
 
-def _is_model(annotation: object) -> bool:
+def _is_pydantic_class(annotation: object) -> bool:
     return isinstance(annotation, type) and issubclass(annotation, BaseModel)
 
 
@@ -103,7 +103,7 @@ class SagaInterceptor(worker.Interceptor):
         return _SagaInboundInterceptor
 
 
-class LocalActivityInterceptor(worker.Interceptor):
+class EnableQuickStepsInterceptor(worker.Interceptor):
     """Enables running quick steps as local activities on this worker."""
 
     def workflow_interceptor_class(
@@ -116,7 +116,7 @@ class LocalActivityInterceptor(worker.Interceptor):
 
 class _SagaInboundInterceptor(WorkflowInboundInterceptor):
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
-        self._details = LiveDetails()
+        self._details = LazyStepTable()
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
         super().init(UndoableCallInterceptor(SagaHeaderInterceptor(outbound)))
 
@@ -151,7 +151,7 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         try:
             await super().handle_signal(input)
         except Exception as error:
-            if not has_saga() or not workflow.is_failure_exception(error):
+            if not workflow_has_saga() or not workflow.is_failure_exception(error):
                 raise
             workflow.logger.error(
                 "signal %s failed and was dropped; the saga continues: %s", input.signal, error

@@ -19,7 +19,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._tool import MAX_QUICK_TIMEOUT
 from rescind.protocol._activity_spec import ResultT
-from rescind.protocol._messages import StepResult, UndoSpec
+from rescind.protocol._payloads import StepResult, UndoSpec
 from rescind.saga._concurrency import raise_if_evicted
 from rescind.saga._start_activity import make_activity_error
 

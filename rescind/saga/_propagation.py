@@ -12,8 +12,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import ContinueAsNewInput, StartChildWorkflowInput, WorkflowOutboundInterceptor
 from temporalio.workflow import ChildWorkflowHandle
 
-from rescind.adapters._payloads import encode_value
 from rescind.adapters._undoable import CHILD_SAGA_WORKFLOWS
+from rescind.adapters._value_encoding import encode_value
 from rescind.contract._errors import SagaRefused
 from rescind.protocol._checkpoint import SAGA_HEADER, SagaCheckpoint
 from rescind.saga._child import ChildSagaResult, pending_child_header
@@ -66,10 +66,10 @@ async def _run_as_child_saga(
     except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
         if saga := saga_of_this_workflow():
             await saga.undo_after(error)
-        await _undo_if_not_entered(error)
+        await _undo_saga_if_not_entered(error)
         raise
     if checkpoint.steps:
-        await _undo_if_not_entered(_make_not_entered_error())
+        await _undo_saga_if_not_entered(_saga_not_entered_error())
     saga = saga_of_this_workflow()
     return child_result.model_copy(update={"part": saga.part()}) if saga else child_result
 
@@ -105,25 +105,25 @@ async def _run_continued_workflow(run: Callable[[], Awaitable[Any]]) -> Any:
     except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise
     except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
-        await _undo_if_not_entered(error)
+        await _undo_saga_if_not_entered(error)
         raise
-    await _undo_if_not_entered(_make_not_entered_error())
+    await _undo_saga_if_not_entered(_saga_not_entered_error())
     return result
 
 
-def _make_not_entered_error() -> SagaRefused:
+def _saga_not_entered_error() -> SagaRefused:
     return SagaRefused(
         "this run inherited a saga from the previous run but never entered it, so the saga is undone. Enter `async "
         "with Saga()` in every run"
     )
 
 
-def has_saga() -> bool:
+def workflow_has_saga() -> bool:
     """Return whether this run has entered or inherited a saga."""
     return saga_of_this_workflow() is not None or get_inherited_header() is not None
 
 
-async def _undo_if_not_entered(error: BaseException) -> None:
+async def _undo_saga_if_not_entered(error: BaseException) -> None:
     if saga_of_this_workflow() is None:
         async with Saga():
             raise error

@@ -15,12 +15,12 @@ from temporalio.api.common.v1 import Payload
 from temporalio.exceptions import ActivityError, ChildWorkflowError
 
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
-from rescind.contract._errors import SagaRefused, StepFailed, sanitize_message
+from rescind.contract._errors import SagaRefused, StepFailed, truncate_and_escape
 from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
-from rescind.protocol._messages import ForwardInput, build_undo_spec
+from rescind.protocol._payloads import ForwardInput, build_undo_spec
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.saga import _step_activities
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
@@ -31,9 +31,9 @@ from rescind.saga._exit import (
     FailureNotifier,
     classify_exit,
     is_agent_stop_error,
+    raise_takeover_from_group,
     seal_saga,
     send_failure_notices,
-    unwrap_taken_over,
 )
 from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._savepoint import Mark, Savepoint, roll_back_to_mark, undo_abandoned_steps
@@ -41,7 +41,8 @@ from rescind.saga._state import SagaContext, get_inherited_checkpoint
 from rescind.saga._step import execute_step, get_default_step_name, raise_if_cancelled
 from rescind.saga._unwind import unwind_child_saga, unwind_saga
 from rescind.saga._validation import (
-    prepare_request,
+    admit_and_serialize_step,
+    check_size_and_throttle,
     require_no_completed_saga,
     require_open_saga,
     validate_child_id,
@@ -49,7 +50,6 @@ from rescind.saga._validation import (
     validate_continue_as_new,
     validate_step_name,
     validate_workflow_for_saga,
-    wait_for_capacity,
 )
 
 QUERY = "rescind_report"
@@ -111,7 +111,7 @@ class Saga:
             raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
         # Callers may pass a number.
-        self._reference = None if reference is None else sanitize_message(str(reference))
+        self._reference = None if reference is None else truncate_and_escape(str(reference))
         self._on_failure, self._once = tuple(on_failure or tell), once
         self._context = SagaContext(earlier=get_inherited_checkpoint())
         self._context.reference = self._reference
@@ -177,7 +177,7 @@ class Saga:
             await undo_abandoned_steps(self._context, before="a-step")
             await self._context.local_activities.yield_workflow_task(force=approvers > 0)
         name = name or get_default_step_name(tool.name)
-        request_json = await prepare_request(self._context, tool, request, name)
+        request_json = await admit_and_serialize_step(self._context, tool, request, name)
         summary = format_step_summary(tool.name, request)
         if tool.read_only:
             self._has_read_only_step = True
@@ -202,7 +202,7 @@ class Saga:
             if needs_approval:
                 await self._approvals.wait_for_approval(record, risk=tool.risk, approvers=approvers or 1)
                 raise_if_cancelled()
-                await wait_for_capacity(self._context, tool.name, request_json)
+                await check_size_and_throttle(self._context, tool.name, request_json)
             with self._context.throttle.count_running():
                 await execute_step(self._context, tool, record, approval=approval, asked=needs_approval)
             raise_if_cancelled()
@@ -246,7 +246,9 @@ class Saga:
         require_open_saga(self._context, str(name or "a child saga"))
         validate_step_name(self._context, name or "")
         validate_child_id(child_id or "")
-        await wait_for_capacity(self._context, str(name or "a child saga"), arg, limit=_MAX_CHILD_INPUT_BYTES)
+        await check_size_and_throttle(
+            self._context, str(name or "a child saga"), arg, limit=_MAX_CHILD_INPUT_BYTES
+        )
         return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
@@ -332,7 +334,7 @@ class Saga:
             action = await run_shielded(self._seal_if_root())
         if isinstance(action, ExitAction):
             self._has_exited = True
-            unwrap_taken_over(error)
+            raise_takeover_from_group(error)
             return
         self._context.closed = True
         report = self._unwind_report = await run_shielded(self._unwind(action))

@@ -17,9 +17,14 @@ from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.saga._concurrency import raise_if_evicted, run_shielded
 from rescind.saga._exit import classify_exit
-from rescind.saga._state import SagaContext, SavepointScope, set_current_scope
+from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
-from rescind.saga._unwind import begin_child_unwind, cancel_and_wait, clear_child_placeholders, undo_step
+from rescind.saga._unwind import (
+    begin_child_unwind,
+    cancel_steps_and_wait,
+    mark_child_records_undone,
+    undo_step,
+)
 
 
 class Savepoint(AbstractAsyncContextManager["Savepoint"]):
@@ -43,7 +48,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
     async def __aenter__(self) -> Self:
         """Open the savepoint. Nothing is scheduled or written."""
         self._scope = SavepointScope()
-        set_current_scope(self._scope)
+        set_savepoint_scope(self._scope)
         self._context.open_savepoints += 1
         return self
 
@@ -58,7 +63,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         raise_if_evicted()
         cause = None if error is None else classify_exit(error, committed=False)
         self._context.open_savepoints -= 1
-        set_current_scope(scope.outer)
+        set_savepoint_scope(scope.outer)
         if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
             scope.rolled_back = True
             await self._roll_back(scope, cause)
@@ -125,14 +130,14 @@ async def _roll_back_steps(
     async with context.undo_lock:
         if context.closed or context.stop_reason or unless():
             return []
-        await cancel_and_wait(context, records)
+        await cancel_steps_and_wait(context, records)
         context.local_activities.require_regular_activity()
         for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
             outstanding = await begin_child_unwind(context, child.step, child.seq)
             context.child_checkpoints.pop(child.step, None)
             context.records += outstanding
             records += outstanding
-        clear_child_placeholders(records)
+        mark_child_records_undone(records)
         for record in sort_newest_first(records):
             if record.state not in CLEARED_STATES:
                 await undo_step(context, record, whole=False)

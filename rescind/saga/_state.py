@@ -13,13 +13,13 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 
-from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ParentContext, SagaCheckpoint
-from rescind.protocol._messages import StepRef, UndoSpec
+from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSagaPosition, SagaCheckpoint
+from rescind.protocol._payloads import StepRef, UndoSpec
 from rescind.protocol._report import (
     MAX_REPORT_STEPS,
     Outcome,
     SagaReport,
-    count_records,
+    count_by_status,
     drop_oversized_results,
     select_report_steps,
     sort_newest_first,
@@ -61,7 +61,7 @@ class SavepointScope:
         self.records: list[Record] = []
         self.rolled_back = False
         self.exited = False
-        self.outer = get_current_scope()
+        self.outer = get_savepoint_scope()
 
     def push(self, record: Record) -> None:
         """Add a step to this scope and all outer scopes."""
@@ -83,7 +83,7 @@ class SavepointScope:
 _current_scope = contextvars.ContextVar[SavepointScope | None]("rescind_part", default=None)
 
 
-def get_current_scope() -> SavepointScope | None:
+def get_savepoint_scope() -> SavepointScope | None:
     """Return the current task's innermost scope that has not exited."""
     scope = _current_scope.get()
     while scope is not None and scope.exited:
@@ -91,14 +91,14 @@ def get_current_scope() -> SavepointScope | None:
     return scope
 
 
-def set_current_scope(scope: SavepointScope | None) -> None:
+def set_savepoint_scope(scope: SavepointScope | None) -> None:
     """Set the savepoint scope of the current task."""
     _current_scope.set(scope)
 
 
-def is_current_scope_rolled_back() -> bool:
+def is_savepoint_rolled_back() -> bool:
     """Return whether a rollback of the caller's scope has begun."""
-    scope = get_current_scope()
+    scope = get_savepoint_scope()
     return scope is not None and scope.is_rolled_back
 
 
@@ -168,7 +168,7 @@ class SagaContext:
         return context
 
     @property
-    def parent(self) -> ParentContext | None:
+    def parent(self) -> ChildSagaPosition | None:
         """The position in the root saga, or None if this is the root."""
         return self.inherited.under
 
@@ -192,7 +192,7 @@ class SagaContext:
             started=workflow.now(),
         )
         self.records.append(record)
-        if scope := get_current_scope():
+        if scope := get_savepoint_scope():
             scope.push(record)
         self.set_headline("running")
         return record
@@ -306,7 +306,7 @@ class SagaContext:
 
     def count_steps(self) -> StepCounts:
         """Count the steps by status, including those not in `records`."""
-        return count_records(self.records) + self.unlisted_counts
+        return count_by_status(self.records) + self.unlisted_counts
 
     def _next_step_name(self, name: str) -> str:
         self._numbers[name] += 1

@@ -9,8 +9,8 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import StepFailed, get_failure_type, get_root_message, raise_if_taken_over
-from rescind.protocol._messages import UNKNOWN_TOOL_UNDO_SPEC, ForwardInput, StepResult
+from rescind.contract._errors import StepFailed, get_cause_message, get_failure_type, raise_if_taken_over
+from rescind.protocol._payloads import UNKNOWN_TOOL_UNDO_SPEC, ForwardInput, StepResult
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
@@ -72,7 +72,7 @@ async def settle_step(context: SagaContext, record: Record) -> StepResult:
 
 async def _handle_forward_failure(context: SagaContext, record: Record, error: ActivityError) -> None:
     """Record the outcome of a failed activity. Return only if the step turns out to have succeeded."""
-    message = get_root_message(error)
+    message = get_cause_message(error)
     record.error = message
     raise_if_taken_over(error)
     if _get_state_from_failure(error) in CLEARED_STATES:

@@ -10,7 +10,7 @@ from temporalio.workflow import ActivityHandle
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import Restoration
 from rescind.protocol._activity_spec import UNLIMITED_RETRY_POLICY, ResultT, choose_heartbeat_timeout
-from rescind.protocol._messages import (
+from rescind.protocol._payloads import (
     FinalStepTable,
     ForwardInput,
     SealInput,
@@ -61,7 +61,7 @@ def start_settle_activity(
 ) -> ActivityHandle[StepResult]:
     """Start the activity that determines whether a step took effect."""
     activity_id, summary = f"{record.step}/settle-{number}", f"determine outcome: {record.summary}"
-    return start_from_undo_spec(
+    return start_activity_with_undo_options(
         reversal.settle, params, StepResult, activity_id, summary, reversal=reversal, queue=queue
     )
 
@@ -73,12 +73,12 @@ def start_undo_activity(
     suffix = f"-{record.undoings}" if record.undoings > 1 else ""
     activity_id, summary = f"{record.step}/undo{suffix}", f"undo: {record.summary}"
     name = str(reversal.compensate)
-    return start_from_undo_spec(
+    return start_activity_with_undo_options(
         name, params, Restoration, activity_id, summary, reversal=reversal, queue=queue, local=local
     )
 
 
-def start_from_undo_spec(
+def start_activity_with_undo_options(
     name: str,
     params: StepRef,
     result_type: type[ResultT],

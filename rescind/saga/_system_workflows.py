@@ -15,11 +15,11 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_root_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_cause_message
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import MAX_ID_BYTES
-from rescind.protocol._report import SagaReport, StepReport, count_records
+from rescind.protocol._report import SagaReport, StepReport, count_by_status
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import (
@@ -69,11 +69,11 @@ async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -
     for attempt in range(1, _MAX_START_ATTEMPTS + 1):
         report = await _run_undo_workflow(context, error)
         if report is not None:
-            _merge_report(context, report)
+            _apply_undo_report(context, report)
             return
         if attempt < _MAX_START_ATTEMPTS:
             await workflow.sleep(_RESTART_DELAY)
-    _assume_nothing_undone(context)
+    _mark_undo_interrupted(context)
 
 
 async def _run_undo_workflow(context: SagaContext, error: BaseException) -> SagaReport | None:
@@ -81,7 +81,7 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
     params = UndoSagaInput(
         saga=context.saga,
         who="the saga's own workflow",
-        why=get_root_message(error)[:200],
+        why=get_cause_message(error)[:200],
         task_queue=context.task_queue,
         epoch=context.epoch,
     )
@@ -106,21 +106,21 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
 def _get_report_from_failure(failure: ChildWorkflowError) -> SagaReport | None:
     cause = failure.cause
     if isinstance(cause, ApplicationError) and cause.type == TAKEN_OVER_FAILURE_TYPE:
-        raise SagaTakenOver(get_root_message(failure)) from failure
+        raise SagaTakenOver(get_cause_message(failure)) from failure
     if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete":
         return SagaReport.model_validate(cause.details[0])
-    workflow.logger.error("the undo workflow ended without a report: %s", get_root_message(failure))
+    workflow.logger.error("the undo workflow ended without a report: %s", get_cause_message(failure))
     return None
 
 
-def _merge_report(context: SagaContext, report: SagaReport) -> None:
+def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     """Replace the records with the report's steps, keeping the summaries that this run already has."""
     by_step = {record.step: record for record in context.records}
     listed = {step.step for step in report.steps}
     workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
     unlisted = [record for record in workflow_only if record.step not in listed]
     context.records = [_merge_step_report(by_step.get(step.step), step) for step in report.steps] + unlisted
-    context.unlisted_counts = report.tally - count_records(context.records)
+    context.unlisted_counts = report.tally - count_by_status(context.records)
 
 
 def _merge_step_report(record: Record | None, step: StepReport) -> Record:
@@ -135,12 +135,12 @@ _WORKFLOW_ONLY_STATES = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
 """States of steps that the ledger may not have: lost rows, and steps rejected before they started."""
 
 
-def _assume_nothing_undone(context: SagaContext) -> None:
+def _mark_undo_interrupted(context: SagaContext) -> None:
     expected = context.make_checkpoint().changes()
     for record in context.records:
         if record.step in expected:
             record.error = _UNDO_INTERRUPTED_MESSAGE
-    own = count_records(context.records)
+    own = count_by_status(context.records)
     context.unlisted_counts = StepCounts(steps=context.inherited.steps, standing=len(expected)) - StepCounts(
         standing=own.standing
     )

@@ -96,7 +96,7 @@ def _format_step_note(record: Record) -> str:
     return "recovered by lookup" if record.recovered else ""
 
 
-class LiveDetails:
+class LazyStepTable:
     """Renders the step table on demand for the Web UI's query. `render` is None until there is a table."""
 
     def __init__(self) -> None:
@@ -109,7 +109,7 @@ class LiveDetails:
             metadata.current_details = f"{own}\n\n{self.render()}" if own else self.render()
 
 
-current_live_details: contextvars.ContextVar[LiveDetails | None] = contextvars.ContextVar(
+current_live_details: contextvars.ContextVar[LazyStepTable | None] = contextvars.ContextVar(
     "rescind_live_details", default=None
 )
 """Set by the interceptor. Visible to the workflow's tasks, but not to signal and Update handlers."""

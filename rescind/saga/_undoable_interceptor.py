@@ -28,11 +28,11 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.adapters._payloads import decode_value
 from rescind.adapters._undoable import CHILD_SAGA_WORKFLOWS, UNDOABLE_ACTIVITIES, UndoableActivity
+from rescind.adapters._value_encoding import decode_value
 from rescind.contract._errors import StepFailed
 from rescind.contract._tool import ATTEMPT_OVERHEAD
-from rescind.protocol._messages import ForwardInput
+from rescind.protocol._payloads import ForwardInput
 from rescind.saga._child import pending_child_header
 from rescind.saga._saga import Saga, saga_of_this_workflow
 from rescind.saga._start_activity import make_activity_error
@@ -106,7 +106,7 @@ async def _run_call_as_step(
     try:
         result = await saga.step(activity.tool, request, name=activity.name)
     except (StepFailed, asyncio.CancelledError) as failure:
-        error = _to_original_error(failure, call)
+        error = _to_plain_activity_error(failure, call)
         if error is None:
             raise
         raise error from error.__cause__
@@ -188,8 +188,8 @@ def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> St
         "args": [params],
         "activity_id": call.activity_id or step.activity_id,
         "retry_policy": dataclasses.replace(policy, maximum_attempts=0),
-        "start_to_close_timeout": _add_attempt_overhead(call.start_to_close_timeout),
-        "schedule_to_close_timeout": _add_attempt_overhead(call.schedule_to_close_timeout),
+        "start_to_close_timeout": _pad_timeout(call.start_to_close_timeout),
+        "schedule_to_close_timeout": _pad_timeout(call.schedule_to_close_timeout),
         "schedule_to_start_timeout": call.schedule_to_start_timeout,
         "summary": call.summary or step.summary,
         "headers": {**call.headers, **step.headers},
@@ -205,11 +205,11 @@ def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> St
     return dataclasses.replace(step, **options)
 
 
-def _add_attempt_overhead(timeout: timedelta | None) -> timedelta | None:
+def _pad_timeout(timeout: timedelta | None) -> timedelta | None:
     return None if timeout is None else timeout + ATTEMPT_OVERHEAD
 
 
-def _to_original_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
+def _to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
     """Return the error that the call would raise without a saga, or None if there is no equivalent."""
     original = failure.__cause__
     if isinstance(original, ApplicationError):  # the wrapper added for an unusable result

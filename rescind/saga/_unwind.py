@@ -14,11 +14,11 @@ from rescind.contract._errors import (
     RollbackIncomplete,
     SagaTakenOver,
     StepFailed,
-    get_root_message,
+    get_cause_message,
     raise_if_taken_over,
 )
 from rescind.protocol._checkpoint import BeginUnwindInput
-from rescind.protocol._messages import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
+from rescind.protocol._payloads import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._saga_activities import (
     BEGIN_CHILD_UNWIND_ACTIVITY,
@@ -47,7 +47,7 @@ async def begin_unwind(context: SagaContext, params: BeginUnwindInput) -> bool:
             BEGIN_UNWIND_ACTIVITY, params, "unwind", "begin undoing the saga", queue=context.task_queue
         )
     except ActivityError as error:
-        raise SagaTakenOver(get_root_message(error)) from error
+        raise SagaTakenOver(get_cause_message(error)) from error
     context.local_activities.reset_task_counters()
     context.has_state_attribute = result.shown
     by_step = {record.step: record for record in context.records}
@@ -67,7 +67,7 @@ async def begin_child_unwind(context: SagaContext, step: str, seq: tuple[int, ..
             BEGIN_CHILD_UNWIND_ACTIVITY, params, f"{step}/unwind", summary, queue=context.task_queue
         )
     except ActivityError as error:
-        raise SagaTakenOver(get_root_message(error)) from error
+        raise SagaTakenOver(get_cause_message(error)) from error
     context.local_activities.reset_task_counters()
     context.has_state_attribute = result.shown
     return [_make_record_from_effect(effect, f"from {step}") for effect in result.standing]
@@ -84,7 +84,11 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
             record.state, record.changed = effect.state, effect.changed  # the ledger is authoritative
         else:
             is_expected = effect.step in inherited or effect.step in child_steps
-            origin = "from an earlier run or a child saga" if is_expected else "known to the ledger only"
+            origin = (
+                "from an earlier run or a child saga"
+                if is_expected
+                else "in the ledger, but not in this run's history"
+            )
             context.records.append(_make_record_from_effect(effect, origin))
     steps = {effect.step for effect in outstanding}
     listed_counts = StepCounts(steps=len(inherited & steps))
@@ -94,7 +98,7 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
             record.state = RecordState.UNDONE
 
 
-def clear_child_placeholders(records: Iterable[Record]) -> None:
+def mark_child_records_undone(records: Iterable[Record]) -> None:
     """Mark child saga records as undone no-ops, because their effects are tracked as separate steps."""
     for record in records:
         if record.is_saga:
@@ -133,9 +137,9 @@ async def unwind_saga(context: SagaContext, error: BaseException) -> SagaReport:
     """
     context.set_headline("being undone")
     async with context.undo_lock:
-        await cancel_and_wait(context, context.records)
+        await cancel_steps_and_wait(context, context.records)
         params = context.make_unwind_input()  # before the child records are cleared
-        clear_child_placeholders(context.records)
+        mark_child_records_undone(context.records)
         if await begin_unwind(context, params):
             await undo_steps(
                 context, [record for record in context.newest_first() if record.state is RecordState.INTENDED]
@@ -152,8 +156,8 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
     assert parent is not None  # noqa: S101  (checked by the caller)
     context.set_headline("being undone")
     async with context.undo_lock:
-        await cancel_and_wait(context, context.records)
-        clear_child_placeholders(context.records)
+        await cancel_steps_and_wait(context, context.records)
+        mark_child_records_undone(context.records)
         child_records = await begin_child_unwind(context, parent.step, parent.seq)
         outstanding = {record.step: record for record in child_records}
         for record in context.records:
@@ -179,7 +183,7 @@ async def undo_steps(context: SagaContext, records: Iterable[Record]) -> None:
             await undo_step(context, record, whole=context.is_full_undo)
 
 
-async def cancel_and_wait(context: SagaContext, records: Sequence[Record]) -> None:
+async def cancel_steps_and_wait(context: SagaContext, records: Sequence[Record]) -> None:
     """Cancel the running steps and wait until all of them have finished."""
     for record in records:
         if record.running:
@@ -198,7 +202,7 @@ async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> Non
             )
     except ActivityError as error:
         raise_if_taken_over(error)
-        context.set_state(record, _get_state_after_failure(record), error=get_root_message(error))
+        context.set_state(record, _state_after_failed_undo(record), error=get_cause_message(error))
     _log_undo_result(record)
 
 
@@ -217,7 +221,7 @@ async def _run_compensation(context: SagaContext, record: Record, params: UndoIn
         await start_internal_activity(
             MARK_STUCK_ACTIVITY, params, f"{record.step}/give-up", summary, queue=context.task_queue
         )
-        context.set_state(record, RecordState.STUCK, error=_explain_missing_undo(record))
+        context.set_state(record, RecordState.STUCK, error=_explain_why_not_undoable(record))
         return
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
@@ -231,13 +235,13 @@ async def _run_compensation(context: SagaContext, record: Record, params: UndoIn
     context.set_state(record, RecordState.UNDONE)
 
 
-def _explain_missing_undo(record: Record) -> str:
+def _explain_why_not_undoable(record: Record) -> str:
     if record.reversal is None:
         return f"no worker on the step's task queue has the tool {record.tool!r}"
     return "the step is irreversible"
 
 
-def _get_state_after_failure(record: Record) -> RecordState:
+def _state_after_failed_undo(record: Record) -> RecordState:
     """Return `IN_DOUBT` if settling failed, or `STUCK` if the undo failed."""
     return RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
 
@@ -275,14 +279,14 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
     try:
         await context.local_activities.await_activity(handle, name=STORE_REPORT_ACTIVITY.name, local=local)
     except ActivityError as failure:
-        raise SagaTakenOver(get_root_message(failure)) from failure
+        raise SagaTakenOver(get_cause_message(failure)) from failure
     if outcome is Outcome.INCOMPLETE:
         await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
     return report
 
 
 def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaReport:
-    message = "cancelled" if is_cancelled_exception(error) else get_root_message(error)
+    message = "cancelled" if is_cancelled_exception(error) else get_cause_message(error)
     outcome = _determine_outcome(context, error)
     failed_at = _find_failed_step(context, error)
     return context.build_report(outcome, failed_at=failed_at, error=message, unwound=True)

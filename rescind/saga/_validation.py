@@ -12,10 +12,10 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import Request
 from rescind.contract._serialization import dump_request, has_only_finite_numbers
-from rescind.protocol._messages import MAX_PAYLOAD_BYTES, SagaRef
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, SagaRef
 from rescind.protocol._saga_activities import FIND_COMPLETED_SAGAS_ACTIVITY
 from rescind.saga._start_activity import start_internal_activity
-from rescind.saga._state import SagaContext, get_inherited_header, is_current_scope_rolled_back
+from rescind.saga._state import SagaContext, get_inherited_header, is_savepoint_rolled_back
 
 
 def validate_workflow_for_saga(*, had_saga: bool) -> None:
@@ -58,7 +58,9 @@ async def require_no_completed_saga(context: SagaContext) -> None:
 _MAX_LISTED_SAGAS = 3
 
 
-async def prepare_request(context: SagaContext, tool: AnyTool, request: Request, name: str) -> JsonValue:
+async def admit_and_serialize_step(
+    context: SagaContext, tool: AnyTool, request: Request, name: str
+) -> JsonValue:
     """Validate a step, wait until it can be scheduled, and return its request as JSON."""
     require_open_saga(context, tool.name)
     validate_step_name(context, name)
@@ -68,7 +70,7 @@ async def prepare_request(context: SagaContext, tool: AnyTool, request: Request,
             "nothing was done"
         )
     request_json = _serialize_request(tool, request)
-    await wait_for_capacity(context, tool.name, request_json)
+    await check_size_and_throttle(context, tool.name, request_json)
     return request_json
 
 
@@ -102,7 +104,7 @@ def measure_json_bytes(value: object) -> int:
     return size
 
 
-async def wait_for_capacity(
+async def check_size_and_throttle(
     context: SagaContext, label: str, request: object, *, limit: int = MAX_PAYLOAD_BYTES
 ) -> None:
     """Wait until a step with this request can be scheduled.
@@ -189,7 +191,7 @@ def validate_continue_as_new(context: SagaContext) -> None:
 def _find_step_blocker(context: SagaContext) -> str | None:
     if context.closed or context.committed:
         return "the saga is committed or is being undone"
-    if is_current_scope_rolled_back():
+    if is_savepoint_rolled_back():
         return "its savepoint has been rolled back"
     return context.stop_reason
 

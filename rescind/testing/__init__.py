@@ -1,7 +1,7 @@
 """Test utilities: conformance checks for tools and fault injection for sagas."""
 
 from rescind.contract._grade import CertifiedGrade
-from rescind.protocol._certificate import (
+from rescind.protocol._conformance_report import (
     Certificate,
     Law,
     LawOutcome,
@@ -9,20 +9,44 @@ from rescind.protocol._certificate import (
     certified_grades,
     read_certificates,
 )
-from rescind.protocol._certificate import LawVerdict as Verdict
+from rescind.protocol._conformance_report import LawVerdict as Verdict
 from rescind.testing._check_tool import check_tool
 from rescind.testing._harness import NoTestLedger
 from rescind.testing._postgres import own_database
 from rescind.testing._temporal import own_temporal
-from rescind.testing._world import Described, Disturbed, Meaningful, Prepared, Removable, Resettable, World
+from rescind.testing._world import (
+    DescribedWorld,
+    Removable,
+    Resettable,
+    SupportsEquivalence,
+    SupportsExternalChange,
+    SupportsPreexistingState,
+    World,
+)
 from rescind.testing.saga._check_saga import check_saga
 from rescind.testing.saga._faults import Fault
-from rescind.testing.saga._results import Found, Left, Point, SagaCheck, SagaNotTried, SagaNotWhole
+from rescind.testing.saga._results import (
+    Point,
+    RemainingChange,
+    RunVerdict,
+    SagaCheck,
+    SagaNotTried,
+    SagaNotWhole,
+)
+
+# Names of earlier releases.
+Left = RemainingChange
+Found = RunVerdict
+Prepared = SupportsPreexistingState
+Disturbed = SupportsExternalChange
+Meaningful = SupportsEquivalence
+Described = DescribedWorld
 
 __all__ = [
     "Certificate",
     "CertifiedGrade",
     "Described",
+    "DescribedWorld",
     "Disturbed",
     "Fault",
     "Found",
@@ -34,11 +58,16 @@ __all__ = [
     "NoTestLedger",
     "Point",
     "Prepared",
+    "RemainingChange",
     "Removable",
     "Resettable",
+    "RunVerdict",
     "SagaCheck",
     "SagaNotTried",
     "SagaNotWhole",
+    "SupportsEquivalence",
+    "SupportsExternalChange",
+    "SupportsPreexistingState",
     "Verdict",
     "World",
     "certified_grades",

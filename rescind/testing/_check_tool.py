@@ -13,28 +13,28 @@ from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import Request, RequestT, ToolResultT
 from rescind.contract._tool import Tool
 from rescind.ledger import install
-from rescind.protocol._certificate import Certificate, Law, LawOutcome, LawVerdict
-from rescind.testing import _law_checks
+from rescind.protocol._conformance_report import Certificate, Law, LawOutcome, LawVerdict
+from rescind.testing import _conformance_checks
+from rescind.testing._conformance_checks import CheckFailed, CheckNotApplicable, ToolCheckContext
 from rescind.testing._harness import create_crashing_runtime
-from rescind.testing._law_checks import CheckFailed, CheckNotApplicable, ToolTrial
 from rescind.testing._postgres import own_database
-from rescind.testing._world import Resettable, World, describe_snapshots
+from rescind.testing._world import Resettable, World, get_world_description
 
-_Check = Callable[[ToolTrial], Awaitable[str]]
+_Check = Callable[[ToolCheckContext], Awaitable[str]]
 
 
 _CHECKS: dict[Law, _Check] = {
-    Law.RESTORED: _law_checks.check_restored,  # first: the other checks use the grade that it verifies
-    Law.FOUND: _law_checks.check_lookup,
-    Law.ONE_EFFECT: _law_checks.check_idempotent_call,
-    Law.UNDONE_TWICE: _law_checks.check_idempotent_undo,
-    Law.NOTHING_TO_UNDO: _law_checks.check_nothing_to_undo,
-    Law.LATE_CALL: _law_checks.check_late_call,
-    Law.CONFLICT: _law_checks.check_conflict,
-    Law.NO_OP: _law_checks.check_no_op,
-    Law.CRASH_BEFORE: _law_checks.check_crash_before_call,
-    Law.CRASH_AFTER: _law_checks.check_crash_after_call,
-    Law.READ_ONLY: _law_checks.check_read_only,
+    Law.RESTORED: _conformance_checks.check_undo_restores_state,  # first: later checks use the grade it verifies
+    Law.FOUND: _conformance_checks.check_lookup,
+    Law.ONE_EFFECT: _conformance_checks.check_idempotent_call,
+    Law.UNDONE_TWICE: _conformance_checks.check_idempotent_undo,
+    Law.NOTHING_TO_UNDO: _conformance_checks.check_nothing_to_undo,
+    Law.LATE_CALL: _conformance_checks.check_call_after_undo,
+    Law.CONFLICT: _conformance_checks.check_undo_detects_conflict,
+    Law.NO_OP: _conformance_checks.check_preexisting_state_kept,
+    Law.CRASH_BEFORE: _conformance_checks.check_crash_before_call,
+    Law.CRASH_AFTER: _conformance_checks.check_crash_after_call,
+    Law.READ_ONLY: _conformance_checks.check_read_only,
 }
 
 
@@ -74,12 +74,12 @@ async def check_tool(
         await asyncio.to_thread(install, dsn)
         runtime = create_crashing_runtime(Catalogue([tool]), dsn)
         async with runtime.open_for_worker("rescind-testing"):
-            trial = ToolTrial(tool, runtime, world, _to_request_factory(request))
+            trial = ToolCheckContext(tool, runtime, world, _to_request_factory(request))
             laws = [await _run_check(law, trial) for law in _CHECKS]
     return _build_certificate(trial, laws, case, made_on)
 
 
-async def _run_check(law: Law, trial: ToolTrial) -> LawOutcome:
+async def _run_check(law: Law, trial: ToolCheckContext) -> LawOutcome:
     if trial.tool.read_only and law is not Law.READ_ONLY:
         return LawOutcome(law=law, verdict=LawVerdict.NOT_APPLICABLE, why="The tool is read-only.")
     if isinstance(trial.world, Resettable):
@@ -94,7 +94,9 @@ async def _run_check(law: Law, trial: ToolTrial) -> LawOutcome:
         return LawOutcome(law=law, verdict=LawVerdict.FAILED, why=str(error))
 
 
-def _build_certificate(trial: ToolTrial, laws: list[LawOutcome], case: str, made_on: str) -> Certificate:
+def _build_certificate(
+    trial: ToolCheckContext, laws: list[LawOutcome], case: str, made_on: str
+) -> Certificate:
     passed = all(check.verdict is not LawVerdict.FAILED for check in laws)
     tool: AnyTool = trial.tool
     return Certificate(
@@ -102,7 +104,7 @@ def _build_certificate(trial: ToolTrial, laws: list[LawOutcome], case: str, made
         version=tool.version,
         description=tool.description,
         case=case,
-        compared=describe_snapshots(trial.world),
+        compared=get_world_description(trial.world),
         made_on=made_on,
         grade=trial.grade if passed else CertifiedGrade.UNVERIFIED,
         left=trial.residue if passed else None,

@@ -23,10 +23,10 @@ from rescind.contract._tool import ATTEMPT_OVERHEAD, Retries
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Busy, EffectAddress, EffectView, Finished, Go, Ledger, LedgerError, Refused, Replay
 from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
-from rescind.protocol._messages import FailedAttempt, ForwardInput, StepResult, UndoInput
+from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker._attempt import AttemptContext, reject_before_image
-from rescind.worker._call import build_call
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._call import build_tool_call
 from rescind.worker._failures import lookup_failed_error
 from rescind.worker._forward import create_forward_activity
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
@@ -46,7 +46,7 @@ _MAX_ATTEMPTS = 200
 _NO_EFFECT_STATES = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 
 
-class Pause:
+class AttemptPause:
     """Holds a started attempt until `resume` is set."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class CrashingLedger(Ledger):
         super().__init__(dsn, connections=connections)
         self.kill_at: CrashPoint | None = None
         self.killed_at: CrashPoint | None = None
-        self.pause: Pause | None = None
+        self.pause: AttemptPause | None = None
 
     async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Refused:
         """Record the attempt, then crash or pause if requested."""
@@ -181,7 +181,7 @@ class StepHarness:
             request=request.model_dump(mode="json"),
             approval=None if tool.is_reversible else "conformance check",
         )
-        self.call = build_call(tool, self.params.key, self.params.request)
+        self.call = build_tool_call(tool, self.params.key, self.params.request)
 
     async def run_attempt(self, number: int = 1) -> StepResult:
         """Run one attempt of the forward activity. Raise `ApplicationError` if it fails."""
@@ -235,7 +235,7 @@ class StepHarness:
         limit = self.tool.undo_timeout
         loop = asyncio.get_running_loop()
         attempt = AttemptContext(
-            view.before if view else None, reject_before_image, compute_attempt_deadline(limit), loop
+            view.before if view else None, forbid_before_image, compute_attempt_deadline(limit), loop
         )
 
         async def run_lookup(_: object) -> LookupResult:
@@ -260,9 +260,9 @@ class StepHarness:
             self.runtime.ledger.kill_at = self.runtime.ledger.killed_at = None
         return False
 
-    async def start_paused(self) -> tuple[Pause, asyncio.Task[StepResult]]:
+    async def start_paused(self) -> tuple[AttemptPause, asyncio.Task[StepResult]]:
         """Start an attempt and pause it just before it calls the tool."""
-        pause = self.runtime.ledger.pause = Pause()
+        pause = self.runtime.ledger.pause = AttemptPause()
         running = asyncio.create_task(self.run_attempt())
         reached = asyncio.create_task(pause.reached.wait())
         await asyncio.wait({running, reached}, return_when=asyncio.FIRST_COMPLETED)
@@ -313,10 +313,10 @@ async def _run_as_activity(function: Callable[[Any], Any], argument: BaseModel |
     info = environment.info
     started = info.scheduled_time + (number - 1) * _REPORTED_RETRY_INTERVAL
     environment.info = dataclasses.replace(info, attempt=number, started_time=started)
-    return await asyncio.create_task(_run_in_environment(environment, function, argument))
+    return await asyncio.create_task(_run_in_activity_env(environment, function, argument))
 
 
-async def _run_in_environment(environment: ActivityEnvironment, function: Any, argument: object) -> Any:
+async def _run_in_activity_env(environment: ActivityEnvironment, function: Any, argument: object) -> Any:
     return await environment.run(function, argument)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from rescind.testing._harness import NoTestLedger
-from rescind_dev._extras import require_extra
+from rescind_dev._extras import require_server_dependencies
 from rescind_dev.errors import StandInError
 
 
@@ -25,7 +25,7 @@ def own_database(programs: Path | None = None) -> Generator[str]:
     """
     with ExitStack() as stack:
         try:
-            require_extra("testing")
+            require_server_dependencies("testing")
             from rescind_dev._temporary import TemporaryPostgres  # noqa: PLC0415 - needs the extra
 
             server = stack.enter_context(TemporaryPostgres(programs))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from rescind_dev._extras import require_extra
+from rescind_dev._extras import require_server_dependencies
 
 
 @contextmanager
@@ -19,7 +19,7 @@ def own_temporal() -> Generator[str]:
         ImportError: The `testing` extra is missing.
         rescind_dev.StandInError: The Temporal CLI is unavailable, or the server did not start.
     """
-    require_extra("testing")
+    require_server_dependencies("testing")
     from rescind_dev._temporary import run_temporary_temporal  # noqa: PLC0415 - needs the extra
 
     with run_temporary_temporal() as address:

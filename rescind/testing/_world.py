@@ -19,7 +19,7 @@ class World(Protocol):
 
 
 @runtime_checkable
-class Described(Protocol):
+class DescribedWorld(Protocol):
     """A `World` that describes its snapshots for the report. The default is the class docstring."""
 
     compares: str
@@ -35,7 +35,7 @@ class Resettable(Protocol):
 
 
 @runtime_checkable
-class Meaningful(Protocol):
+class SupportsEquivalence(Protocol):
     """A `World` in which different snapshots can be equivalent. Required for the grade `equivalent`."""
 
     def meaning(self, snapshot: Any) -> Any:
@@ -44,7 +44,7 @@ class Meaningful(Protocol):
 
 
 @runtime_checkable
-class Disturbed(Protocol):
+class SupportsExternalChange(Protocol):
     """A `World` that can simulate another actor modifying the step's effect."""
 
     async def disturb(self) -> None:
@@ -62,7 +62,7 @@ class Removable(Protocol):
 
 
 @runtime_checkable
-class Prepared(Protocol):
+class SupportsPreexistingState(Protocol):
     """A `World` in which the requested state can exist before the call."""
 
     async def already(self) -> None:
@@ -70,8 +70,8 @@ class Prepared(Protocol):
         ...
 
 
-def describe_snapshots(world: World) -> str:
+def get_world_description(world: World) -> str:
     """Return a description of the snapshot contents."""
-    if isinstance(world, Described):
+    if isinstance(world, DescribedWorld):
         return world.compares
     return (type(world).__doc__ or type(world).__name__).strip().splitlines()[0].rstrip(".")

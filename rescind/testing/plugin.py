@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._tool import Tool
-from rescind.protocol._certificate import Certificate
+from rescind.protocol._conformance_report import Certificate
 from rescind.testing._world import World
 from rescind.testing.saga._results import SagaCheck
 from rescind_dev._pytest_plugin import LEDGER_VARIABLE as VARIABLE

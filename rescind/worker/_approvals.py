@@ -7,7 +7,7 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind.approvals._messages import (
+from rescind.approvals._payloads import (
     POLL_APPROVAL_ACTIVITY,
     RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
@@ -17,7 +17,7 @@ from rescind.approvals._messages import (
     RecordDecisionInput,
     RequestApprovalInput,
 )
-from rescind.ledger import GateAnswer, Refused, Said, TakenOver
+from rescind.ledger import ApproverVote, GateAnswer, Refused, TakenOver
 from rescind.protocol._keys import approval_digest
 from rescind.protocol._states import GateState
 from rescind.worker._failures import ledger_rejection_error, taken_over_error
@@ -45,7 +45,7 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
             seconds=params.seconds,
             shown=display,
         )
-        status = await _await_approval_status(ledger_call, params)
+        status = await _await_approval_ledger_call(ledger_call, params)
         client = activity.client()
         attributes = {
             "searchable": await can_search_by_attribute(client, WAITS_FOR_ATTRIBUTE, WAITS_FOR_APPROVAL),
@@ -56,7 +56,7 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
     @activity.defn(name=POLL_APPROVAL_ACTIVITY.name)
     async def look(params: RequestApprovalInput) -> ApprovalStatus:
         ledger_call = runtime.ledger.look_at_gate(runtime.effect_address(params))
-        return await _await_approval_status(ledger_call, params)
+        return await _await_approval_ledger_call(ledger_call, params)
 
     @activity.defn(name=RECORD_DECISION_ACTIVITY.name)
     async def decide(params: RecordDecisionInput) -> ApprovalStatus:
@@ -78,7 +78,7 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
     return [ask, look, decide]
 
 
-async def _await_approval_status(
+async def _await_approval_ledger_call(
     ledger_call: Awaitable[GateAnswer | Refused], params: RequestApprovalInput
 ) -> ApprovalStatus:
     try:
@@ -92,12 +92,12 @@ async def _await_approval_status(
 
 def _to_approval_status(status: GateAnswer) -> ApprovalStatus:
     reason = {
-        GateState.REJECTED: status.refused and f"rejected by {_format_decision(status.refused)}",
+        GateState.REJECTED: status.refused and f"rejected by {_format_approver_note(status.refused)}",
         GateState.EXPIRED: "the approval request has expired",
     }.get(status.state)
-    given = [_format_decision(decision) for decision in status.given]
+    given = [_format_approver_note(decision) for decision in status.given]
     return ApprovalStatus(state=status.state, given=given, why=reason, left=status.left)
 
 
-def _format_decision(decision: Said) -> str:
+def _format_approver_note(decision: ApproverVote) -> str:
     return f"{decision.who}: {decision.note}" if decision.note else decision.who

@@ -106,6 +106,6 @@ def _parse_before_image(stored: JsonValue, template: BeforeImageT) -> BeforeImag
     return type(template).model_validate_json(to_json(stored))
 
 
-async def reject_before_image(_: JsonValue) -> JsonValue:
+async def forbid_before_image(_: JsonValue) -> JsonValue:
     """Raise TypeError. Used as the storage callback of functions that may not call `remember`."""
     raise TypeError("remember() is only available in the forward activity of a tool that is not read-only")

@@ -14,9 +14,9 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import Call
 from rescind.evidence import NothingHappened, Refused, classify_error
 from rescind.protocol._keys import provider_key, provider_undo_key
-from rescind.protocol._messages import ForwardInput
+from rescind.protocol._payloads import ForwardInput
 from rescind.worker._attempt import AttemptContext
-from rescind.worker._failures import TooLate, contract_broken_error, sanitized_message
+from rescind.worker._failures import TooLate, contract_broken_error, truncated_message
 from rescind.worker._runtime import WorkerRuntime
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -33,10 +33,10 @@ def parse_json_as_model(model: type[ModelT], value: JsonValue) -> ModelT:
     except ValueError:
         raise
     except Exception as error:
-        raise ValueError(f"{model.__name__}: {type(error).__name__}: {sanitized_message(error)}") from error
+        raise ValueError(f"{model.__name__}: {type(error).__name__}: {truncated_message(error)}") from error
 
 
-def build_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
+def build_tool_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
     """Build the `Call` for a tool. Raise ValueError if the request does not match the tool's model."""
     model = parse_json_as_model(tool.request_type, request)
     call: Call[Any] = Call[tool.request_type].model_construct(  # type: ignore[name-defined]
@@ -52,9 +52,9 @@ def build_call_from_input(tool: AnyTool, params: ForwardInput) -> Call[Any]:
         ApplicationError: Type `ContractBroken` if the request is invalid. The tool was not called.
     """
     try:
-        return build_call(tool, params.key, params.request)
+        return build_tool_call(tool, params.key, params.request)
     except ValueError as error:
-        message = f"{tool.name}: invalid request; the tool was not called: {sanitized_message(error)}"
+        message = f"{tool.name}: invalid request; the tool was not called: {truncated_message(error)}"
         raise contract_broken_error(message, state=None) from None
 
 
@@ -76,7 +76,7 @@ async def run_precondition_check(
         raise
     except Exception as error:  # noqa: BLE001  (any error prevents the call)
         evidence = classify_error(error, tool.proves)
-        message = f"{sanitized_message(error)} (from the precondition check; the call was not made)"
+        message = f"{truncated_message(error)} (from the precondition check; the call was not made)"
         if evidence.try_again:
             raise NothingHappened(message, retry_after=evidence.retry_after) from None
         raise Refused(message) from None

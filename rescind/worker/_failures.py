@@ -8,12 +8,12 @@ from datetime import timedelta
 
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, sanitize_message
+from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
 from rescind.evidence import Evidence, NothingHappened
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import IllegalTransition, Refusal, Refused, TakenOver
-from rescind.protocol._messages import FailedAttempt
+from rescind.protocol._payloads import FailedAttempt
 from rescind.protocol._states import RecordState
 
 _RETRY_MARGIN_SECONDS = 0.05
@@ -62,7 +62,7 @@ def _to_runtime_error(error: BaseException) -> RuntimeError:
 
 
 @contextmanager
-def sanitize_errors() -> Generator[None]:
+def truncate_error_messages() -> Generator[None]:
     """Sanitize the message of any exception raised in the block, in place because it is classified by its type.
 
     Temporal cannot receive a 4 MB failure (some clients include the whole response) or a lone surrogate (left by
@@ -72,32 +72,34 @@ def sanitize_errors() -> Generator[None]:
     try:
         yield
     except Exception as error:
-        _sanitize_error_chain(error)
+        _truncate_cause_messages(error)
         raise
 
 
-def _sanitize_error_chain(error: BaseException) -> None:
+def _truncate_cause_messages(error: BaseException) -> None:
     seen: list[BaseException] = []
     current: BaseException | None = error
     while current is not None and current not in seen:
         seen.append(current)
-        current.args = tuple(sanitize_message(arg) if isinstance(arg, str) else arg for arg in current.args)
+        current.args = tuple(
+            truncate_and_escape(arg) if isinstance(arg, str) else arg for arg in current.args
+        )
         if not error_message(current):
-            current.args = (_fallback_message(current),)
+            current.args = (_describe_blank_error(current),)
         current = current.__cause__ or current.__context__
 
 
-def sanitized_message(error: BaseException) -> str:
+def truncated_message(error: BaseException) -> str:
     """Return the error's sanitized message, or its type name if the message is empty."""
-    return sanitize_message(error_message(error)) or _fallback_message(error)
+    return truncate_and_escape(error_message(error)) or _describe_blank_error(error)
 
 
-def _fallback_message(error: BaseException) -> str:
+def _describe_blank_error(error: BaseException) -> str:
     """Describe an error without a message by its type, or by its cause if it only wraps one to classify it."""
     current = error
     for current in iter_causes(error):
         if error_message(current):
-            return sanitize_message(error_message(current))
+            return truncate_and_escape(error_message(current))
         if not isinstance(current, StatedEvidence):
             break
     return type(current).__name__
@@ -106,7 +108,7 @@ def _fallback_message(error: BaseException) -> str:
 def to_application_error(error: BaseException, evidence: Evidence, state: RecordState) -> ApplicationError:
     """Build the activity failure for a classified error, keeping the provider's message."""
     return ApplicationError(
-        sanitized_message(error),
+        truncated_message(error),
         FailedAttempt(state=state),
         type=get_tool_error_type(error),
         non_retryable=not evidence.try_again,
@@ -122,7 +124,7 @@ def get_tool_error_type(error: BaseException) -> str:
     return type(error).__name__
 
 
-def in_flight_error(wait: float) -> ApplicationError:
+def attempt_in_flight_error(wait: float) -> ApplicationError:
     """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
     delay = min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, wait / 60))
     return ApplicationError(
@@ -133,7 +135,7 @@ def in_flight_error(wait: float) -> ApplicationError:
     )
 
 
-def overloaded_error(threads: int) -> ApplicationError:
+def thread_pool_full_error(threads: int) -> ApplicationError:
     """Build the failure for a full thread pool. It does not count against the tool's attempt limit."""
     return ApplicationError(
         f"all {threads} threads of this worker are busy; the tool was not called and will be retried. Increase "
@@ -150,7 +152,7 @@ class TooLate(NothingHappened):
 
 def lookup_failed_error(error: BaseException) -> ApplicationError:
     """Build the retryable failure for a lookup error. The step stays unsettled."""
-    message = f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}"
+    message = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"
     return ApplicationError(message, FailedAttempt(state=None), type="LookupFailed")
 
 
@@ -189,7 +191,7 @@ def result_too_large_error(tool: str) -> ApplicationError:
     return permanent_error(message, RecordState.APPLIED, type="ResultTooLarge")
 
 
-def read_too_large_error(tool: str) -> ApplicationError:
+def read_only_result_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for a read-only result that exceeds Temporal's payload limit."""
     return permanent_error(
         f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",

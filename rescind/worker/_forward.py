@@ -13,7 +13,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
-from rescind.contract._errors import get_serializable_cause
+from rescind.contract._errors import error_if_serializable
 from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import REFUSED, Evidence, NothingHappened, Unproven, classify_error
@@ -30,28 +30,28 @@ from rescind.ledger import (
     TakenOver,
 )
 from rescind.protocol._keys import approval_digest, request_digest
-from rescind.protocol._messages import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, is_changed_result
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
-from rescind.worker._attempt import AttemptContext, reject_before_image
+from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import build_call_from_input, run_precondition_check
 from rescind.worker._failures import (
     TooLate,
+    attempt_in_flight_error,
     contract_broken_error,
-    in_flight_error,
     ledger_rejection_error,
-    read_too_large_error,
+    read_only_result_too_large_error,
     result_too_large_error,
-    sanitized_message,
     taken_over_error,
     to_application_error,
+    truncated_message,
 )
-from rescind.worker._heartbeats import counted_attempt_number, exclude_attempt_from_budget
+from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted
 from rescind.worker._result import SerializedResult, serialize_result
 from rescind.worker._runtime import (
     WorkerRuntime,
     compute_attempt_deadline,
     get_call_timeout,
-    require_saga_call,
+    reject_call_outside_saga,
     shield_attempt,
     with_fault_injection,
 )
@@ -94,7 +94,7 @@ class _ForwardAttempt:
             case Replay():
                 return self._build_step_result(serialize_result(self.tool, admission.result))
             case Busy():
-                raise in_flight_error(admission.wait)
+                raise attempt_in_flight_error(admission.wait)
             case Refused():
                 raise ledger_rejection_error(admission, self.params.step)
             case Go():
@@ -177,7 +177,7 @@ class _ForwardAttempt:
             raise  # the outcome stays unknown until a lookup settles it
         except LedgerError as error:
             serialized = SerializedResult(
-                None, f"returned a value that the ledger cannot store: {sanitized_message(error)}"
+                None, f"returned a value that the ledger cannot store: {truncated_message(error)}"
             )
             await self._report_applied(serialized, changed=changed, found=recovered)
         return self._build_step_result(serialized, changed=changed, recovered=recovered)
@@ -198,7 +198,7 @@ class _ForwardAttempt:
             )
         if serialized.size > MAX_PAYLOAD_BYTES:
             raise result_too_large_error(self.tool.name)
-        changed = changed and is_changed_result(serialized.value)
+        changed = changed and get_changed_flag(serialized.value)
         step_result = StepResult(
             state=RecordState.APPLIED, result=serialized.value, changed=changed, recovered=recovered
         )
@@ -216,9 +216,9 @@ class _ForwardAttempt:
         evidence = Evidence(evidence.nothing_happened, not is_last, evidence.retry_after)
         outcome = AttemptOutcome.UNMADE if not_sent else evidence.outcome
         finished = await self._record_outcome(
-            outcome, error=f"{type(error).__name__}: {sanitized_message(error)}"
+            outcome, error=f"{type(error).__name__}: {truncated_message(error)}"
         )
-        raise to_application_error(error, evidence, finished.state) from get_serializable_cause(error)
+        raise to_application_error(error, evidence, finished.state) from error_if_serializable(error)
 
     def _require_attempts_left(self) -> None:
         """Enforce the attempt limit when the last allowed attempt died without failing the step.
@@ -279,10 +279,10 @@ def create_read_only_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
 
 async def _run_read_only_tool(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> StepResult:
-    require_saga_call(params)
+    reject_call_outside_saga(params)
     limit = get_call_timeout(tool)
     deadline = compute_attempt_deadline(limit)
-    attempt = AttemptContext(None, reject_before_image, deadline, asyncio.get_running_loop())
+    attempt = AttemptContext(None, forbid_before_image, deadline, asyncio.get_running_loop())
     call = build_call_from_input(tool, params)
     if counted_attempt_number() > tool.retries.tries:
         timeout_error = TimeoutError(f"all {tool.retries.tries} attempts of the read-only tool timed out")
@@ -292,18 +292,18 @@ async def _run_read_only_tool(tool: AnyTool, runtime: WorkerRuntime, params: For
             forward = with_fault_injection(tool.forward)
             result = await runtime.run_tool_function(forward, call, attempt, limit=limit)
         except TooLate as error:
-            await exclude_attempt_from_budget()
+            await mark_attempt_uncounted()
             raise to_application_error(error, error.evidence, RecordState.ABSENT) from None
         except Exception as error:  # noqa: BLE001  (every tool error is classified and re-raised)
             evidence = classify_error(error, tool.proves)
             should_retry = evidence.try_again and counted_attempt_number() < tool.retries.tries
             evidence = Evidence(evidence.nothing_happened, should_retry, evidence.retry_after)
-            raise to_application_error(error, evidence, RecordState.ABSENT) from get_serializable_cause(error)
+            raise to_application_error(error, evidence, RecordState.ABSENT) from error_if_serializable(error)
     serialized = serialize_result(tool, result)
     if serialized.error:
         raise contract_broken_error(
             f"{tool.name} {serialized.error}; the tool is read-only", state=RecordState.ABSENT
         )
     if serialized.size > MAX_PAYLOAD_BYTES:
-        raise read_too_large_error(tool.name)
+        raise read_only_result_too_large_error(tool.name)
     return StepResult(state=RecordState.APPLIED, result=serialized.value, changed=False)

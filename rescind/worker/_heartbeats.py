@@ -38,7 +38,7 @@ def counted_attempt_number() -> int:
     return activity.info().attempt - _uncounted_attempts.get()
 
 
-async def exclude_attempt_from_budget() -> None:
+async def mark_attempt_uncounted() -> None:
     """Record in the heartbeat details that this attempt made no call."""
     _uncounted_attempts.set(_uncounted_attempts.get() + 1)
     activity.heartbeat(*activity.info().heartbeat_details)

@@ -9,9 +9,9 @@ from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 
 from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import sanitize_message
+from rescind.contract._errors import truncate_and_escape
 from rescind.contract._serialization import strip_computed_fields
-from rescind.worker._failures import sanitized_message
+from rescind.worker._failures import truncated_message
 
 _MAX_REPR_CHARS = 500
 
@@ -46,18 +46,18 @@ def serialize_result(tool: AnyTool | None, result: object) -> SerializedResult:
     except Exception as error:  # noqa: BLE001  (a tool's own serializer may raise anything)
         return SerializedResult(
             None,
-            f"returned a value that is not JSON-serializable ({sanitized_message(error)}): {_safe_repr(result)}",
+            f"returned a value that is not JSON-serializable ({truncated_message(error)}): {_safe_repr(result)}",
         )
     try:
         if tool is not None:
             tool.result_type.model_validate_json(text)
     except Exception as error:  # noqa: BLE001  (a tool's own validator may raise anything)
-        return SerializedResult(value, f"returned an invalid result: {sanitized_message(error)}", len(text))
+        return SerializedResult(value, f"returned an invalid result: {truncated_message(error)}", len(text))
     return SerializedResult(value, size=len(text))
 
 
 def _safe_repr(result: object) -> str:
     try:
-        return sanitize_message(repr(result)[:_MAX_REPR_CHARS])
+        return truncate_and_escape(repr(result)[:_MAX_REPR_CHARS])
     except Exception:  # noqa: BLE001  (a custom `repr` may raise anything)
         return f"a {type(result).__name__}"

@@ -22,18 +22,18 @@ from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Unproven
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.protocol._formatting import format_step_summary
-from rescind.protocol._keys import get_foreign_namespace_id, make_step_key
-from rescind.protocol._messages import StepRef
+from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
+from rescind.protocol._payloads import StepRef
 from rescind.worker import _attempt
 from rescind.worker._attempt import AttemptContext
 from rescind.worker._failures import (
     TooLate,
     contract_broken_error,
     convert_base_exceptions,
-    overloaded_error,
-    sanitize_errors,
+    thread_pool_full_error,
+    truncate_error_messages,
 )
-from rescind.worker._heartbeats import auto_heartbeat, exclude_attempt_from_budget
+from rescind.worker._heartbeats import auto_heartbeat, mark_attempt_uncounted
 
 T = TypeVar("T")
 
@@ -117,8 +117,8 @@ class WorkerRuntime:
             return await Ledger(self._dsn, connections=self._connections).__aenter__()
         except LedgerUnavailable as error:
             raise LedgerUnavailable(
-                f"Cannot start the worker: the ledger is unreachable at {_describe_dsn(self._dsn)}. No activity was "
-                "started and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
+                f"Cannot start the worker: the ledger is unreachable at {_format_db_address(self._dsn)}. No activity "
+                "was started and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
                 ran=False,
             ) from error
 
@@ -132,22 +132,20 @@ class WorkerRuntime:
     def ledger(self) -> Ledger:
         """The open ledger."""
         if self._ledger is None:
-            raise RuntimeError(
-                "the worker was not started through RescindPlugin.run_worker: the ledger is not open"
-            )
+            raise RuntimeError("RescindPlugin is not running; start its worker first: the ledger is not open")
         return self._ledger
 
     @property
     def namespace_id(self) -> str:
         """The ID of the worker's namespace."""
         if self._namespace_id is None:
-            raise RuntimeError("the worker was not started through RescindPlugin.run_worker")
+            raise RuntimeError("RescindPlugin is not running; start its worker first")
         return self._namespace_id
 
     def ledger_saga_id(self, saga_id: str) -> str:
         """Return the saga's ledger ID, which is prefixed with the namespace ID."""
         namespace_id = get_foreign_namespace_id(saga_id) or self._namespace_id
-        return f"{namespace_id}/{make_step_key(saga_id, '').removesuffix('/')}"
+        return f"{namespace_id}/{make_effect_key(saga_id, '').removesuffix('/')}"
 
     def summarize_step(self, tool: str, request: JsonValue) -> str:
         """Return the same step summary as the workflow, restoring the field order that jsonb discards."""
@@ -160,7 +158,7 @@ class WorkerRuntime:
 
     def effect_address(self, params: StepRef) -> EffectAddress:
         """Return the ledger address of a step's effect."""
-        require_saga_call(params)
+        reject_call_outside_saga(params)
         return EffectAddress(self.ledger_saga_id(params.saga), params.epoch, params.key, params.seq)
 
     @asynccontextmanager
@@ -178,8 +176,8 @@ class WorkerRuntime:
             async with asyncio.timeout(_THREAD_WAIT_SECONDS):
                 await self._thread_slots.acquire()
         except TimeoutError:
-            await exclude_attempt_from_budget()
-            raise overloaded_error(self._thread_count) from None
+            await mark_attempt_uncounted()
+            raise thread_pool_full_error(self._thread_count) from None
         try:
             yield
         finally:
@@ -196,7 +194,7 @@ class WorkerRuntime:
             Exception: The function's own error, with a sanitized message.
         """
         _attempt.set_current_attempt(attempt)
-        with sanitize_errors(), convert_base_exceptions(), _reject_async_completion():
+        with truncate_error_messages(), convert_base_exceptions(), _reject_async_completion():
             if inspect.iscoroutinefunction(function):
                 _require_time_for_call(attempt, limit)
                 return await _await_with_timeout(limit, function(argument))
@@ -224,7 +222,7 @@ def with_fault_injection(function: Callable[[Any], Any]) -> Callable[[Any], Any]
     return inject_fault(function) if inject_fault else function
 
 
-def require_saga_call(params: StepRef) -> None:
+def reject_call_outside_saga(params: StepRef) -> None:
     """Fail with `ContractBroken` if the call comes from outside a saga and so has no idempotency key."""
     if not params.saga:
         raise contract_broken_error(
@@ -234,7 +232,7 @@ def require_saga_call(params: StepRef) -> None:
         )
 
 
-def _describe_dsn(dsn: str) -> str:
+def _format_db_address(dsn: str) -> str:
     """Return the host, port and database name, without the password."""
     parts = conninfo_to_dict(dsn)
     host, port = parts.get("host", "the default host"), parts.get("port", 5432)

@@ -7,15 +7,15 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind.ledger import IllegalTransition, Refused, Standing, TakenOver
+from rescind.ledger import IllegalTransition, OutstandingEffectRow, Refused, TakenOver
 from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
 from rescind.protocol._checkpoint import BeginUnwindInput
-from rescind.protocol._keys import make_step_key, split_saga_id
-from rescind.protocol._messages import (
+from rescind.protocol._keys import make_effect_key, split_saga_id
+from rescind.protocol._payloads import (
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,
-    CompletedSagas,
+    CompletedSagaIds,
     OutstandingEffect,
     SagaRef,
     SealInput,
@@ -35,7 +35,7 @@ from rescind.protocol._saga_activities import (
 from rescind.worker._failures import seal_rejected_error, taken_over_error
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._search_attributes import has_state_attribute
-from rescind.worker._workflow_status import OwnerState, describe_owner_workflow
+from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
 
 
 def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
@@ -46,7 +46,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         with _fail_on_takeover():
             saga = runtime.ledger_saga_id(params.saga)
             outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
-        expected_keys = (make_step_key(params.saga, step) for step in params.expected.changes())
+        expected_keys = (make_effect_key(params.saga, step) for step in params.expected.changes())
         lost = await runtime.ledger.missing(expected_keys)
         page = outstanding[: runtime.undo_page_size]
         return BeginUnwindResult(
@@ -70,7 +70,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def give_up(params: UndoInput) -> None:
         with _fail_on_takeover():
             await runtime.ledger.give_up(
-                runtime.effect_address(params), _format_give_up_reason(runtime, params.tool)
+                runtime.effect_address(params), _format_stuck_reason(runtime, params.tool)
             )
 
     @activity.defn(name=SEAL_ACTIVITY_NAME)
@@ -91,16 +91,16 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         return params.table
 
     @activity.defn(name=FIND_COMPLETED_SAGAS_ACTIVITY.name)
-    async def done_before(params: SagaRef) -> CompletedSagas:
+    async def done_before(params: SagaRef) -> CompletedSagaIds:
         workflow_id = split_saga_id(params.saga)[0]
         summaries = await list_workflow_sagas(runtime.ledger, runtime.namespace_id, workflow_id)
         committed = (strip_namespace(saga.id) for saga in summaries if has_committed_effects(saga))
-        return CompletedSagas(sagas=[saga for saga in committed if saga != params.saga])
+        return CompletedSagaIds(sagas=[saga for saga in committed if saga != params.saga])
 
     @activity.defn(name=HAS_CHILD_CLOSED_ACTIVITY.name)
     async def has_closed(params: ChildWorkflowRef) -> bool:
         owner = await describe_owner_workflow(activity.client(), params.child)
-        return owner.state is not OwnerState.RUNNING
+        return owner.state is not SagaWorkflowState.RUNNING
 
     return (open_unwind, open_part, give_up, seal, report, done_before, has_closed)
 
@@ -115,7 +115,7 @@ class _fail_on_takeover:  # noqa: N801  (used like a context manager function)
             raise taken_over_error(error) from error
 
 
-def _format_give_up_reason(runtime: WorkerRuntime, tool: str) -> str:
+def _format_stuck_reason(runtime: WorkerRuntime, tool: str) -> str:
     if tool in runtime.catalogue:
         return f"{tool} cannot be undone and needs an operator"
     return (
@@ -125,10 +125,12 @@ def _format_give_up_reason(runtime: WorkerRuntime, tool: str) -> str:
 
 
 def _step_id_from_key(params: SagaRef, key: str) -> str:
-    return key.removeprefix(make_step_key(params.saga, ""))
+    return key.removeprefix(make_effect_key(params.saga, ""))
 
 
-def _to_outstanding_effect(runtime: WorkerRuntime, params: SagaRef, effect: Standing) -> OutstandingEffect:
+def _to_outstanding_effect(
+    runtime: WorkerRuntime, params: SagaRef, effect: OutstandingEffectRow
+) -> OutstandingEffect:
     is_registered = effect.tool in runtime.catalogue
     return OutstandingEffect(
         step=_step_id_from_key(params, effect.key),

@@ -10,21 +10,21 @@ import stamina
 from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
-from rescind.contract._errors import get_serializable_cause, sanitize_message
+from rescind.contract._errors import error_if_serializable, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.ledger import Fenced, Wait
 from rescind.protocol._keys import provider_key
-from rescind.protocol._messages import (
+from rescind.protocol._payloads import (
     GENERIC_SETTLE_ACTIVITY,
     MAX_PAYLOAD_BYTES,
     StepRef,
     StepResult,
-    is_changed_result,
+    get_changed_flag,
 )
 from rescind.protocol._states import RecordState
-from rescind.worker._attempt import AttemptContext, reject_before_image
-from rescind.worker._call import build_call
-from rescind.worker._failures import TooLate, in_flight_error, lookup_failed_error, sanitized_message
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._call import build_tool_call
+from rescind.worker._failures import TooLate, attempt_in_flight_error, lookup_failed_error, truncated_message
 from rescind.worker._result import SerializedResult, serialize_result
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 
@@ -79,11 +79,11 @@ async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> 
     if fenced.state is not RecordState.INTENDED:
         return _recorded_step_result(fenced, serialize_result(None, fenced.result))
     if fenced.wait > 0:
-        raise in_flight_error(fenced.wait)
+        raise attempt_in_flight_error(fenced.wait)
     reason = f"the tool {params.tool!r} is not registered on this worker; look for the key {provider_key(params.key)}"
     settled = await runtime.ledger.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
     if isinstance(settled, Wait):
-        raise in_flight_error(settled.wait)
+        raise attempt_in_flight_error(settled.wait)
     return StepResult(state=settled, why=reason)
 
 
@@ -93,7 +93,7 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     if fenced.state not in (RecordState.INTENDED, RecordState.IN_DOUBT):
         return await _already_settled_result(tool, runtime, params, fenced, ends_at)
     if fenced.wait > 0 and (tool.lookup or tool.undo_if_unsure or fenced.wait <= MAX_IN_FLIGHT_WAIT_SECONDS):
-        raise in_flight_error(fenced.wait)
+        raise attempt_in_flight_error(fenced.wait)
     lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
     serialized = (
         serialize_result(tool, lookup_result.result) if isinstance(lookup_result, Applied) else _NO_RESULT
@@ -103,8 +103,8 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
         runtime.effect_address(params), verdict, result=serialized.value, note=reason
     )
     if isinstance(settled, Wait):
-        raise in_flight_error(settled.wait)
-    if settled is not RecordState.APPLIED or _is_partial(lookup_result):
+        raise attempt_in_flight_error(settled.wait)
+    if settled is not RecordState.APPLIED or _is_partially_applied(lookup_result):
         return StepResult(state=settled, recovered=settled is RecordState.APPLIED, why=reason)
     return _applied_step_result(serialized, recovered=True)
 
@@ -140,7 +140,7 @@ def _applied_step_result(serialized: SerializedResult, *, recovered: bool) -> St
         None if serialized.size <= MAX_PAYLOAD_BYTES else "its result is too large for Temporal"
     )
     result = None if reason else serialized.value
-    changed = is_changed_result(result)
+    changed = get_changed_flag(result)
     return StepResult(
         state=RecordState.APPLIED, result=result, changed=changed, recovered=recovered, why=reason
     )
@@ -164,15 +164,15 @@ async def _lookup_with_retries(
         problem = "the ledger was restored from an older backup and lacks the data for a lookup"
         return Unknown(why=f"{problem}; look for the key {provider_key(params.key)}")
     try:
-        call = build_call(tool, params.key, fenced.request)
+        call = build_tool_call(tool, params.key, fenced.request)
     except ValueError as error:
         reason = (
             f"the current version of {tool.name} cannot read the request; look for {provider_key(params.key)}"
         )
-        return Unknown(why=f"{reason}: {sanitized_message(error)}")
+        return Unknown(why=f"{reason}: {truncated_message(error)}")
     if tool.lookup is None:
         return Unknown(why=f"{tool.name} has no lookup; {_format_operator_hint(tool, params, call)}")
-    attempt = AttemptContext(fenced.before, reject_before_image, ends_at, asyncio.get_running_loop())
+    attempt = AttemptContext(fenced.before, forbid_before_image, ends_at, asyncio.get_running_loop())
     limit, lookup_count = tool.undo_timeout, 0
     try:
         async for retry in stamina.retry_context(
@@ -186,9 +186,9 @@ async def _lookup_with_retries(
         hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
         retry_seconds = _LOOKUP_RETRY_SECONDS if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
         if isinstance(error, TooLate) or _lookup_elapsed_seconds(fenced) < retry_seconds:
-            raise lookup_failed_error(error) from get_serializable_cause(error)
+            raise lookup_failed_error(error) from error_if_serializable(error)
         hint = _format_operator_hint(tool, params, call)
-        reason = f"the lookup failed: {type(error).__name__}: {sanitized_message(error)}; {hint}"
+        reason = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}; {hint}"
         return Unknown(why=reason)
     raise AssertionError("stamina either returns or raises")
 
@@ -205,7 +205,9 @@ def _add_operator_hint(
 ) -> LookupResult:
     if not isinstance(lookup_result, Unknown):
         return lookup_result
-    return Unknown(why=f"{sanitize_message(lookup_result.why)}; {_format_operator_hint(tool, params, call)}")
+    return Unknown(
+        why=f"{truncate_and_escape(lookup_result.why)}; {_format_operator_hint(tool, params, call)}"
+    )
 
 
 def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:
@@ -224,7 +226,7 @@ def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> st
     )
 
 
-def _is_partial(lookup_result: LookupResult) -> bool:
+def _is_partially_applied(lookup_result: LookupResult) -> bool:
     return isinstance(lookup_result, Applied) and lookup_result.partial
 
 

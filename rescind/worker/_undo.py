@@ -12,7 +12,7 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
-from rescind.contract._errors import get_serializable_cause, sanitize_message
+from rescind.contract._errors import error_if_serializable, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration
 from rescind.contract._serialization import strip_computed_fields
 from rescind.contract._tool import ATTEMPT_OVERHEAD
@@ -21,18 +21,18 @@ from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
-from rescind.protocol._messages import FailedAttempt, UndoInput
+from rescind.protocol._payloads import FailedAttempt, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker._attempt import AttemptContext, reject_before_image
-from rescind.worker._call import build_call, parse_json_as_model
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._call import build_tool_call, parse_json_as_model
 from rescind.worker._failures import (
     TooLate,
+    attempt_in_flight_error,
     get_tool_error_type,
-    in_flight_error,
     ledger_rejection_error,
     permanent_error,
-    sanitized_message,
     taken_over_error,
+    truncated_message,
 )
 from rescind.worker._runtime import (
     LookupResult,
@@ -86,7 +86,7 @@ class _UndoAttempt:
             case UndoDone():
                 return Restoration.model_validate(admission.restoration)
             case Busy():
-                raise in_flight_error(admission.wait)
+                raise attempt_in_flight_error(admission.wait)
             case LedgerRefused():
                 raise ledger_rejection_error(admission, self.params.step)
             case UndoGo():
@@ -100,7 +100,8 @@ class _UndoAttempt:
             receipt = await self._build_receipt(admission)
         except ValueError as error:
             reason = (
-                f"the current version of {self.tool.name} cannot read the receipt: {sanitized_message(error)}"
+                f"the current version of {self.tool.name} cannot read the stored request or result: "
+                f"{truncated_message(error)}"
             )
             await self._mark_stuck_without_call(admission, reason, error)
         if self.tool.stands(receipt.call.request):
@@ -111,16 +112,16 @@ class _UndoAttempt:
         try:
             restoration = await self._compensate_with_duplicates(receipt, admission)
         except Conflict as error:
-            await self._record_outcome(admission, UndoOutcome.CONFLICT, error=sanitized_message(error))
+            await self._record_outcome(admission, UndoOutcome.CONFLICT, error=truncated_message(error))
             raise _stuck_error(
-                f"conflict, nothing was changed: {sanitized_message(error)}", "Conflict"
-            ) from get_serializable_cause(error)
+                f"conflict, nothing was changed: {truncated_message(error)}", "Conflict"
+            ) from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
             if _is_non_retryable(error):
-                await self._record_outcome(admission, UndoOutcome.FINAL, error=sanitized_message(error))
+                await self._record_outcome(admission, UndoOutcome.FINAL, error=truncated_message(error))
                 raise _stuck_error(
-                    sanitized_message(error), get_tool_error_type(error)
-                ) from get_serializable_cause(error)
+                    truncated_message(error), get_tool_error_type(error)
+                ) from error_if_serializable(error)
             await self._handle_failure(admission, error)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
@@ -161,7 +162,7 @@ class _UndoAttempt:
             raise TypeError(
                 f"{self.tool.name}: the compensation returned {type(restoration).__name__}; expected Restoration"
             )
-        detail = restoration.detail and sanitize_message(restoration.detail)
+        detail = restoration.detail and truncate_and_escape(restoration.detail)
         return restoration.model_copy(update={"detail": detail})
 
     async def _is_effect_absent(self, call: Call[Any]) -> bool:
@@ -187,7 +188,7 @@ class _UndoAttempt:
         return timeout if first else max(_MIN_CALL_TIMEOUT, min(timeout, remaining))
 
     def _build_context(self) -> AttemptContext:
-        return AttemptContext(self.before, reject_before_image, self.deadline, asyncio.get_running_loop())
+        return AttemptContext(self.before, forbid_before_image, self.deadline, asyncio.get_running_loop())
 
     async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
         """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
@@ -196,7 +197,7 @@ class _UndoAttempt:
                 f"it was written by version {admission.version}, and this worker has {self.tool.version}"
             )
         self.before = admission.before
-        call = build_call(self.tool, self.params.key, admission.request)
+        call = build_tool_call(self.tool, self.params.key, admission.request)
         try:
             stored = strip_computed_fields(self.tool.result_type, admission.result)
             result = parse_json_as_model(self.tool.result_type, stored)
@@ -213,7 +214,7 @@ class _UndoAttempt:
         return lookup_result.result
 
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
-        message = f"{type(error).__name__}: {sanitized_message(error)}"
+        message = f"{type(error).__name__}: {truncated_message(error)}"
         not_sent = isinstance(error, TooLate) and not self._has_called
         outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
         await self._record_outcome(admission, outcome, error=message)
@@ -222,11 +223,11 @@ class _UndoAttempt:
         evidence = classify_error(error, self.tool.proves)
         delay = None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after)
         raise ApplicationError(
-            sanitized_message(error),
+            truncated_message(error),
             FailedAttempt(state=RecordState.UNDOING),
             type=get_tool_error_type(error),
             next_retry_delay=delay,
-        ) from get_serializable_cause(error)
+        ) from error_if_serializable(error)
 
     async def _mark_stuck_without_call(
         self, admission: UndoGo, reason: str, error: Exception | None
@@ -237,7 +238,7 @@ class _UndoAttempt:
 
     async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
         await self.runtime.ledger.give_up(self.address, reason)
-        cause = None if error is None else get_serializable_cause(error)
+        cause = None if error is None else error_if_serializable(error)
         raise _stuck_error(
             f"{self.params.step} could not be undone and is still applied: {reason}", "Stuck"
         ) from cause

@@ -9,7 +9,7 @@ from enum import StrEnum
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.contract._errors import sanitize_message
+from rescind.contract._errors import truncate_and_escape
 from rescind.protocol._keys import split_saga_id
 
 _DESCRIBE_TIMEOUT = timedelta(seconds=5)
@@ -18,7 +18,7 @@ _MAX_RUNS_SEARCHED = 50
 """How many runs to search for a saga whose workflow ID has been reused."""
 
 
-class OwnerState(StrEnum):
+class SagaWorkflowState(StrEnum):
     """The state of a saga's workflow. CLOSED is any end other than COMPLETED; GONE means unknown to Temporal."""
 
     RUNNING = "running"
@@ -28,7 +28,7 @@ class OwnerState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class OwnerWorkflow:
+class OwnerWorkflowStatus:
     """The workflow that owns a saga.
 
     Attributes:
@@ -39,14 +39,14 @@ class OwnerWorkflow:
         blocked_reason: Describes a pending activity that keeps failing or that no worker can run.
     """
 
-    state: OwnerState
+    state: SagaWorkflowState
     status_text: str
     task_queue: str | None = None
     task_failures: int = 0
     blocked_reason: str | None = None
 
 
-async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflow:
+async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflowStatus:
     """Describe the latest run of a saga's workflow, following resets and continue-as-new.
 
     Raises:
@@ -57,8 +57,8 @@ async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflow:
     if last is not None and get_first_run_id(last) != first_run:
         last = await _find_last_run_in_chain(client, workflow_id, first_run)
     if last is None:
-        return OwnerWorkflow(OwnerState.GONE, "no longer known to Temporal")
-    return _to_owner_workflow(last)
+        return OwnerWorkflowStatus(SagaWorkflowState.GONE, "no longer known to Temporal")
+    return _to_owner_workflow_status(last)
 
 
 def get_first_run_id(run: WorkflowExecutionDescription) -> str:
@@ -92,16 +92,16 @@ async def _find_last_run_in_chain(
     return await describe_workflow_or_none(client, workflow_id, first_run)
 
 
-def _to_owner_workflow(run: WorkflowExecutionDescription) -> OwnerWorkflow:
+def _to_owner_workflow_status(run: WorkflowExecutionDescription) -> OwnerWorkflowStatus:
     status = run.status or WorkflowExecutionStatus.RUNNING
     state = {
-        WorkflowExecutionStatus.RUNNING: OwnerState.RUNNING,
-        WorkflowExecutionStatus.CONTINUED_AS_NEW: OwnerState.RUNNING,  # the next run is about to start
-        WorkflowExecutionStatus.COMPLETED: OwnerState.COMPLETED,
-    }.get(status, OwnerState.CLOSED)
+        WorkflowExecutionStatus.RUNNING: SagaWorkflowState.RUNNING,
+        WorkflowExecutionStatus.CONTINUED_AS_NEW: SagaWorkflowState.RUNNING,  # the next run is about to start
+        WorkflowExecutionStatus.COMPLETED: SagaWorkflowState.COMPLETED,
+    }.get(status, SagaWorkflowState.CLOSED)
     failures = max(0, run.raw_description.pending_workflow_task.attempt - 1)
     status_text = status.name.lower().replace("_", " ")
-    return OwnerWorkflow(state, status_text, run.task_queue, failures, _describe_blocking_activity(run))
+    return OwnerWorkflowStatus(state, status_text, run.task_queue, failures, _describe_failing_activity(run))
 
 
 _UNRUNNABLE_ALERT_ATTEMPTS = 5
@@ -114,7 +114,7 @@ _FAILURE_ALERT_ATTEMPTS = 100
 """Failures of one activity before operators are alerted. About an hour with most retry policies."""
 
 
-def _describe_blocking_activity(run: WorkflowExecutionDescription) -> str | None:
+def _describe_failing_activity(run: WorkflowExecutionDescription) -> str | None:
     for pending in run.raw_description.pending_activities:
         name, failure, failures = pending.activity_type.name, pending.last_failure, pending.attempt - 1
         if failures >= _UNRUNNABLE_ALERT_ATTEMPTS and any(
@@ -124,7 +124,7 @@ def _describe_blocking_activity(run: WorkflowExecutionDescription) -> str | None
             return f"no worker on its task queue can run the activity {name!r} ({reason})"
         failure_type = failure.application_failure_info.type
         if failures >= _FAILURE_ALERT_ATTEMPTS and failure_type not in _INFRASTRUCTURE_FAILURE_TYPES:
-            last_error = sanitize_message(failure.message)
+            last_error = truncate_and_escape(failure.message)
             return f"the activity {name!r} has failed {failures} times, the last with: {last_error}"
     return None
 

@@ -12,7 +12,7 @@ from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
 from rescind.evidence import Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import install
-from rescind.protocol._messages import StepRef
+from rescind.protocol._payloads import StepRef
 from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
 from rescind.worker._settle import create_generic_settle_activity
 from tests.activities.fake_providers import FakeProviders, make_call, new_address

@@ -15,7 +15,7 @@ from activities.operations import (
     tell_operations_by_mail,
 )
 from rescind import FailureNotice, Grade, Outcome, RecordState, Restoration, SagaReport, StepReport
-from rescind.protocol._report import Compensation
+from rescind.protocol._report import CompensationStatus
 from rescind.reconciliation import Alert, Question, Severity
 from tests.activities.fake_providers import FakeProviders, new_address
 
@@ -40,7 +40,7 @@ NOTICE = FailureNotice(
                 tool="email.send",
                 summary="email.send to=ada",
                 state=RecordState.IN_DOUBT,
-                compensation=Compensation.FAILED,
+                compensation=CompensationStatus.FAILED,
                 error="look in email for the key rsc-9",
             ),
         ],

@@ -8,7 +8,7 @@ import pytest
 
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.ledger import install
-from rescind.testing import Fault, Found, SagaCheck, own_database
+from rescind.testing import Fault, RunVerdict, SagaCheck, own_database
 from tests.rescind.testing.orders import with_lines
 from tests.rescind.testing.orders.compare import SAGAS, tried
 
@@ -29,7 +29,7 @@ def isolated_declarations() -> Iterator[None]:
 def find_leftovers(report: SagaCheck) -> dict[Fault, set[str]]:
     leftovers: dict[Fault, set[str]] = {}
     for point in report.points:
-        if point.found not in (Found.DONE, Found.CLEAN):
+        if point.found not in (RunVerdict.DONE, RunVerdict.CLEAN):
             leftovers.setdefault(point.fault, set()).update(left.what for left in point.left)
     return leftovers
 

@@ -3,7 +3,7 @@
 from rescind import Outcome, RecordState
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import ReconciliationStatus
+from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.activities.fake_providers import new_address
 from tests.rescind.sagas import until
 from tests.workflows.conftest import Business, report_of

@@ -19,8 +19,8 @@ from temporalio.worker import Worker
 
 from rescind.testing._temporal import own_temporal
 from rescind.testing.saga._faults import INJECTED_PREFIX, STEP_FAULTS, UNDO_FAULTS, Fault
-from rescind.testing.saga._oracle import Oracle
 from rescind.testing.saga._results import Point, SagaCheck, SagaNotTried
+from rescind.testing.saga._run_evaluator import FaultRunEvaluator
 from rescind.testing.saga._runner import (
     FaultRunner,
     OperatorCallback,
@@ -103,7 +103,7 @@ async def check_saga(
         await stack.enter_async_context(saga_worker)
         baseline, varies = await _run_baseline(runner, application)
         say(_format_time_estimate(application.name, runner, baseline, faults))
-        oracle = Oracle(baseline, varies, told)
+        oracle = FaultRunEvaluator(baseline, varies, told)
         points = [oracle.evaluate_run(result) for result in await _run_with_faults(runner, baseline, faults)]
     return SagaCheck(
         workflow=application.name,

@@ -19,7 +19,7 @@ from temporalio.exceptions import ApplicationError
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import UNKNOWN, Refused
 from rescind.evidence._classification import StatedEvidence
-from rescind.protocol._messages import ForwardInput, UndoInput
+from rescind.protocol._payloads import ForwardInput, UndoInput
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
 from rescind.worker._runtime import fault_injector
@@ -193,9 +193,9 @@ class FaultInjector:
         if in_tool:  # inject between the ledger write and the provider call, where real faults occur
             fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault))
             return await execute()
-        await self._inject_before_call(step, fault, _ActivityFailures)
+        await self._inject_before_call(step, fault, _ActivityFaultRaiser)
         result = await execute()
-        self._inject_after_call(step, fault, _ActivityFailures)
+        self._inject_after_call(step, fault, _ActivityFaultRaiser)
         return result
 
     def _wrap_tool_function(
@@ -205,25 +205,25 @@ class FaultInjector:
         if inspect.iscoroutinefunction(function):
 
             async def with_fault(argument: object) -> object:
-                await self._inject_before_call(step, fault, _ToolFailures)
+                await self._inject_before_call(step, fault, _ToolFaultRaiser)
                 result = await function(argument)
-                self._inject_after_call(step, fault, _ToolFailures)
+                self._inject_after_call(step, fault, _ToolFaultRaiser)
                 return result
 
             return with_fault
         loop = asyncio.get_running_loop()
 
         def with_fault_in_thread(argument: object) -> object:
-            injection = self._inject_before_call(step, fault, _ToolFailures)
+            injection = self._inject_before_call(step, fault, _ToolFaultRaiser)
             asyncio.run_coroutine_threadsafe(injection, loop).result()
             result = function(argument)
-            self._inject_after_call(step, fault, _ToolFailures)
+            self._inject_after_call(step, fault, _ToolFaultRaiser)
             return result
 
         return with_fault_in_thread
 
     async def _inject_before_call(
-        self, step: ActivityKey, fault: Fault, errors: type[_ActivityFailures]
+        self, step: ActivityKey, fault: Fault, errors: type[_ActivityFaultRaiser]
     ) -> None:
         self._calls[step] += 1
         is_first = self._calls[step] == 1
@@ -248,7 +248,7 @@ class FaultInjector:
                     if not await self._is_busy(workflow_id):
                         return
 
-    def _inject_after_call(self, step: ActivityKey, fault: Fault, errors: type[_ActivityFailures]) -> None:
+    def _inject_after_call(self, step: ActivityKey, fault: Fault, errors: type[_ActivityFaultRaiser]) -> None:
         if self._lost[step] >= _LOST_RESPONSES_BY_FAULT.get(fault, 0):
             return
         self._lost[step] += 1
@@ -266,7 +266,7 @@ class FaultInjector:
             self._last_snapshot = current
 
 
-class _ActivityFailures:
+class _ActivityFaultRaiser:
     """Failures injected into an ordinary activity."""
 
     @staticmethod
@@ -282,7 +282,7 @@ class _ActivityFailures:
         )
 
 
-class _ToolFailures(_ActivityFailures):
+class _ToolFaultRaiser(_ActivityFaultRaiser):
     """Failures injected inside a tool, before the activity wrapper classifies them."""
 
     @staticmethod

@@ -24,7 +24,7 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.protocol._messages import ForwardInput, UndoInput
+from rescind.protocol._payloads import ForwardInput, UndoInput
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"
@@ -45,7 +45,7 @@ class FaultInterceptor(Interceptor):
         input: WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter name)
     ) -> type[WorkflowInboundInterceptor]:
         """See base class."""
-        return type("_BoundNumberingInbound", (_NumberingInbound,), {"runs": self.runs})
+        return type("_BoundNumberingInbound", (_StepNumberingInbound,), {"runs": self.runs})
 
 
 class _FaultActivityInbound(ActivityInboundInterceptor):
@@ -70,11 +70,11 @@ def _is_internal_activity(params: object) -> bool:
     return type(params).__module__.startswith("rescind.") and not isinstance(params, ForwardInput | UndoInput)
 
 
-class _NumberingInbound(WorkflowInboundInterceptor):
+class _StepNumberingInbound(WorkflowInboundInterceptor):
     runs: Mapping[str, FaultInjector]
 
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
-        self._outbound = _NumberingOutbound(outbound, self.runs)
+        self._outbound = _StepNumberingOutbound(outbound, self.runs)
         super().init(self._outbound)
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
@@ -87,7 +87,7 @@ class _NumberingInbound(WorkflowInboundInterceptor):
         return await super().execute_workflow(input)
 
 
-class _NumberingOutbound(WorkflowOutboundInterceptor):
+class _StepNumberingOutbound(WorkflowOutboundInterceptor):
     """Numbers activities and child workflows by type, and passes the number in a header."""
 
     def __init__(self, next: WorkflowOutboundInterceptor, runs: Mapping[str, FaultInjector]) -> None:  # noqa: A002  (Temporal's own parameter name)

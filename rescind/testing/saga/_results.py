@@ -12,7 +12,7 @@ from rescind.protocol._formatting import escape_markdown
 from rescind.testing.saga._faults import Fault
 
 
-class Found(StrEnum):
+class RunVerdict(StrEnum):
     """The verdict for one run. `DONE`, `CLEAN` and `TOLD` pass."""
 
     DONE = "all of it is done"
@@ -31,21 +31,21 @@ class Found(StrEnum):
 
 
 _VERDICT_LABELS = {
-    Found.DONE: "all effects applied",
-    Found.CLEAN: "no effects remain",
-    Found.TOLD: "reported",
-    Found.SILENT: "not reported",
-    Found.DIFFERENT: "completed, but differs from the baseline",
-    Found.RUNNING: "the workflow did not finish",
-    Found.UNREACHED: "inconclusive, the fault was never triggered",
-    Found.OTHER: "inconclusive, another step failed",
+    RunVerdict.DONE: "all effects applied",
+    RunVerdict.CLEAN: "no effects remain",
+    RunVerdict.TOLD: "reported",
+    RunVerdict.SILENT: "not reported",
+    RunVerdict.DIFFERENT: "completed, but differs from the baseline",
+    RunVerdict.RUNNING: "the workflow did not finish",
+    RunVerdict.UNREACHED: "inconclusive, the fault was never triggered",
+    RunVerdict.OTHER: "inconclusive, another step failed",
 }
 _MAX_STATUS_CHARS = 100
-PASSING_VERDICTS = frozenset({Found.DONE, Found.CLEAN, Found.TOLD})
+PASSING_VERDICTS = frozenset({RunVerdict.DONE, RunVerdict.CLEAN, RunVerdict.TOLD})
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class RemainingChange:
     """A change in external state that remains after a run.
 
     Attributes:
@@ -79,9 +79,9 @@ class Point:
     fault: Fault
     after: str
     ended: str
-    left: tuple[Left, ...]
+    left: tuple[RemainingChange, ...]
     seconds: float = field(compare=False)
-    found: Found = Found.CLEAN
+    found: RunVerdict = RunVerdict.CLEAN
     why: str = ""
 
     @property
@@ -100,7 +100,7 @@ class Point:
     def stands(self) -> str:
         """A description of the final external state."""
         summary = self.found.label
-        if self.left and self.found not in (Found.DONE, Found.CLEAN):
+        if self.left and self.found not in (RunVerdict.DONE, RunVerdict.CLEAN):
             summary = f"{', '.join(map(str, self.left))}: {summary}"
         return f"{summary} ({self.why})" if self.why else summary
 
@@ -125,7 +125,7 @@ class SagaCheck:
 
     workflow: str
     steps: tuple[str, ...]
-    made: tuple[Left, ...]
+    made: tuple[RemainingChange, ...]
     points: tuple[Point, ...]
     seconds: float = field(compare=False)
 

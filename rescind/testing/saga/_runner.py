@@ -18,7 +18,7 @@ from rescind._temporal_compat import get_workflow_name, get_workflow_run_method
 from rescind.testing._world import Resettable, World
 from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._interceptor import FaultInterceptor
-from rescind.testing.saga._results import Left
+from rescind.testing.saga._results import RemainingChange
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, flatten_snapshot
 from rescind.testing.saga._workflow_result import (
     WorkflowOutcome,
@@ -38,7 +38,7 @@ class RunResult:
 
     injector: FaultInjector
     outcome: WorkflowOutcome
-    changes: tuple[Left, ...]
+    changes: tuple[RemainingChange, ...]
     seconds: float
     operator_error: str = ""
 
@@ -69,7 +69,7 @@ class FaultRunner:
 
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
         self.queue, self.interceptor = f"check-saga-{uuid.uuid4().hex[:8]}", FaultInterceptor()
-        self.concurrency = concurrency if _is_scoped_to_run(application.world) else 1
+        self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
         self._client, self._application = client, application
         self._slots = asyncio.Semaphore(self.concurrency)
@@ -104,7 +104,9 @@ class FaultRunner:
             if end.status is WorkflowExecutionStatus.RUNNING:
                 with suppress(RPCError):  # the workflow may have just closed
                     await handle.terminate("check_saga timed out waiting for this run")
-            remaining = tuple(Left(change, run.steps_by_change.get(change, ())) for change in differences)
+            remaining = tuple(
+                RemainingChange(change, run.steps_by_change.get(change, ())) for change in differences
+            )
             return RunResult(run, end, remaining, time.monotonic() - started, operator_error)
 
     async def _finish_run(
@@ -145,7 +147,7 @@ async def _run_operator_callback(operator: OperatorCallback | None, handle: AnyW
     return ""
 
 
-def _is_scoped_to_run(world: SnapshotSource) -> bool:
+def _is_snapshot_per_run(world: SnapshotSource) -> bool:
     """Return whether the snapshot function takes the workflow input, and so covers a single run."""
     return not isinstance(world, World) and bool(inspect.signature(world).parameters)
 
@@ -154,7 +156,7 @@ async def _take_snapshot(world: SnapshotSource, workflow_input: object) -> FlatS
     """Take a snapshot. A synchronous function runs in a thread, because it may call a server in this process."""
     if isinstance(world, World):
         return flatten_snapshot(await world.snapshot())
-    args = (workflow_input,) if _is_scoped_to_run(world) else ()
+    args = (workflow_input,) if _is_snapshot_per_run(world) else ()
     if inspect.iscoroutinefunction(world):
         return flatten_snapshot(await world(*args))
     return flatten_snapshot(await asyncio.to_thread(cast("Callable[..., object]", world), *args))

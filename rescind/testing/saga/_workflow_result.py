@@ -24,7 +24,7 @@ from temporalio.exceptions import (
 )
 from temporalio.service import RPCError
 
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.contract._models import Grade
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._system_workflows import UndoSagaInput
@@ -110,7 +110,7 @@ async def wait_for_outcome(handle: WorkflowHandle[Any, Any], seconds: float) -> 
         if isinstance(cause, ApplicationError):
             report = _parse_report(next(iter(cause.details), None))
             return WorkflowOutcome(WorkflowExecutionStatus.FAILED, cause.message, report)
-        return WorkflowOutcome(WorkflowExecutionStatus.FAILED, get_root_message(cause))
+        return WorkflowOutcome(WorkflowExecutionStatus.FAILED, get_cause_message(cause))
     return WorkflowOutcome(WorkflowExecutionStatus.COMPLETED, report=_parse_report(result))
 
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from activities.container.service import DeployContainer, _hash_revision
+from activities.container.service import DeployContainer, _hash_container_config
 
 MARKERS = {
     "activities._safe_file:_KEY_XATTR": "user.rescind.key",
@@ -49,4 +49,4 @@ def test_container_revision():
     request = DeployContainer(
         service="shop", image="shop:1", command=["serve"], environment={"B": "2", "A": "1"}
     )
-    assert _hash_revision(client, request) == "8c59632655c0e53239f52c5456470dce"
+    assert _hash_container_config(client, request) == "8c59632655c0e53239f52c5456470dce"

@@ -14,7 +14,7 @@ from temporalio.worker import Worker
 
 from rescind import Outcome, RescindPlugin, SagaReport
 from rescind.cli._tables import render_report
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger import Ledger
 from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput
@@ -152,7 +152,7 @@ async def test_a_child_that_does_what_has_no_undo(
         await handle.result()
     assert providers.stands(guest) == ([] if undoable_only else ["mail"])
     if undoable_only:
-        assert "send_welcome was not started: it has no undo" in get_root_message(failed.value.cause)
+        assert "send_welcome was not started: it has no undo" in get_cause_message(failed.value.cause)
     else:
         report = build_report_from_ledger(await Sagas(congress, ledger, "congress").view(handle))
         assert report.beside == ["send_welcome"]

@@ -9,7 +9,7 @@ from temporalio.worker import Worker
 
 from rescind import SagaState
 from rescind.ledger import Ledger
-from rescind.testing import Fault, Found, check_saga
+from rescind.testing import Fault, RunVerdict, check_saga
 from tests.rescind.adapters import providers
 from tests.rescind.adapters.loose import ACTIVITIES, CUT, Apologise, Leave, Sign
 from tests.rescind.sagas import Handle, Sagas
@@ -109,8 +109,8 @@ async def test_a_workflow_that_answers_where_it_was_undone_under_a_check(
         faults=[Fault.FAILS],
     )
     assert [(point.found, point.ended) for point in check.require().points] == [
-        (Found.CLEAN, "COMPLETED"),
-        (Found.CLEAN, "COMPLETED"),
-        (Found.TOLD, "COMPLETED"),
+        (RunVerdict.CLEAN, "COMPLETED"),
+        (RunVerdict.CLEAN, "COMPLETED"),
+        (RunVerdict.TOLD, "COMPLETED"),
     ]
     assert [str(each) for each in check.points[-1].left] == ["card (send_card)"]

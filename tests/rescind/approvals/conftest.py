@@ -10,7 +10,7 @@ from temporalio.client import WorkflowQueryFailedError, WorkflowUpdateFailedErro
 from temporalio.worker import Worker
 
 from rescind import SagaReport
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.protocol._step_record import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
@@ -53,7 +53,7 @@ class People:
         """Say it, and answer with why it was not taken."""
         with pytest.raises(WorkflowUpdateFailedError) as failed:
             await self.handle.execute_update(verdict, word)
-        return get_root_message(failed.value)
+        return get_cause_message(failed.value)
 
 
 async def lines(sagas: Sagas, handle: Handle) -> list[str]:

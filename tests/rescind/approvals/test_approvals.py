@@ -11,7 +11,7 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
-from rescind.approvals._messages import REQUEST_APPROVAL_ACTIVITY
+from rescind.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople

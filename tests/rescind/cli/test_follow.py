@@ -9,7 +9,7 @@ import pytest
 from temporalio.client import Client, WorkflowExecutionStatus
 
 from rescind.cli import _connection
-from rescind.cli._connection import confirm_unpolled_task_types, find_unpolled_task_types
+from rescind.cli._connection import find_unpolled_task_types, recheck_unpolled_task_types
 from tests.forked import read_until
 from tests.rescind.cli.program import Program
 
@@ -73,7 +73,7 @@ async def test_worker_starts_just_now(
         _connection, "_POLLER_RECHECK_SECONDS", 3
     )  # on a busy machine it takes more than a moment
     coming = Program(unattended.environment, f"coming-{workflow_id}")
-    asked = asyncio.create_task(confirm_unpolled_task_types(client, coming.task_queue))
+    asked = asyncio.create_task(recheck_unpolled_task_types(client, coming.task_queue))
     await asyncio.sleep(0.2)  # until the server has said that nobody polls
     assert not asked.done()
     with coming.worker():

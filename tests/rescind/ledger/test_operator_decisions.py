@@ -6,13 +6,13 @@ import pytest
 
 from rescind.ledger import (
     EffectAddress,
-    HowOpen,
     IllegalTransition,
     Ledger,
+    LookupFinding,
     Refusal,
     Refused,
-    Seen,
     UndoDone,
+    UnresolvedReason,
     Wait,
 )
 from rescind.protocol._states import OperatorAction, RecordState, UndoOutcome
@@ -101,7 +101,7 @@ async def test_lookup_that_disagrees_with_done(ledger: Ledger, address: At) -> N
     """What the lookup said is in the journal, and the effect is not called clean."""
     at = address()
     await stuck(ledger, at)
-    seen = Seen("the lookup still finds it", disagrees=True)
+    seen = LookupFinding("the lookup still finds it", disagrees=True)
     await ledger.resolve(at, OperatorAction.DONE, who="anna", note="deleted", seen=seen)
     await unwinds_no_more(ledger, at)
     listed = [each for each in await ledger.sagas(at.saga) if each.id == at.saga]
@@ -139,10 +139,10 @@ async def test_what_needs_a_person(ledger: Ledger, address: At) -> None:
     assert found is not None
     assert (found.error, found.failed_at, found.total, found.epoch) == ("the reason", "e", 4, 0)
     assert [(each.key, each.how) for each in found.effects] == [
-        (untried.key, HowOpen.UNTRIED),
-        (failed.key, HowOpen.FAILED),
-        (doubt.key, HowOpen.IN_DOUBT),
-        (conflict.key, HowOpen.CONFLICT),
+        (untried.key, UnresolvedReason.UNTRIED),
+        (failed.key, UnresolvedReason.FAILED),
+        (doubt.key, UnresolvedReason.IN_DOUBT),
+        (conflict.key, UnresolvedReason.CONFLICT),
     ]
     assert (found.effects[1].error, found.effects[1].undo_try) == ("all tries failed", 1)
     newest = await ledger.open_effects(conflict.saga, 1)
@@ -165,7 +165,7 @@ async def test_since_when(ledger: Ledger, address: At) -> None:
     assert last
     assert between.effects == ()
     assert first.effects[0].since == last.effects[0].since
-    assert (first.effects[0].how, last.effects[0].how) == (HowOpen.CONFLICT, HowOpen.FAILED)
+    assert (first.effects[0].how, last.effects[0].how) == (UnresolvedReason.CONFLICT, UnresolvedReason.FAILED)
 
 
 async def test_desk(ledger: Ledger) -> None:

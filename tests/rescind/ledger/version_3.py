@@ -8,7 +8,7 @@ import psycopg
 from psycopg import sql
 
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._install import _CREATE_VERSION_TABLE_SQL, _ROLES, _become_owner, _create_role
+from rescind.ledger._install import _CREATE_VERSION_TABLE_SQL, _ROLES, _assume_owner_role, _create_role
 from tests.rescind.ledger.postgres import Server
 
 VERSION = 3
@@ -20,7 +20,7 @@ def installed(server: Server, name: str) -> str:
     with psycopg.connect(dsn) as connection:
         for role in _ROLES:
             _create_role(connection, role, login=False)
-        _become_owner(connection)
+        _assume_owner_role(connection)
         connection.execute(_CREATE_VERSION_TABLE_SQL)
         connection.execute(Path(__file__).with_suffix(".sql").read_bytes())
         connection.execute("insert into rescind.installed (version, checksum) values (%s, '')", [VERSION])

@@ -27,8 +27,8 @@ from rescind.plans import (
     mcp_tools,
     openai_tools,
 )
-from rescind.plans._export import to_strict_schema
 from rescind.plans._schema import copy_model_schema
+from rescind.plans._tool_export import to_strict_schema
 from tests.rescind.toy_world import COUNT_THINGS, MAKE_THING, TELL_WORLD, TOOLS
 
 OURS = entries(CATALOGUE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rescind.plans import Fault
+from rescind.plans import ProblemCode
 from tests.rescind.plans.sample_tools import get_problem_locations, step, validate_steps
 
 
@@ -38,7 +38,7 @@ def test_one_that_is_needed_early_stays_early_and_is_reported() -> None:
     found = validate_steps(step("a"), step("say", "radio.say"), step("b", "site.build", "say"), step("c"))
     assert (found.problems, found.stages) == ([], [["a", "c"], ["say"], ["b"]])
     (only,) = found.warnings
-    assert (only.fault, only.place) == (Fault.EARLY_POINT_OF_NO_RETURN, "/steps/1")
+    assert (only.fault, only.place) == (ProblemCode.EARLY_POINT_OF_NO_RETURN, "/steps/1")
     assert only.message.startswith("say cannot be undone and runs before b, which may fail")
 
 
@@ -168,4 +168,4 @@ def test_the_same_step_twice() -> None:
         points_of_no_return=2,
     )
     assert found.problems == []
-    assert [(each.fault, each.place) for each in found.warnings] == [(Fault.SAME_STEP, "/steps/1")]
+    assert [(each.fault, each.place) for each in found.warnings] == [(ProblemCode.SAME_STEP, "/steps/1")]

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 
 from rescind.plans import check
-from rescind.plans._messages import EXECUTE_PLAN_WORKFLOW
+from rescind.plans._payloads import EXECUTE_PLAN_WORKFLOW
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.plans.sample_tools import ALL, CALLS, TOOLS
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import JsonValue
 
-from rescind.plans import Fault
+from rescind.plans import ProblemCode
 from rescind.plans._expressions import UnresolvedReferenceError, resolve_expressions
 from tests.rescind.plans.sample_tools import get_problem_locations, step, validate_steps
 
@@ -115,7 +115,7 @@ def test_a_step_that_may_be_skipped() -> None:
     """What uses its result says what is used when there is none."""
     hut = step("hut", on_failure=[{"action": "skip"}])
     (only,) = validate_steps(hut, step("b", arguments={"place": {"$ref": "hut.number"}})).problems
-    assert (only.fault, "can be skipped" in only.message) == (Fault.MAY_BE_MISSING, True)
+    assert (only.fault, "can be skipped" in only.message) == (ProblemCode.MAY_BE_MISSING, True)
     assert (
         validate_steps(hut, step("b", arguments={"place": {"$ref": "hut.number", "otherwise": "p"}})).problems
         == []

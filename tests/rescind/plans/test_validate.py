@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import JsonValue
 
-from rescind.plans import Fault, Plan, check
+from rescind.plans import Plan, ProblemCode, check
 from tests.rescind.plans.sample_tools import ALL, TOOLS, get_problem_locations, step, validate_steps
 
 SOUND = [
@@ -134,7 +134,7 @@ def test_nested_too_deep() -> None:
 def test_arguments_that_the_tool_does_not_take(arguments: dict[str, Any], place: str, words: str) -> None:
     """The tool's own model says what, and a pointer says where."""
     (only,) = validate_steps(step("a", arguments=arguments)).problems
-    assert (only.fault, only.place) == (Fault.BAD_ARGUMENTS, f"/steps/0/arguments{place}")
+    assert (only.fault, only.place) == (ProblemCode.BAD_ARGUMENTS, f"/steps/0/arguments{place}")
     assert only.message.startswith(words)
 
 

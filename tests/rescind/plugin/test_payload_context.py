@@ -20,9 +20,9 @@ from temporalio.worker import Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import RescindPlugin
-from rescind._temporal_compat import ContextFreeRunner
+from rescind._temporal_compat import NoSerializationContextRunner
 from rescind.ledger import Ledger
-from rescind.plugin._sandbox import skip_unused_context_lookups
+from rescind.plugin._sandbox import skip_serialization_context
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World
@@ -99,9 +99,9 @@ def converter(**parts: Any) -> DataConverter:
 def test_who_asks(parts: dict[str, Any], asks: bool) -> None:
     """The sandbox stays as it is where one part of the converter asks; its restrictions always stay."""
     runner = SandboxedWorkflowRunner()
-    chosen = skip_unused_context_lookups(runner, converter(**parts))
+    chosen = skip_serialization_context(runner, converter(**parts))
     assert isinstance(chosen, SandboxedWorkflowRunner)
-    assert isinstance(chosen, ContextFreeRunner) is not asks
+    assert isinstance(chosen, NoSerializationContextRunner) is not asks
     assert chosen.restrictions is runner.restrictions
 
 
@@ -110,13 +110,13 @@ def test_untested_sdk_version(version: str, monkeypatch: pytest.MonkeyPatch) -> 
     """The speed patch is skipped."""
     monkeypatch.setattr("temporalio.__version__", version)
     runner = SandboxedWorkflowRunner()
-    assert skip_unused_context_lookups(runner, converter()) is runner
+    assert skip_serialization_context(runner, converter()) is runner
 
 
 def test_a_runner_of_one_s_own() -> None:
     """It stays."""
     own = OwnRunner()
-    assert skip_unused_context_lookups(own, converter()) is own
+    assert skip_serialization_context(own, converter()) is own
 
 
 async def test_a_codec_that_asks(

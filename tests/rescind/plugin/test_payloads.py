@@ -34,7 +34,7 @@ from temporalio.plugin import SimplePlugin
 
 from rescind import RescindPlugin
 from rescind.plugin._payload_converter import with_pydantic_support
-from rescind.protocol._messages import FinalStepTable
+from rescind.protocol._payloads import FinalStepTable
 
 OURS = with_pydantic_support(None).payload_converter
 TEMPORALS = DataConverter.default.payload_converter

@@ -7,10 +7,10 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import SagaReport
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger._report import build_report_from_ledger
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from rescind.reconciliation._messages import ReconciliationStatus
+from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -71,7 +71,7 @@ class ReconciliationDriver(Sagas):
         """Say what is refused; answer with why."""
         with pytest.raises(WorkflowUpdateFailedError) as failed:
             await self.reconciliation(handle).execute_update(verb, word)
-        return get_root_message(failed.value.cause)
+        return get_cause_message(failed.value.cause)
 
     async def wait_until_closed(self, handle: Handle) -> Reconciled:
         """Wait for the reconciliation to end."""

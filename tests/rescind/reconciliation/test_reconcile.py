@@ -6,7 +6,7 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import Outcome, RecordState, SagaState
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 from rescind.reconciliation import Answer, Severity
 from tests.rescind.reconciliation.driver import ReconciliationDriver
@@ -347,7 +347,7 @@ async def test_two_people_at_once(desk: ReconciliationDriver, world: World) -> N
     taken = [each for each in answers if isinstance(each, Answer)]
     assert (len(refused), len(taken)) == (1, 1), answers
     assert (
-        get_root_message(refused[0].cause) == f"{B} is already closed: {taken[0].words}. Nothing was changed"
+        get_cause_message(refused[0].cause) == f"{B} is already closed: {taken[0].words}. Nothing was changed"
     )
     assert len(await desk.journal(handle, "resolve")) == 1
     await desk.wait_until_closed(handle)

@@ -7,7 +7,7 @@ from temporalio.client import Client, WorkflowFailureError
 
 from rescind import SagaState
 from rescind.recovery import _claim_activity, _sweep_activity
-from rescind.worker._workflow_status import OwnerWorkflow, describe_owner_workflow
+from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -33,7 +33,7 @@ async def started(sagas: Sagas, world: World, *, changes: bool) -> Handle:
 def completes_meanwhile(monkeypatch: pytest.MonkeyPatch, module: ModuleType, handle: Handle) -> None:
     """The saga's workflow goes on and completes right before Temporal is asked for it."""
 
-    async def asked(client: Client, saga: str) -> OwnerWorkflow:
+    async def asked(client: Client, saga: str) -> OwnerWorkflowStatus:
         if saga == f"{handle.id}/{handle.first_execution_run_id}":
             await handle.signal(MakeThings.go)
             await handle.result()

@@ -14,7 +14,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin, SagaReport, SagaState
 from rescind.cli import Server
-from rescind.cli._restore import resync_ledger
+from rescind.cli._ledger_resync import resync_ledger
 from rescind.ledger import Ledger, LedgerBehind, install
 from rescind.reconciliation import Alert
 from rescind.recovery import Sweeping, fetch_sweep_count

@@ -25,7 +25,7 @@ from rescind.contract._models import Repeat
 from rescind.ledger import EffectAddress, Ledger
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery import Sweeping
-from rescind.recovery._sweep_activity import SweepRun
+from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime
 from tests.rescind.recovery.conftest import Look as LookOnce
@@ -281,7 +281,7 @@ async def test_many_gone_at_once(toolbox: WorkerRuntime, client: Client, ledger:
 
     async def look_at(**settings: Any) -> SweepResult:
         order = SweepInput(sweeping=Sweeping(grace=timedelta(0), **settings), after=after)
-        return await SweepRun(toolbox, client, order, AlertConfig()).run()
+        return await Sweeper(toolbox, client, order, AlertConfig()).run()
 
     swept = await look_at(many_gone=2, limit=4)
     assert (swept.undoing, swept.next_after) == ([], "")
@@ -299,7 +299,7 @@ async def test_look_without_time(toolbox: WorkerRuntime, client: Client, ledger:
     """It ends behind a page, and says where the next one begins."""
     sagas = await left_behind(ledger, toolbox, *(f"~~{uuid.uuid4()}" for _ in range(3)))
     order = SweepInput(sweeping=Sweeping(limit=2), after=f"{toolbox.namespace_id}/~~")
-    swept = await SweepRun(toolbox, client, order, AlertConfig(), longest=timedelta(0)).run()
+    swept = await Sweeper(toolbox, client, order, AlertConfig(), longest=timedelta(0)).run()
     assert (swept.looked_at, swept.next_after) == (2, sorted(sagas)[1])
 
 
@@ -332,7 +332,7 @@ async def test_sagas_that_cannot_be_looked_at(toolbox: WorkerRuntime, client: Cl
         sweeping=Sweeping(grace=timedelta(0), limit=2), after=f"{toolbox.namespace_id}/{batch}"
     )
     config = client.config() | {"interceptors": [Refuses("secret")]}
-    swept = await SweepRun(toolbox, Client(**config), order, AlertConfig()).run()
+    swept = await Sweeper(toolbox, Client(**config), order, AlertConfig()).run()
     assert sorted(swept.undoing) == [f"{batch}-y/run", f"{batch}-z/run"]
     for number, question in enumerate(swept.questions[:2], 1):
         assert f"cannot process {batch}-secret-{number}/run: that one is secret" in question

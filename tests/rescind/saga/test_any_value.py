@@ -29,7 +29,7 @@ from rescind import (
     SagaReport,
     Tool,
 )
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from rescind.ledger import Ledger
 from rescind.ledger._report import build_report_from_ledger
 from rescind.recovery import UndoSagaInput, start_undo
@@ -237,7 +237,7 @@ async def _lived(sagas: Sagas, case: Case, room: asyncio.Semaphore) -> str | Non
         async with room, asyncio.timeout(120):
             await _live(sagas, case)
     except Exception as error:  # noqa: BLE001  (all of them are told together)
-        return f"{case!r}: {type(error).__name__}: {get_root_message(error)}"
+        return f"{case!r}: {type(error).__name__}: {get_cause_message(error)}"
     return None
 
 
@@ -278,4 +278,4 @@ async def _undone(sagas: Sagas, handle: Any, **order: Any) -> SagaReport:
     try:
         return SagaReport.model_validate(await undo.result())
     except WorkflowFailureError as error:
-        raise AssertionError(get_root_message(error)) from error
+        raise AssertionError(get_cause_message(error)) from error

@@ -4,7 +4,7 @@ import pytest
 from temporalio.client import WorkflowContinuedAsNewError, WorkflowExecutionStatus
 from temporalio.common import RetryPolicy
 
-from rescind import Compensation, Outcome, SagaState
+from rescind import CompensationStatus, Outcome, SagaState
 from rescind.contract._models import Repeat
 from rescind.ledger import EffectAddress
 from tests.rescind.sagas import Sagas, eventually
@@ -48,10 +48,10 @@ async def test_the_report_names_the_step_the_words_and_each_outcome(sagas: Sagas
         "b is not allowed",
     )
     first, second = report.steps
-    assert first.compensation is Compensation.COMPENSATED
+    assert first.compensation is CompensationStatus.COMPENSATED
     assert first.restoration is not None
     assert first.restoration.grade == "exact"
-    assert second.compensation is Compensation.NOT_NEEDED
+    assert second.compensation is CompensationStatus.NOT_NEEDED
     assert second.error == "b is not allowed"
 
 
@@ -130,7 +130,7 @@ async def test_a_step_that_changed_nothing_is_not_undone(sagas: Sagas, world: Wo
     report = await sagas.report(handle)
     assert world.things == {"a": "wanted"}
     assert "unmake a" not in world.log
-    assert report.steps[0].compensation is Compensation.NOT_NEEDED
+    assert report.steps[0].compensation is CompensationStatus.NOT_NEEDED
     assert (await sagas.view(handle)).state is SagaState.CLOSED
 
 

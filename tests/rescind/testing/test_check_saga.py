@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from temporalio.client import Client, WorkflowHandle
 
-from rescind.testing import Fault, Found, SagaNotTried, SagaNotWhole, check_saga
+from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole, check_saga
 from tests.rescind.testing.orders import by_hand, vendor
 from tests.rescind.testing.small_sagas import AddOne, BookOnce, BookOne, BookTogether, add, use_up
 from tests.rescind.testing.trips import ACTIVITIES, BookTrip, Mistake, Trip, close, make, snapshot_trip
@@ -47,7 +47,7 @@ async def test_a_saga_that_takes_itself_back(temporal: str, new_trip: Callable[.
         *("make", "make#2", "make#3", "make#4", "book_seat"),
         *("upgrade", "make#5", "make#6", "close"),
     )
-    assert [point.found for point in check.points] == [Found.CLEAN] * 9
+    assert [point.found for point in check.points] == [RunVerdict.CLEAN] * 9
 
 
 @pytest.mark.parametrize("mistake", one_quick(LEFT))
@@ -62,7 +62,7 @@ async def test_a_mistake_that_no_activity_shows(
         faults=FAILS,
     )
     last = check.points[-1]
-    assert (last.step, last.found) == ("close", Found.SILENT)
+    assert (last.step, last.found) == ("close", RunVerdict.SILENT)
     assert LEFT[mistake] in [str(each) for each in last.left]
     with pytest.raises(SagaNotWhole, match=re.escape(LEFT[mistake])):
         check.require()
@@ -79,7 +79,7 @@ async def test_an_input_that_is_used_up(temporal: str, new_trip: Callable[..., T
         faults=FAILS,
     )
     last = check.points[-1]
-    assert (last.found, last.left) == (Found.UNREACHED, ())
+    assert (last.found, last.left) == (RunVerdict.UNREACHED, ())
     assert "close was not called; use_up: this trip has been booked before" in last.why
 
 
@@ -137,11 +137,11 @@ async def test_an_effect_that_is_doubled_by_a_lost_reply(
     options: dict[str, Any] = {"activities": [add], "temporal": temporal, "faults": [Fault.LOST_ONCE]}
     check = await check_saga(AddOne, lambda: trip, everything, **options)
     (point,) = check.wrong
-    assert (point.found, point.why) == (Found.DIFFERENT, "1 more than the baseline")
+    assert (point.found, point.why) == (RunVerdict.DIFFERENT, "1 more than the baseline")
     check = await check_saga(
         AddOne, lambda: trip, everything, told=lambda point: point.step == "add", **options
     )
-    assert check.require().points[0].found is Found.TOLD
+    assert check.require().points[0].found is RunVerdict.TOLD
 
 
 @pytest.mark.slow
@@ -158,7 +158,7 @@ async def test_a_worker_that_is_really_killed(
         temporal=temporal,
         faults=[Fault.KILLED],
     )
-    assert [point.found for point in check.points] == [Found.DONE] * 4
+    assert [point.found for point in check.points] == [RunVerdict.DONE] * 4
     order, queue = by_hand.Order(uuid.uuid4().hex), f"killed-{uuid.uuid4()}"
     program = [sys.executable, "-m", "tests.rescind.testing.orders.worker", temporal, queue]
     handle = await (await Client.connect(temporal)).start_workflow(

@@ -6,7 +6,7 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError
 
 from rescind import Call
-from rescind.contract._errors import get_root_message
+from rescind.contract._errors import get_cause_message
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
@@ -28,7 +28,7 @@ class CallPlainly:
             try:
                 await workflow.execute_activity(each, call, start_to_close_timeout=timedelta(seconds=9))
             except ActivityError as error:
-                said.append(get_root_message(error))
+                said.append(get_cause_message(error))
         return said
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from rescind import Outcome
-from rescind.ledger import HowOpen
+from rescind.ledger import UnresolvedReason
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
@@ -11,7 +11,7 @@ from tests.rescind.toy_world import World
 pytestmark = pytest.mark.usefixtures("toy_worker")
 
 
-async def how_open(sagas: Sagas, handle: Handle) -> HowOpen:
+async def how_open(sagas: Sagas, handle: Handle) -> UnresolvedReason:
     """How the saga's one step came to a person; its reconciliation is ended."""
     saga = await sagas.ledger.open_effects(await sagas.saga_id(handle))
     reconciliation = f"rescind-reconcile/{handle.id}/{handle.first_execution_run_id}"
@@ -28,7 +28,7 @@ async def test_the_lookup_still_finds_what_was_undone(sagas: Sagas, world: World
     assert report.outcome is Outcome.INCOMPLETE
     assert "the lookup still finds the effect after the compensation" in str(report.steps[0].error)
     assert world.log.count("unmake a") == 2
-    assert await how_open(sagas, handle) is HowOpen.FINAL
+    assert await how_open(sagas, handle) is UnresolvedReason.FINAL
 
 
 async def test_the_lookup_is_not_asked_where_every_attempt_has_reported(sagas: Sagas, world: World) -> None:
@@ -49,4 +49,4 @@ async def test_the_undo_is_refused(sagas: Sagas, world: World) -> None:
         "it is too late to give a back",
     )
     assert world.log.count("unmake a") == 1
-    assert await how_open(sagas, handle) is HowOpen.FINAL
+    assert await how_open(sagas, handle) is UnresolvedReason.FINAL

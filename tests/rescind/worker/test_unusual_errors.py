@@ -9,11 +9,11 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import Call, Outcome, Request, Result, Tool
-from rescind.contract._errors import get_root_message, get_serializable_cause
+from rescind.contract._errors import error_if_serializable, get_cause_message
 from rescind.contract._serialization import dump_request
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, classify_error
 from rescind.evidence.aws import proves
-from rescind.protocol._messages import ForwardInput
+from rescind.protocol._payloads import ForwardInput
 from rescind.worker._call import build_call_from_input
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -70,7 +70,7 @@ def test_a_group() -> None:
     group = ExceptionGroup(
         "several", [Refused("no room"), ExceptionGroup("more", [NothingHappened("", retry_after=3)])]
     )
-    assert get_root_message(group) == "no room; NothingHappened"
+    assert get_cause_message(group) == "no room; NothingHappened"
     evidence = classify_error(group, None)
     assert (evidence.nothing_happened, evidence.try_again, evidence.retry_after) == (False, False, 3)
 
@@ -89,8 +89,8 @@ def test_a_ring() -> None:
     """An error that was raised from itself is read to its end, and is passed on without its causes."""
     ring = SSLError(endpoint_url="https://s3", error="lost")
     ring.__cause__ = ring
-    assert get_root_message(ring) == str(ring)
-    assert get_serializable_cause(ring) is None
+    assert get_cause_message(ring) == str(ring)
+    assert error_if_serializable(ring) is None
     evidence = proves(ring)
     assert evidence is not None
     assert not evidence.nothing_happened

@@ -16,7 +16,7 @@ from temporalio.service import RPCError
 from rescind import RecordState, SagaState
 from rescind.ledger import SagaView
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import Action, ReconciliationStatus, UnresolvedStep
+from rescind.reconciliation._payloads import Action, ReconciliationStatus, UnresolvedStep
 from tests.rescind.sagas import Handle, Sagas, event_name
 from tests.rescind.toy_world import WORLDS
 from tests.system.model.history import histories

@@ -10,7 +10,7 @@ from temporalio.client import Client
 
 from rescind.recovery import _sweep_activity
 from rescind.recovery._sweep_workflow import Sweeping
-from rescind.worker._workflow_status import OwnerWorkflow, describe_owner_workflow
+from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas
 
@@ -22,7 +22,7 @@ SLOW = 0.3
 def slow_to_ask() -> Generator[None]:
     """The sweeper of this process takes its time between its page and what Temporal says of each saga of it."""
 
-    async def slow(client: Client, saga: str) -> OwnerWorkflow:
+    async def slow(client: Client, saga: str) -> OwnerWorkflowStatus:
         await asyncio.sleep(random.uniform(0, SLOW))
         return await describe_owner_workflow(client, saga)
 

@@ -19,9 +19,9 @@ from embedded.world import World, snapshot
 from rescind import RescindPlugin
 from rescind.ledger import Ledger, SagaView, install
 from rescind.plans import ExecutePlan
-from rescind.plans._messages import EXECUTE_PLAN_WORKFLOW
+from rescind.plans._payloads import EXECUTE_PLAN_WORKFLOW
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._messages import ReconciliationStatus
+from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults import FaultyProvider
 from tests.support.containers import none_stays

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from rescind import RescindPlugin
-from rescind.testing import Fault, Found, Point, SagaCheck, check_saga
+from rescind.testing import Fault, Point, RunVerdict, SagaCheck, check_saga
 from tests.rescind.testing.orders import by_hand, vendor, with_care, with_lines, with_tools
 
 SAGAS: dict[str, Any] = {
@@ -58,9 +58,9 @@ def _became(points: Iterable[Point], fault: Fault, *, undo: bool) -> str:
         return "not supported"
     if wrong := [each for each in mine if not each.is_right]:
         return f"**left: {_listed(wrong)}**"
-    good = dict.fromkeys(each.found.label for each in mine if each.found is not Found.TOLD)
-    told = [each for each in mine if each.found is Found.TOLD]
-    return "; ".join([*good, *([f"{_listed(told)} left, {Found.TOLD.label}"] if told else [])])
+    good = dict.fromkeys(each.found.label for each in mine if each.found is not RunVerdict.TOLD)
+    told = [each for each in mine if each.found is RunVerdict.TOLD]
+    return "; ".join([*good, *([f"{_listed(told)} left, {RunVerdict.TOLD.label}"] if told else [])])
 
 
 def _listed(points: Iterable[Point]) -> str:

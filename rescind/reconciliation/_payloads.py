@@ -10,9 +10,9 @@ from pydantic import Field, JsonValue
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._models import FrozenModel
-from rescind.ledger import HowOpen
-from rescind.protocol._messages import StepRef, UndoSpec
+from rescind.ledger import UnresolvedReason
 from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
+from rescind.protocol._payloads import StepRef, UndoSpec
 from rescind.protocol._states import RecordState, SagaState
 from rescind.reconciliation._alerts import Pace
 
@@ -50,7 +50,7 @@ class UnresolvedStep(FrozenModel):
     tool: str
     summary: str
     state: RecordState
-    how: HowOpen
+    how: UnresolvedReason
     since: datetime
     known: str
     undo_try: int = 0
@@ -67,7 +67,7 @@ class UnresolvedStep(FrozenModel):
     @property
     def is_retried_automatically(self) -> bool:
         """Whether the step is retried on a schedule. Failed undos and lookups are; conflicts and rejections are not."""
-        if self.reversal is None or self.how in (HowOpen.CONFLICT, HowOpen.FINAL):
+        if self.reversal is None or self.how in (UnresolvedReason.CONFLICT, UnresolvedReason.FINAL):
             return False
         if self.state is RecordState.IN_DOUBT:
             return self.has_lookup
@@ -157,44 +157,44 @@ class OperatorActionResult(FrozenModel):
     disagrees: bool = False
 
 
-_SUGGESTED_ACTIONS: Mapping[HowOpen, str] = {
-    HowOpen.IN_DOUBT: (
+_SUGGESTED_ACTIONS: Mapping[UnresolvedReason, str] = {
+    UnresolvedReason.IN_DOUBT: (
         "check with the provider whether the step took effect, then run confirm (with its result, to undo it) or "
         "absent"
     ),
-    HowOpen.CONFLICT: (
+    UnresolvedReason.CONFLICT: (
         "review the conflict and decide whether the undo is safe, then run retry, or undo the step manually and run "
         "resolve, or run waive"
     ),
-    HowOpen.FINAL: (
+    UnresolvedReason.FINAL: (
         "the error is not retryable: check the provider, then run retry, or undo the step manually and run resolve, "
         "or run waive"
     ),
-    HowOpen.FAILED: (
+    UnresolvedReason.FAILED: (
         "the undo is retried automatically; run retry once the provider recovers, or undo the step manually and run "
         "resolve, or run waive"
     ),
-    HowOpen.UNTRIED: "the step cannot be undone: correct it manually and run resolve, or run waive",
+    UnresolvedReason.UNTRIED: "the step cannot be undone: correct it manually and run resolve, or run waive",
 }
 
 # Alert channels receive these labels as `OpenLine.how` and may compare them.
-_CAUSE_LABELS: Mapping[HowOpen, str] = {
-    HowOpen.IN_DOUBT: "in doubt",
-    HowOpen.CONFLICT: "conflict",
-    HowOpen.FINAL: "undo refused",
-    HowOpen.FAILED: "undo failed",
-    HowOpen.UNTRIED: "no undo",
+_CAUSE_LABELS: Mapping[UnresolvedReason, str] = {
+    UnresolvedReason.IN_DOUBT: "in doubt",
+    UnresolvedReason.CONFLICT: "conflict",
+    UnresolvedReason.FINAL: "undo refused",
+    UnresolvedReason.FAILED: "undo failed",
+    UnresolvedReason.UNTRIED: "no undo",
 }
 
 _ACTIONS_REQUIRING_NOTE = (Action.RESOLVE, Action.WAIVE)
 
 
-def get_suggested_action(cause: HowOpen) -> str:
+def get_suggested_action(cause: UnresolvedReason) -> str:
     """Return the operator instructions for a step that is unresolved for this cause."""
     return _SUGGESTED_ACTIONS[cause]
 
 
-def format_unresolved_cause(cause: HowOpen) -> str:
+def format_unresolved_cause(cause: UnresolvedReason) -> str:
     """Return a short label for why a step is unresolved."""
     return _CAUSE_LABELS[cause]
 

@@ -35,12 +35,12 @@ def render_journal(view: SagaView) -> Table:
         table.add_column(name, no_wrap=True)
     table.add_column("changes", overflow="fold")
     for entry in view.journal:
-        cells = map(Text, _describe_journal_entry(entry, strip_namespace(view.id)))
+        cells = map(Text, _format_step_and_changes(entry, strip_namespace(view.id)))
         table.add_row(str(entry.n), f"{entry.at:%m-%d %H:%M:%S}", entry.event, *cells)
     return table
 
 
-def _describe_journal_entry(entry: JournalLine, saga: str) -> tuple[str, str]:
+def _format_step_and_changes(entry: JournalLine, saga: str) -> tuple[str, str]:
     """Return the entry's step name and its changes to the effect or saga."""
     body = entry.body if isinstance(entry.body, dict) else {}
     changed = {**_dict_or_empty(body.get("saga")), **_dict_or_empty(body.get("effect"))}

@@ -70,7 +70,7 @@ def called_tool(entries: Iterable[CatalogueEntry], function: str) -> CatalogueEn
 
 def called_arguments(entry: CatalogueEntry, arguments: dict[str, JsonValue]) -> dict[str, JsonValue]:
     """Convert a function call's arguments to plan arguments, without validating them."""
-    return drop_omitted_arguments(arguments, entry.request)
+    return drop_placeholder_nulls(arguments, entry.request)
 
 
 def _to_openai_function(entry: CatalogueEntry) -> dict[str, Any]:
@@ -194,7 +194,7 @@ def to_strict_schema(schema: dict[str, Any]) -> dict[str, Any]:
         del strict["pattern"]
     if strict.get("format") not in _SUPPORTED_FORMATS:
         strict.pop("format", None)
-    strict = _describe_dropped_keywords(strict, schema)
+    strict = _add_constraint_hints(strict, schema)
     if "$ref" in strict and len(strict) > 1:  # `$ref` cannot have sibling keywords
         strict["anyOf"] = [{"$ref": strict.pop("$ref")}]
     return strict
@@ -219,7 +219,7 @@ def _make_nullable(schema: dict[str, Any]) -> dict[str, Any]:
     return {"anyOf": [*schema.pop("anyOf", [schema]), null]} | description
 
 
-def _describe_dropped_keywords(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
+def _add_constraint_hints(strict: dict[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
     dropped = (key for key in _KEYWORD_HINTS if schema.get(key) is not None and key not in strict)
     hints = [_KEYWORD_HINTS[key].format(schema[key]) for key in dropped]
     if hints:
@@ -227,7 +227,7 @@ def _describe_dropped_keywords(strict: dict[str, Any], schema: dict[str, Any]) -
     return strict
 
 
-def drop_omitted_arguments(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> dict[str, JsonValue]:
+def drop_placeholder_nulls(arguments: dict[str, JsonValue], schema: dict[str, Any]) -> dict[str, JsonValue]:
     """Drop the nulls that mean "omitted" in strict mode, except for nullable fields."""
     properties: dict[str, Any] = schema.get("properties", {})
     return {

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from botocore.exceptions import ClientError
 
-from activities._aws import get_error_code, is_not_implemented
+from activities._aws import get_error_code, is_not_implemented_error
 from rescind.evidence import NothingHappened, Refused
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def is_versioning_enabled(s3: S3Client, bucket: str) -> bool:
     try:
         versioning = s3.get_bucket_versioning(Bucket=bucket)
     except ClientError as error:
-        if is_not_implemented(error):
+        if is_not_implemented_error(error):
             return False
         raise
     if versioning.get("Status") == "Suspended":
@@ -84,7 +84,7 @@ def _describe_default_retention(s3: S3Client, bucket: str) -> str | None:
     try:
         lock = s3.get_object_lock_configuration(Bucket=bucket).get("ObjectLockConfiguration", {})
     except ClientError as error:
-        if get_error_code(error) in _NO_OBJECT_LOCK_CODES or is_not_implemented(error):
+        if get_error_code(error) in _NO_OBJECT_LOCK_CODES or is_not_implemented_error(error):
             return None
         raise
     retention = lock.get("Rule", {}).get("DefaultRetention")

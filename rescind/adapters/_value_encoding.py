@@ -53,7 +53,7 @@ def get_payload_converter() -> PayloadConverter:
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
-class EncodedValueSchema:
+class DecodableAs:
     """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
 
     def __init__(self, hint: Any) -> None:

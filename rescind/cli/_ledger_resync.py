@@ -8,7 +8,7 @@ from temporalio.service import RPCError
 
 from rescind.cli._connection import ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import open_ledger
+from rescind.cli._find_saga import open_ledger
 from rescind.cli._options import HelpPanel, WhoOption, get_login_name
 from rescind.ledger import LedgerBehind
 from rescind.protocol._formatting import escape_control_characters

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import require_time_for_request
-from activities.s3._conditional import (
+from activities._aws import require_enough_time_left
+from activities.s3._conditional_writes import (
     ObjectVersions,
     delete_conditionally,
     list_object_versions,
     put_conditionally,
 )
-from activities.s3._object_snapshot import ObjectBeforeImage, ObjectSnapshot, describe_object
+from activities.s3._object_snapshot import ObjectBeforeImage, ObjectSnapshot, object_label
 from rescind import Restoration
 from rescind.evidence import Conflict
 
@@ -27,7 +27,7 @@ def restore_unversioned_object(
     Raises:
         NothingHappened: The object was modified concurrently. Nothing was written.
     """
-    require_time_for_request()
+    require_enough_time_left()
     if before.stored is None:
         new_version = delete_conditionally(s3, bucket, key, current.etag)
         restoration = Restoration.exact()
@@ -44,7 +44,7 @@ def restore_unversioned_object(
         )
     if new_version not in (None, "null"):
         return Restoration.residue(
-            f"versioning was enabled after this step: {describe_object(bucket, key)} was restored, but the step's "
+            f"versioning was enabled after this step: {object_label(bucket, key)} was restored, but the step's "
             "write remains as an older version"
         )
     return restoration
@@ -62,35 +62,35 @@ def remove_version(
     history = list_object_versions(s3, bucket, key)
     if version is None:
         raise Conflict(
-            f"S3 returned no version ID for {describe_object(bucket, key)}, so the version cannot be deleted. Nothing "
+            f"S3 returned no version ID for {object_label(bucket, key)}, so the version cannot be deleted. Nothing "
             "was changed"
         )
     if version not in history.versions:
         return Restoration.nothing(
-            f"the version {version} of {describe_object(bucket, key)} was already deleted"
+            f"the version {version} of {object_label(bucket, key)} was already deleted"
         )
     if version != history.latest and not (history.is_deleted and before.etag is None):
         raise Conflict(
-            f"{describe_object(bucket, key)} was {'deleted' if history.is_deleted else 'written to'} after this step, "
+            f"{object_label(bucket, key)} was {'deleted' if history.is_deleted else 'written to'} after this step, "
             f"so the step's version {version} is no longer current. Nothing was changed"
         )
-    _require_previous_version(history, version, describe_object(bucket, key), before)
+    _require_previous_version(history, version, object_label(bucket, key), before)
     head: dict[str, Any] = {**s3.head_object(Bucket=bucket, Key=key, VersionId=version)}
     if head.get("ObjectLockMode") or head.get("ObjectLockLegalHoldStatus") == "ON":
         raise Conflict(
-            f"the version {version} of {describe_object(bucket, key)} has an Object Lock and cannot be deleted. "
+            f"the version {version} of {object_label(bucket, key)} has an Object Lock and cannot be deleted. "
             "Nothing was changed. Remove the lock, or keep the version"
         )
-    require_time_for_request()
+    require_enough_time_left()
     s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
     if history.is_deleted:
         return Restoration.residue(
-            f"{describe_object(bucket, key)} was already deleted, and its delete marker remains"
+            f"{object_label(bucket, key)} was already deleted, and its delete marker remains"
         )
     if head.get("ReplicationStatus") in ("PENDING", "COMPLETED", "COMPLETE"):
         return Restoration.residue(
             f"the bucket is replicated and S3 does not replicate version deletions, so the version {version} of "
-            f"{describe_object(bucket, key)} remains in the destination bucket"
+            f"{object_label(bucket, key)} remains in the destination bucket"
         )
     return Restoration.exact()
 

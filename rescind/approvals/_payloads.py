@@ -8,7 +8,7 @@ from temporalio.common import SearchAttributeKey
 from rescind.approvals._decisions import Verdict
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._messages import StepRef
+from rescind.protocol._payloads import StepRef
 from rescind.protocol._states import GateState
 
 WAITS_FOR_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindWaitsFor")

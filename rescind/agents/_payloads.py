@@ -23,11 +23,11 @@ def agent_config_error(reason: str, remedy: str) -> ApplicationError:
     return ApplicationError(message, type=AGENT_REFUSED, non_retryable=True)
 
 
-class _AgentMessage(FrozenModel, extra="forbid"):
+class _AgentPayload(FrozenModel, extra="forbid"):
     """Rejects unknown fields."""
 
 
-class RedactInput(_AgentMessage):
+class RedactToolOutputInput(_AgentPayload):
     """Tool output (`said`) and the maximum size in bytes to send to the model (`longest`)."""
 
     said: JsonValue
@@ -41,14 +41,14 @@ async def redact_tool_output(output: JsonValue, max_bytes: int) -> JsonValue:
     """
     redacted: JsonValue = await workflow.execute_local_activity(
         REDACT_ACTIVITY,
-        RedactInput(said=output, longest=max_bytes),
+        RedactToolOutputInput(said=output, longest=max_bytes),
         start_to_close_timeout=timedelta(seconds=10),
         summary="redact secrets from model input",
     )
     return redacted
 
 
-class RunAgentInput(_AgentMessage):
+class RunAgentInput(_AgentPayload):
     """The input of `RunAgent`.
 
     Attributes:
@@ -76,7 +76,7 @@ class RunAgentInput(_AgentMessage):
     patience: float = Field(default=120.0, gt=0, le=3_600)
 
 
-class AgentDone(_AgentMessage):
+class AgentDone(_AgentPayload):
     """The result of `RunAgent`: the model reported success and the saga was committed.
 
     Attributes:
@@ -88,7 +88,7 @@ class AgentDone(_AgentMessage):
     requests: int
 
 
-class Function(_AgentMessage):
+class Function(_AgentPayload):
     """A function definition that is sent to the model.
 
     Attributes:
@@ -106,7 +106,7 @@ class Function(_AgentMessage):
     alone: bool
 
 
-class ModelToolCall(_AgentMessage):
+class ModelToolCall(_AgentPayload):
     """A tool call as the model wrote it: its ID (`call`), function name and raw JSON arguments."""
 
     call: str
@@ -114,7 +114,7 @@ class ModelToolCall(_AgentMessage):
     arguments: str
 
 
-class ToolCallResult(_AgentMessage):
+class ToolCallResult(_AgentPayload):
     """The output (`words`) of a tool call. If `call` is empty, it is sent as a user message."""
 
     call: str = ""
@@ -122,14 +122,14 @@ class ToolCallResult(_AgentMessage):
     words: str
 
 
-class ConversationTurn(_AgentMessage):
+class ConversationTurn(_AgentPayload):
     """A serialized model response (`said`) and the results of its tool calls (`heard`)."""
 
     said: JsonValue
     heard: list[ToolCallResult]
 
 
-class ModelTurnInput(_AgentMessage):
+class ModelTurnInput(_AgentPayload):
     """The conversation so far. `patience` is the response timeout in seconds."""
 
     goal: str
@@ -139,7 +139,7 @@ class ModelTurnInput(_AgentMessage):
     patience: float
 
 
-class ModelTurnResult(_AgentMessage):
+class ModelTurnResult(_AgentPayload):
     """A serialized model response (`said`), with its text (`words`) and tool calls extracted."""
 
     said: JsonValue

@@ -12,7 +12,7 @@ from rescind.ledger._errors import LedgerUnavailable
 
 
 @dataclass(frozen=True, slots=True)
-class DatabaseLogin:
+class DatabaseSessionInfo:
     """The role that a DSN logs in as, and the database's current time."""
 
     name: str
@@ -20,7 +20,7 @@ class DatabaseLogin:
     now: datetime
 
 
-def read_database_login(dsn: str) -> DatabaseLogin:
+def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
     """Connect and describe the login. Raise LedgerUnavailable if the database is unreachable."""
     query = "select rolname, rolsuper, clock_timestamp() from pg_roles where rolname = current_user"
     try:
@@ -28,4 +28,4 @@ def read_database_login(dsn: str) -> DatabaseLogin:
             row = cast("tuple[str, bool, datetime]", connection.execute(query).fetchone())
     except psycopg.OperationalError as error:
         raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
-    return DatabaseLogin(*row)
+    return DatabaseSessionInfo(*row)

@@ -43,7 +43,7 @@ async def find_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -
     return None
 
 
-async def recorded(dsn: str | None, named: str) -> SagaReport | None:
+async def load_saga_report(dsn: str | None, named: str) -> SagaReport | None:
     """Return the ledger's report of the newest saga with the workflow ID or saga ID `named`, or None.
 
     Raises:

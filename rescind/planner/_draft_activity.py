@@ -13,8 +13,8 @@ from temporalio import activity
 from rescind.contract._tool import Tool
 from rescind.planner._agent_turn import request_model_turn
 from rescind.planner._llm import InvalidModelResponseError, request_draft
-from rescind.plans import CatalogueEntry, Checked, Fault, Plan, Problem, Step, check, entries
-from rescind.plans._messages import ASK_MODEL, PlanDraftResult, PlanProgress, Question
+from rescind.plans import CatalogueEntry, Checked, Plan, Problem, ProblemCode, Step, check, entries
+from rescind.plans._payloads import ASK_MODEL, PlanDraftResult, PlanProgress, Question
 from rescind.plans._preview import validate_replan
 from rescind.plans._redaction import redact_secrets
 from rescind.worker._heartbeats import auto_heartbeat
@@ -43,7 +43,7 @@ def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., An
                     timeout_seconds=params.ask.patience,
                 )
         except InvalidModelResponseError as error:
-            return report_invalid_response(str(error))
+            return make_no_plan_result(str(error))
         return validate_draft(draft, params, allowed)
 
     return [ask_model, request_model_turn]
@@ -81,11 +81,13 @@ def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[
     return check({"goal": request.goal, "steps": steps}, allowed, pre_approved=request.pre_approved)
 
 
-def report_invalid_response(message: str) -> PlanDraftResult:
+def make_no_plan_result(message: str) -> PlanDraftResult:
     """Return the result for a response that contains no plan."""
     remedy = "Call the tool propose_plan once, with steps"
     return PlanDraftResult(
-        problems=[_make_draft_problem(Fault.NOT_A_PLAN, "", f"the response is not a plan: {message}", remedy)]
+        problems=[
+            _make_draft_problem(ProblemCode.NOT_A_PLAN, "", f"the response is not a plan: {message}", remedy)
+        ]
     )
 
 
@@ -93,26 +95,28 @@ def _check_draft_limits(draft: Mapping[str, JsonValue]) -> Iterator[Problem]:
     steps = draft.get("steps")
     if isinstance(steps, list) and len(steps) > MAX_DRAFT_STEPS:
         message = f"the plan has {len(steps)} steps; the limit is {MAX_DRAFT_STEPS}"
-        yield _make_draft_problem(Fault.TOO_LARGE, "/steps", message, "Propose fewer steps")
+        yield _make_draft_problem(ProblemCode.TOO_LARGE, "/steps", message, "Propose fewer steps")
     try:
         size = len(to_json(draft))
     except ValueError:
         remedy = "Use valid Unicode and less nesting"
-        yield _make_draft_problem(Fault.NOT_A_PLAN, "", "the plan is not JSON-serializable", remedy)
+        yield _make_draft_problem(ProblemCode.NOT_A_PLAN, "", "the plan is not JSON-serializable", remedy)
         return
     if size > MAX_DRAFT_BYTES:
         message = f"the plan has {size} bytes of JSON; the limit is {MAX_DRAFT_BYTES}"
-        yield _make_draft_problem(Fault.TOO_LARGE, "", message, "Make it shorter")
+        yield _make_draft_problem(ProblemCode.TOO_LARGE, "", message, "Make it shorter")
 
 
 def _check_extra_fields(draft: Mapping[str, JsonValue]) -> Iterator[Problem]:
     for name in draft:
         if name not in ("steps", "declined"):
             message = f"a model cannot set {name[:80]!r}"
-            yield _make_draft_problem(Fault.NOT_A_PLAN, f"/{name[:80]}", message, "Return only the steps")
+            yield _make_draft_problem(
+                ProblemCode.NOT_A_PLAN, f"/{name[:80]}", message, "Return only the steps"
+            )
 
 
-def _make_draft_problem(fault: Fault, pointer: str, message: str, remedy: str) -> Problem:
+def _make_draft_problem(fault: ProblemCode, pointer: str, message: str, remedy: str) -> Problem:
     return Problem(fault=fault, place=pointer, message=message, remedy=remedy)
 
 

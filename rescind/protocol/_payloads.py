@@ -6,7 +6,7 @@ from pydantic import Field, JsonValue, RootModel, model_validator
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import FrozenModel, Restoration
-from rescind.protocol._keys import make_step_key
+from rescind.protocol._keys import make_effect_key
 from rescind.protocol._states import RecordState
 
 GENERIC_SETTLE_ACTIVITY = "rescind.settle"
@@ -58,7 +58,7 @@ MAX_PAYLOAD_BYTES = 1_500_000
 """Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
 
 
-def is_changed_result(result: JsonValue) -> bool:
+def get_changed_flag(result: JsonValue) -> bool:
     """Return the `changed` field of a JSON result, defaulting to True."""
     return not (isinstance(result, dict) and result.get("changed") is False)
 
@@ -99,7 +99,7 @@ class StepRef(SagaRef):
     @property
     def key(self) -> str:
         """The effect's key."""
-        return make_step_key(self.saga, self.step)
+        return make_effect_key(self.saga, self.step)
 
 
 class ForwardInput(StepRef):
@@ -222,7 +222,7 @@ class StoreReportInput(SagaRef):
     table: list[str]
 
 
-class CompletedSagas(FrozenModel):
+class CompletedSagaIds(FrozenModel):
     """The IDs of completed sagas with the same workflow ID that have not been undone."""
 
     sagas: list[str]

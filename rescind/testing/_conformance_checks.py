@@ -15,10 +15,16 @@ from temporalio.testing import ActivityEnvironment
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import Applied, Grade, Repeat, Request, Restoration, Result
-from rescind.protocol._messages import StepResult
+from rescind.protocol._payloads import StepResult
 from rescind.protocol._states import RecordState
 from rescind.testing._harness import CrashingRuntime, CrashPoint, StepHarness
-from rescind.testing._world import Disturbed, Meaningful, Prepared, Removable, World
+from rescind.testing._world import (
+    Removable,
+    SupportsEquivalence,
+    SupportsExternalChange,
+    SupportsPreexistingState,
+    World,
+)
 from rescind.worker._forward import create_read_only_activity
 
 _NEVER_REPEATED_MESSAGE = "the tool is never called twice"
@@ -32,11 +38,11 @@ class CheckNotApplicable(Exception):
     """The check does not apply to the tool, or the `World` lacks a method that it needs."""
 
 
-class ToolTrial:
+class ToolCheckContext:
     """State and assertions shared by the checks of one tool. Failed assertions raise `CheckFailed`.
 
     Attributes:
-        grade: The grade verified by `check_restored`; `unverified` until then.
+        grade: The grade verified by `check_undo_restores_state`; `unverified` until then.
         residue: What that undo left behind, with run-specific values replaced by placeholders.
     """
 
@@ -87,7 +93,7 @@ class ToolTrial:
     async def apply_and_crash(self, step: StepHarness) -> None:
         """Run the step and crash the worker before the effect is recorded."""
         if not await step.run_with_crash(CrashPoint.AFTER_CALL, step.run_with_retries):
-            raise CheckFailed("the call ended without an effect to record")
+            raise CheckFailed("cannot simulate a crash: the step was never applied")
 
     async def undo_step(self, step: StepHarness) -> Restoration:
         """Undo the step, and assert that it does not get stuck."""
@@ -100,7 +106,7 @@ class ToolTrial:
         """Return whether two snapshots are equal, or equivalent if the tool's undo is not exact."""
         if expected == actual:
             return True
-        if self.grade is CertifiedGrade.EXACT or not isinstance(self.world, Meaningful):
+        if self.grade is CertifiedGrade.EXACT or not isinstance(self.world, SupportsEquivalence):
             return False
         return bool(self.world.meaning(expected) == self.world.meaning(actual))
 
@@ -110,7 +116,7 @@ class ToolTrial:
             raise CheckFailed(f"{message}: {format_snapshot_diff(expected, actual)}")
 
     def require_restored(self, before: Any, after: Any, restoration: Restoration) -> None:
-        """Verify the reported grade, unless `check_restored` has already failed."""
+        """Verify the reported grade, unless `check_undo_restores_state` has already failed."""
         if self.grade is not CertifiedGrade.UNVERIFIED:
             self.verify_grade(before, after, restoration)
 
@@ -136,10 +142,10 @@ class ToolTrial:
 
     def _is_equivalent(self, before: Any, after: Any) -> bool:
         world = self.world
-        return isinstance(world, Meaningful) and bool(world.meaning(before) == world.meaning(after))
+        return isinstance(world, SupportsEquivalence) and bool(world.meaning(before) == world.meaning(after))
 
 
-async def check_lookup(trial: ToolTrial) -> str:
+async def check_lookup(trial: ToolCheckContext) -> str:
     """Run the lookup before the call, after the call and after the undo."""
     if trial.tool.lookup is None:
         raise CheckNotApplicable("The tool has no lookup, so a call whose response is lost is in doubt.")
@@ -156,7 +162,7 @@ async def check_lookup(trial: ToolTrial) -> str:
         raise CheckFailed(
             f"the lookup's result differs from the call's: {format_snapshot_diff(applied.result, looked_up)}"
         )
-    if await _clean_up_step(trial, step) and isinstance(await step.look_up(), Applied):
+    if await _try_undo_step(trial, step) and isinstance(await step.look_up(), Applied):
         raise CheckFailed(
             "the lookup still finds the call after its undo. After a lost response, this counts as a second effect "
             "that cannot be undone. Make the lookup distinguish cancelled effects from active ones"
@@ -164,7 +170,7 @@ async def check_lookup(trial: ToolTrial) -> str:
     return "The lookup found nothing before the call and the same result after it."
 
 
-async def check_idempotent_call(trial: ToolTrial) -> str:
+async def check_idempotent_call(trial: ToolCheckContext) -> str:
     """Crash before the effect is recorded, then retry."""
     step, before = trial.new_step(), await trial.snapshot()
     await trial.apply_and_crash(step)
@@ -175,36 +181,36 @@ async def check_idempotent_call(trial: ToolTrial) -> str:
     trial.require_same(after_first, await trial.snapshot(), "the second attempt took effect too")
     if trial.tool.repeats is Repeat.NEVER:
         if trial.tool.undo_if_unsure:
-            await _clean_up_step(trial, step)
+            await _try_undo_step(trial, step)
         return f"The second attempt was rejected: {_NEVER_REPEATED_MESSAGE}."
     if outcome.state is not RecordState.APPLIED:
         raise CheckFailed(
             f"the effect exists, but the second attempt ended as {outcome.state.value}: {outcome.why}"
         )
-    await _clean_up_step(trial, step)
+    await _try_undo_step(trial, step)
     if trial.tool.repeats is Repeat.DEDUPLICATED:
         return "The provider deduplicated the second attempt by its idempotency key."
     return "The lookup found the effect, so the second attempt sent nothing."
 
 
-async def check_crash_before_call(trial: ToolTrial) -> str:
+async def check_crash_before_call(trial: ToolCheckContext) -> str:
     """Crash after recording the attempt, and after storing the before-image; then retry or settle."""
     for point in (CrashPoint.AFTER_BEGIN, CrashPoint.AFTER_BEFORE_IMAGE):
         for settled in (False, True):
             before, step = await trial.snapshot(), trial.new_step()
             if not await step.run_with_crash(point, step.run_attempt):
-                await _clean_up_step(trial, step)
+                await _try_undo_step(trial, step)
                 break  # the tool stores no before-image
             if await trial.snapshot() != before:
                 raise CheckFailed("the worker crashed before the call, but the external state changed")
-            verify = _verify_settled_without_effect if settled else _verify_retry
+            verify = _verify_settled_without_effect if settled else _verify_retry_after_crash
             await verify(trial, step, before)
     if trial.tool.repeats is Repeat.NEVER and not trial.tool.undo_if_unsure:
         return f"The step was in doubt both times because {_NEVER_REPEATED_MESSAGE}. Nothing changed."
     return "When retried, the step took effect once and was undone. When settled instead, it changed nothing."
 
 
-async def _verify_retry(trial: ToolTrial, step: StepHarness, before: object) -> None:
+async def _verify_retry_after_crash(trial: ToolCheckContext, step: StepHarness, before: object) -> None:
     outcome = await step.run_and_settle()
     if trial.tool.repeats is Repeat.NEVER:
         await _require_no_effect(outcome.state, trial, step)
@@ -217,7 +223,7 @@ async def _verify_retry(trial: ToolTrial, step: StepHarness, before: object) -> 
         trial.require_restored(before, await trial.snapshot(), restoration)
 
 
-async def _verify_settled_without_effect(trial: ToolTrial, step: StepHarness, before: object) -> None:
+async def _verify_settled_without_effect(trial: ToolCheckContext, step: StepHarness, before: object) -> None:
     outcome = await step.settle()
     await _require_no_effect(outcome.state, trial, step)
     if outcome.state is RecordState.ABSENT and trial.has_undo:
@@ -227,7 +233,7 @@ async def _verify_settled_without_effect(trial: ToolTrial, step: StepHarness, be
     trial.require_same(before, await trial.snapshot(), "no call was made, but the state changed")
 
 
-async def _require_no_effect(state: RecordState, trial: ToolTrial, step: StepHarness) -> None:
+async def _require_no_effect(state: RecordState, trial: ToolCheckContext, step: StepHarness) -> None:
     if state is RecordState.APPLIED and trial.tool.undo_if_unsure:
         await trial.undo_step(step)
     elif state is RecordState.APPLIED:
@@ -236,7 +242,7 @@ async def _require_no_effect(state: RecordState, trial: ToolTrial, step: StepHar
         raise CheckFailed("no call was made, but the lookup was inconclusive")
 
 
-async def check_crash_after_call(trial: ToolTrial) -> str:
+async def check_crash_after_call(trial: ToolCheckContext) -> str:
     """Crash before the effect is recorded, then settle and undo."""
     step, before = trial.new_step(), await trial.snapshot()
     await trial.apply_and_crash(step)
@@ -254,7 +260,7 @@ async def check_crash_after_call(trial: ToolTrial) -> str:
             raise CheckFailed(f"the effect exists, but the step was settled as {state.value}")
 
 
-async def _verify_undo_after_settle(trial: ToolTrial, step: StepHarness, before: object) -> str:
+async def _verify_undo_after_settle(trial: ToolCheckContext, step: StepHarness, before: object) -> str:
     if not trial.has_undo:
         return "The effect was found."
     restoration = await trial.undo_step(step)
@@ -266,7 +272,7 @@ async def _verify_undo_after_settle(trial: ToolTrial, step: StepHarness, before:
     return "The lookup found the effect, and it was undone."
 
 
-async def check_read_only(trial: ToolTrial) -> str:
+async def check_read_only(trial: ToolCheckContext) -> str:
     """Compare snapshots before and after a read-only call."""
     if not trial.tool.read_only:
         raise CheckNotApplicable("The tool is not read-only.")
@@ -284,7 +290,7 @@ async def check_read_only(trial: ToolTrial) -> str:
     return "Nothing was changed."
 
 
-async def _clean_up_step(trial: ToolTrial, step: StepHarness) -> bool:
+async def _try_undo_step(trial: ToolCheckContext, step: StepHarness) -> bool:
     """Try to undo a check's effect, in case the `World` has no `reset`. Return whether the undo succeeded."""
     if not trial.has_undo:
         return False
@@ -300,8 +306,8 @@ _ROUND_TRIP_MESSAGE = "changes when serialized to JSON, the form that the workfl
 _MAX_DIFF_CHARS = 300
 
 
-def _explain_grade_mismatch(trial: ToolTrial, grade: Grade) -> str:
-    if grade is Grade.EQUIVALENT and not isinstance(trial.world, Meaningful):
+def _explain_grade_mismatch(trial: ToolCheckContext, grade: Grade) -> str:
+    if grade is Grade.EQUIVALENT and not isinstance(trial.world, SupportsEquivalence):
         return "differs; implement `World.meaning(snapshot)` to ignore irrelevant differences"
     return "was not restored"
 
@@ -324,9 +330,9 @@ def _is_mapping(value: object) -> TypeGuard[Mapping[Any, Any]]:
     return isinstance(value, Mapping)
 
 
-async def check_restored(trial: ToolTrial) -> str:
+async def check_undo_restores_state(trial: ToolCheckContext) -> str:
     """Apply and undo a step, then verify the reported grade."""
-    _require_undo(trial)
+    _skip_if_no_undo(trial)
     step, before = trial.new_step(), await trial.snapshot()
     outcome = await trial.apply_step(step)
     if await trial.snapshot() == before:
@@ -336,15 +342,15 @@ async def check_restored(trial: ToolTrial) -> str:
         )
     restoration = await trial.undo_step(step)
     trial.grade = trial.verify_grade(before, await trial.snapshot(), restoration)
-    trial.residue = _normalize_undo_detail(restoration, step, outcome)
+    trial.residue = _mask_ids_in_undo_detail(restoration, step, outcome)
     if restoration.grade is Grade.UNVERIFIED:
         return f"The undo does not verify its result. The observed grade is {trial.grade.value!r}."
     return f"The undo reported {restoration.grade.value!r}, and the snapshots confirm it."
 
 
-async def check_idempotent_undo(trial: ToolTrial) -> str:
+async def check_idempotent_undo(trial: ToolCheckContext) -> str:
     """Crash before the undo is recorded, then undo again."""
-    _require_undo(trial)
+    _skip_if_no_undo(trial)
     step, before = trial.new_step(), await trial.snapshot()
     await trial.apply_step(step)
     await step.run_with_crash(CrashPoint.AFTER_UNDO, step.undo)
@@ -357,9 +363,9 @@ async def check_idempotent_undo(trial: ToolTrial) -> str:
     return "The second undo succeeded and changed nothing."
 
 
-async def check_nothing_to_undo(trial: ToolTrial) -> str:
+async def check_nothing_to_undo(trial: ToolCheckContext) -> str:
     """Undo a call that was never made, and one whose effect was removed externally."""
-    _require_undo(trial)
+    _skip_if_no_undo(trial)
     before = await trial.snapshot()
     restoration = await trial.undo_step(trial.new_step())
     if restoration.grade is not Grade.NOTHING:
@@ -371,7 +377,7 @@ async def check_nothing_to_undo(trial: ToolTrial) -> str:
     return await _verify_undo_after_removal(trial, trial.world, before)
 
 
-async def _verify_undo_after_removal(trial: ToolTrial, world: Removable, before: Any) -> str:
+async def _verify_undo_after_removal(trial: ToolCheckContext, world: Removable, before: Any) -> str:
     step = trial.new_step()
     await trial.apply_step(step)
     created = await trial.snapshot()
@@ -387,9 +393,9 @@ async def _verify_undo_after_removal(trial: ToolTrial, world: Removable, before:
     return f"Tested with a call that was never made and an externally removed effect: {restoration.grade.value!r}."
 
 
-async def check_late_call(trial: ToolTrial) -> str:
+async def check_call_after_undo(trial: ToolCheckContext) -> str:
     """After the undo, run a new attempt and resume one that started earlier."""
-    _require_undo(trial)
+    _skip_if_no_undo(trial)
     step = trial.new_step()
     await trial.apply_step(step)
     await trial.undo_step(step)
@@ -402,7 +408,7 @@ async def check_late_call(trial: ToolTrial) -> str:
     return "A new attempt was rejected. An attempt that started before the undo left no effect."
 
 
-async def _verify_late_attempt_rejected(trial: ToolTrial, step: StepHarness) -> None:
+async def _verify_late_attempt_rejected(trial: ToolCheckContext, step: StepHarness) -> None:
     try:
         await step.run_attempt()
     except ApplicationError as error:
@@ -412,7 +418,7 @@ async def _verify_late_attempt_rejected(trial: ToolTrial, step: StepHarness) -> 
     raise CheckFailed("a new attempt after the undo was not rejected")
 
 
-async def _verify_paused_attempt_harmless(trial: ToolTrial) -> None:
+async def _verify_paused_attempt_harmless(trial: ToolCheckContext) -> None:
     """Pause an attempt before its call, apply and undo the step in another, then resume the first."""
     step = trial.new_step()
     pause, running = await step.start_paused()
@@ -432,10 +438,10 @@ async def _verify_paused_attempt_harmless(trial: ToolTrial) -> None:
     trial.require_same(after_undo, await trial.snapshot(), "a call after the undo took effect undetected")
 
 
-async def check_conflict(trial: ToolTrial) -> str:
+async def check_undo_detects_conflict(trial: ToolCheckContext) -> str:
     """Modify the effect externally, then undo."""
-    _require_undo(trial)
-    if not isinstance(trial.world, Disturbed):
+    _skip_if_no_undo(trial)
+    if not isinstance(trial.world, SupportsExternalChange):
         raise CheckNotApplicable("Testing external changes needs `World.disturb`.")
     step = trial.new_step()
     await trial.apply_step(step)
@@ -457,10 +463,10 @@ async def check_conflict(trial: ToolTrial) -> str:
     return "The undo reported a conflict and preserved the external change."
 
 
-async def check_no_op(trial: ToolTrial) -> str:
+async def check_preexisting_state_kept(trial: ToolCheckContext) -> str:
     """Apply and undo a step whose requested state already exists."""
-    _require_undo(trial)
-    if not isinstance(trial.world, Prepared):
+    _skip_if_no_undo(trial)
+    if not isinstance(trial.world, SupportsPreexistingState):
         raise CheckNotApplicable("Testing pre-existing state needs `World.already`.")
     step = trial.new_step()
     await trial.world.already()
@@ -495,19 +501,19 @@ def _require_visible_change(method: str, before: object, after: object) -> None:
         )
 
 
-def _require_undo(trial: ToolTrial) -> None:
+def _skip_if_no_undo(trial: ToolCheckContext) -> None:
     if not trial.has_undo:
         raise CheckNotApplicable("The tool has no undo.")
 
 
-def _normalize_undo_detail(restoration: Restoration, step: StepHarness, outcome: StepResult) -> str | None:
+def _mask_ids_in_undo_detail(restoration: Restoration, step: StepHarness, outcome: StepResult) -> str | None:
     """Return the undo's detail with run-specific values (keys, provider IDs) replaced by placeholders."""
     if restoration.detail is None:
         return None
     request = step.params.request if isinstance(step.params.request, dict) else {}
     returned = outcome.result if isinstance(outcome.result, dict) else {}
     fields = (*returned.items(), *request.items())
-    identifiers = ((name, value) for name, value in fields if _is_distinctive_string(value))
+    identifiers = ((name, value) for name, value in fields if _is_long_enough_to_mask(value))
     names = {str(value): name.upper() for name, value in identifiers}
     names |= {step.call.undo_key: "UNDO_KEY", step.call.key: "KEY"}
     longest_first = sorted(names, key=len, reverse=True)
@@ -515,5 +521,5 @@ def _normalize_undo_detail(restoration: Restoration, step: StepHarness, outcome:
     return pattern.sub(lambda match: names[match.group()], restoration.detail)
 
 
-def _is_distinctive_string(value: object) -> bool:
+def _is_long_enough_to_mask(value: object) -> bool:
     return isinstance(value, str) and len(value) > 3

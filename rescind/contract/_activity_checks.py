@@ -38,8 +38,8 @@ def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -
                 )
     if "forward" in signatures:
         yield from _check_forward_signature(signatures["forward"])
-        if _is_valid_forward(signatures["forward"]):
-            yield from _check_related_signatures(signatures)
+        if _is_valid_forward_signature(signatures["forward"]):
+            yield from _check_non_forward_signatures(signatures)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class ActivitySignature:
     returns: Any
 
 
-def _is_valid_forward(forward: ActivitySignature) -> bool:
+def _is_valid_forward_signature(forward: ActivitySignature) -> bool:
     return not list(_check_forward_signature(forward))
 
 
@@ -77,7 +77,7 @@ def _check_forward_signature(forward: ActivitySignature) -> Iterator[str]:
         yield from _check_payload_model(forward.returns, "result")
 
 
-def _check_related_signatures(signatures: dict[str, ActivitySignature]) -> Iterator[str]:
+def _check_non_forward_signatures(signatures: dict[str, ActivitySignature]) -> Iterator[str]:
     request, result = signatures["forward"].parameter_arguments[0], signatures["forward"].returns
     if undo := signatures.get("compensate"):
         if undo.parameter_origin is not Receipt or undo.parameter_arguments != (request, result):
@@ -116,7 +116,8 @@ def _check_lookup_return_type(lookup: ActivitySignature, result: type[Result]) -
 def _check_activity_definition(activity: Callable[..., Any]) -> Iterator[str]:
     if not _is_function(activity):
         yield (
-            f"{_describe_callable(activity)} is not a function; pass a function or method decorated with @activity.defn"
+            f"{_format_non_function(activity)} is not a function; pass a function or method decorated with "
+            "@activity.defn"
         )
         return
     definition = get_activity_definition(activity)
@@ -150,7 +151,7 @@ def _is_function(activity: object) -> bool:
     return inspect.isfunction(activity) or inspect.ismethod(activity)
 
 
-def _describe_callable(activity: object) -> str:
+def _format_non_function(activity: object) -> str:
     return f"the class {activity.__name__}" if inspect.isclass(activity) else f"a {type(activity).__name__}"
 
 
@@ -174,7 +175,7 @@ def _check_payload_model(model: type[BaseModel], role: str) -> Iterator[str]:
     except PydanticInvalidForJsonSchema:
         schema = ""
         yield f"the {role} {model.__name__} has a field that is not JSON-serializable; use JSON values or models"
-    if '"writeOnly": true' in schema or _has_secret(model, set()):
+    if '"writeOnly": true' in schema or _contains_secret_type(model, set()):
         yield (
             f"the {role} {model.__name__} has a secret field, which serialization would mask; name a connection "
             "instead, and keep the secret in the worker's settings"
@@ -182,19 +183,21 @@ def _check_payload_model(model: type[BaseModel], role: str) -> Iterator[str]:
     yield from find_round_trip_problems(model, role)
 
 
-def _has_secret(annotation: Any, seen: set[Any]) -> bool:
+def _contains_secret_type(annotation: Any, seen: set[Any]) -> bool:
     origin = typing.get_origin(annotation)
     if origin is not None:
-        return _is_secret(origin) or any(_has_secret(arg, seen) for arg in typing.get_args(annotation))
+        return _is_secret_type(origin) or any(
+            _contains_secret_type(arg, seen) for arg in typing.get_args(annotation)
+        )
     if not inspect.isclass(annotation) or annotation in seen:
         return False
     if not issubclass(annotation, BaseModel):
-        return _is_secret(annotation)
+        return _is_secret_type(annotation)
     seen.add(annotation)
-    return any(_has_secret(field.annotation, seen) for field in annotation.model_fields.values())
+    return any(_contains_secret_type(field.annotation, seen) for field in annotation.model_fields.values())
 
 
-def _is_secret(annotation: Any) -> bool:
+def _is_secret_type(annotation: Any) -> bool:
     return inspect.isclass(annotation) and issubclass(annotation, _SECRET_TYPES)
 
 

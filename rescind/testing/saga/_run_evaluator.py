@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind.testing.saga._faults import ActivityKey, Fault
-from rescind.testing.saga._results import Found, Point
+from rescind.testing.saga._results import Point, RunVerdict
 from rescind.testing.saga._runner import RunResult
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED})
@@ -17,7 +17,7 @@ _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED})
 
 
 @dataclass(frozen=True, slots=True)
-class Oracle:
+class FaultRunEvaluator:
     """Decides whether a faulted run passed.
 
     Args:
@@ -47,26 +47,28 @@ class Oracle:
         )
         reported = (
             self.is_reported
-            and verdict in (Found.SILENT, Found.DIFFERENT, Found.RUNNING)
+            and verdict in (RunVerdict.SILENT, RunVerdict.DIFFERENT, RunVerdict.RUNNING)
             and self.is_reported(point)
         )
-        return replace(point, found=Found.TOLD) if reported else point
+        return replace(point, found=RunVerdict.TOLD) if reported else point
 
-    def _classify_run(self, result: RunResult) -> tuple[Found, str]:
+    def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
         run, end = result.injector, result.outcome
         if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
-            return Found.UNREACHED, "; ".join([f"{', '.join(missed)} was not called", *run.failures.values()])
+            return RunVerdict.UNREACHED, "; ".join(
+                [f"{', '.join(missed)} was not called", *run.failures.values()]
+            )
         if others := self._describe_unrelated_failures(result):
-            return Found.OTHER, others
+            return RunVerdict.OTHER, others
         if end.status is WorkflowExecutionStatus.RUNNING:
-            return Found.RUNNING, "; ".join(run.failures.values())
+            return RunVerdict.RUNNING, "; ".join(run.failures.values())
         if not result.changes:
             note = f"the report names {', '.join(end.remaining_steps)}" if end.remaining_steps else ""
-            return Found.CLEAN, note
+            return RunVerdict.CLEAN, note
         if end.status is WorkflowExecutionStatus.COMPLETED and not (end.undone_after_commit or end.is_undone):
             return self._compare_with_baseline(result)
         all_reported = all(end.reports_any_step(change.whose) for change in result.changes)
-        return (Found.TOLD if all_reported else Found.SILENT), ""
+        return (RunVerdict.TOLD if all_reported else RunVerdict.SILENT), ""
 
     def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
@@ -77,7 +79,7 @@ class Oracle:
             message for step, message in failures.items() if step in self.baseline.injector.steps
         )
 
-    def _compare_with_baseline(self, result: RunResult) -> tuple[Found, str]:
+    def _compare_with_baseline(self, result: RunResult) -> tuple[RunVerdict, str]:
         actual, expected = (Counter(change.what for change in run.changes) for run in (result, self.baseline))
         details = [f"missing: {change}" for change in (expected - actual).elements()]
         details += [f"unexpected: {change}" for change in (actual - expected).elements()]
@@ -85,7 +87,7 @@ class Oracle:
             surplus = actual.total() - expected.total()
             direction = "more" if surplus > 0 else "fewer"
             details = [f"{abs(surplus)} {direction} than the baseline"] if surplus else []
-        return (Found.DIFFERENT if details else Found.DONE), "; ".join(details)
+        return (RunVerdict.DIFFERENT if details else RunVerdict.DONE), "; ".join(details)
 
     def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:
         return result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity

@@ -10,7 +10,7 @@ from temporalio.service import RPCError
 
 from rescind.cli._connection import Server, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._ledger import open_ledger
+from rescind.cli._find_saga import open_ledger
 from rescind.cli._terminal import format_command
 from rescind.ledger import SagaSummary
 from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace

@@ -54,7 +54,7 @@ def _split_statements(text: str) -> Iterator[tuple[str, int, int]]:
     lexemes: list[str] = []
     depth = start = 0
     for lexeme, offset in _iter_tokens(text):
-        depth = _update_atomic_depth(depth, lexemes, lexeme)
+        depth = _track_begin_atomic_depth(depth, lexemes, lexeme)
         if lexeme != ";":
             start = start if lexemes else offset
             lexemes.append(lexeme)
@@ -64,7 +64,7 @@ def _split_statements(text: str) -> Iterator[tuple[str, int, int]]:
     yield " ".join(lexemes), start, len(text)
 
 
-def _update_atomic_depth(depth: int, before: list[str], lexeme: str) -> int:
+def _track_begin_atomic_depth(depth: int, before: list[str], lexeme: str) -> int:
     """Return the BEGIN ATOMIC ... END nesting depth after a token. Semicolons inside do not end the statement."""
     if lexeme == "ATOMIC" and before[:1] == ["CREATE"] and before[-1] == "BEGIN":
         return depth + 1
