@@ -144,9 +144,9 @@ def there(without_tags: str, monkeypatch: pytest.MonkeyPatch) -> "S3Client":
 KILLED = """
 import asyncio, json, pathlib, sys
 from activities.s3.bucket import *
-from tests.activities.attempts import Remembering
+from tests.activities.attempts import AttemptRunner
 
-class OnDisk(Remembering):
+class OnDisk(AttemptRunner):
     async def store(self, image):
         pathlib.Path(sys.argv[1]).write_text(json.dumps(image))
         return image
