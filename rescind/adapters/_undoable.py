@@ -184,9 +184,8 @@ def get_safeguard_warnings(tool: Tool[Any, Any]) -> list[str]:
     """Return a warning for each optional safeguard, such as a lookup, that the tool lacks."""
     if tool.read_only:
         return []
-    declared = next(
-        (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool.name), None
-    )
+    matches = (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool.name)
+    declared = next(matches, None)
     if declared is not None:
         return declared.get_warnings()
     return [] if tool.lookup else [_NO_LOOKUP_WARNING.format("must be resolved by an operator")]
@@ -336,15 +335,13 @@ class _UndoableDeclaration:
         )
         value: Any = (Annotated[Any, DecodableAs(self._get_return_type())], None)
         doc = f"The result of {self.name}."
-        return request_type, create_model(
-            f"{self.name}_result", __base__=_ActivityResult, __doc__=doc, value=value
-        )
+        result_type = create_model(f"{self.name}_result", __base__=_ActivityResult, __doc__=doc, value=value)
+        return request_type, result_type
 
     def _get_return_type(self) -> Any:
         return typing.get_type_hints(self.do).get("return", Any)
 
     def _decode_arguments(self, call: Any) -> dict[str, Any]:
-        """Decode a call's arguments, filling in defaults."""
         request, converter = call.request, get_payload_converter()
         return {
             name: decode_value(getattr(request, name), parameter.kind, converter)
@@ -471,7 +468,6 @@ def _wrap_as_tool_function(
 
 
 def _add_undo_verification(undo: AnyFunction, lookup: AnyFunction) -> AnyFunction:
-    """Wrap an undo so that it fails if the lookup still finds the effect afterwards."""
 
     def verify(restoration: Restoration, lookup_result: Any) -> Restoration:
         if not isinstance(lookup_result, Absent):

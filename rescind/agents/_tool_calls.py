@@ -95,9 +95,8 @@ class AgentCalls:
         self._saga, self._limits = saga, limits or Limits()
         catalogue = Catalogue(tools)
         if unknown := sorted({*self._limits.keep} - {tool.name for tool in catalogue}):
-            raise agent_config_error(
-                f"Limits.keep names unknown tools: {', '.join(unknown)}", "List only the agent's tools"
-            )
+            problem = f"Limits.keep names unknown tools: {', '.join(unknown)}"
+            raise agent_config_error(problem, "List only the agent's tools")
         irreversible = (tool.name for tool in catalogue if is_irreversible(tool))
         self._protected_tools = {*self._limits.keep, *irreversible}
         self.functions = build_function_definitions(catalogue)
@@ -133,9 +132,8 @@ class AgentCalls:
             raise GivenUp(f"it has made more than {self._limits.calls} calls")
         tool = self._tools.get(function)
         if tool is None and function not in self._builtins:
-            raise CallFailed(
-                f"There is no function {escape_control_characters(function)[:64]}. Nothing was done."
-            )
+            message = f"There is no function {escape_control_characters(function)[:64]}. Nothing was done."
+            raise CallFailed(message)
         parsed = parse_call_arguments(arguments)
         if tool is None:
             return await self._scheduler.run(lambda: self._builtins[function](parsed), alone=True)
@@ -211,9 +209,8 @@ class AgentCalls:
         name = str(arguments.get("savepoint"))
         if name not in self._savepoints:
             known = ", ".join(self._savepoints) or "none is set"
-            raise CallFailed(
-                f"There is no {escape_control_characters(name)[:64]} ({known}). Nothing was undone."
-            )
+            message = f"There is no {escape_control_characters(name)[:64]} ({known}). Nothing was undone."
+            raise CallFailed(message)
         mark, applied_count = self._savepoints[name]
         if protected := sorted(self._protected_tools.intersection(self._applied_tools[applied_count:])):
             raise CallFailed(f"Nothing was undone: {', '.join(protected)} cannot be rolled back.")

@@ -91,9 +91,8 @@ class RunAgent:
 def _resolve_tools(params: RunAgentInput) -> list[AnyTool]:
     known = {tool.name: tool for tool in get_worker_catalogue()}
     if missing := sorted({*params.tools, *params.pre_approved} - known.keys()):
-        raise agent_config_error(
-            f"this worker has no tool {', '.join(missing)}", "Use tools from its catalogue"
-        )
+        problem = f"this worker has no tool {', '.join(missing)}"
+        raise agent_config_error(problem, "Use tools from its catalogue")
     return [known[name] for name in dict.fromkeys(params.tools)]
 
 
@@ -176,7 +175,6 @@ class _AgentLoop:
 
 
 def _get_finish_summary(calls: Sequence[ModelToolCall]) -> str | None:
-    """Return the model's summary if `finish` is its only call, otherwise None."""
     if len(calls) != 1 or calls[0].function != _FINISH_FUNCTION.name:
         return None
     with suppress(CallFailed):

@@ -66,9 +66,8 @@ def add_tools(
     async def node(state: Any) -> dict[str, list[AnyMessage]]:
         saga = saga_of_this_workflow()
         if saga is None:
-            raise agent_config_error(
-                "the node `tools` has run outside of a saga", "Run the graph in `async with Saga()`"
-            )
+            problem = "the node `tools` has run outside of a saga"
+            raise agent_config_error(problem, "Run the graph in `async with Saga()`")
         if saga not in calls_by_saga:
             calls_by_saga[saga] = AgentCalls(saga, catalogue, limits=limits)
         response = _get_last_message(state)

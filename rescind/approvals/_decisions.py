@@ -82,9 +82,8 @@ def match_decision_to_step(decision: ApprovalDecision, waiting: dict[str, Pendin
     if len(matches) == 1:
         return matches[0]
     if decision.step in waiting:
-        raise make_invalid_decision_error(
-            f"the digest does not match the request of {decision.step}; review the request again"
-        )
+        message = f"the digest does not match the request of {decision.step}; review the request again"
+        raise make_invalid_decision_error(message)
     subject = f"the step {decision.step!r}" if decision.step else "the request with this digest"
     raise make_invalid_decision_error(
         f"{subject} is not waiting for approval: it has not been reached or is already decided. Waiting: {names}"

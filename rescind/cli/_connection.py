@@ -152,9 +152,8 @@ async def find_unpolled_task_types(client: Client, task_queue: str) -> list[str]
         "workflow": TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW,
         "activity": TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
     }
-    responses = await asyncio.gather(
-        *(_describe_task_queue(client, task_queue, kind) for kind in kinds.values())
-    )
+    requests = (_describe_task_queue(client, task_queue, kind) for kind in kinds.values())
+    responses = await asyncio.gather(*requests)
     return [name for name, response in zip(kinds, responses, strict=True) if not _has_recent_poller(response)]
 
 

@@ -43,9 +43,8 @@ def dev(
 
     console = Console()
     try:
-        keep_until_stopped(
-            DevServers(directory, ui_port=ui_port), partial(_set_up_and_print_servers, console)
-        )
+        servers = DevServers(directory, ui_port=ui_port)
+        keep_until_stopped(servers, partial(_set_up_and_print_servers, console))
     except StandInError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     console.print("Servers stopped. Their data is kept.")

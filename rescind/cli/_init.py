@@ -87,7 +87,6 @@ def _format_requirement_url(origin: dict[str, Any]) -> str:
 
 
 def _find_install_url_problem(origin: dict[str, Any] | None) -> str | None:
-    """Return the reason why the generated project may not be installable, if there is one."""
     if origin is None:
         return "the installer did not record where Rescind came from, so the dependency is commented out"
     parts = urlsplit(str(origin["url"]))

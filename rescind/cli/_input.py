@@ -86,9 +86,8 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
         and source.name == "COMMANDLINE"
     ]
     if conflicting:
-        raise _build_bad_input_error(
-            f"{', '.join(conflicting)} cannot be combined with --file. Use either the file or options."
-        )
+        message = f"{', '.join(conflicting)} cannot be combined with --file. Use either the file or options."
+        raise _build_bad_input_error(message)
 
 
 def _validate_input(

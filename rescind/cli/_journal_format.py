@@ -41,7 +41,6 @@ def render_journal(view: SagaView) -> Table:
 
 
 def _format_step_and_changes(entry: JournalLine, saga: str) -> tuple[str, str]:
-    """Return the entry's step name and its changes to the effect or saga."""
     body = entry.body if isinstance(entry.body, dict) else {}
     changed = {**_dict_or_empty(body.get("saga")), **_dict_or_empty(body.get("effect"))}
     changes = [

@@ -105,9 +105,8 @@ def create_operator_app(
 
 async def _load_saga_or_exit(connect: ServerConnector, dsn: str | None, saga: str) -> SagaView:
     async with open_ledger(dsn) as ledger:
-        view = await find_saga(ledger, saga, await _connect_for_namespace_id(connect)) or await find_saga(
-            ledger, saga, None
-        )
+        namespace_id = await _connect_for_namespace_id(connect)
+        view = await find_saga(ledger, saga, namespace_id) or await find_saga(ledger, saga, None)
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}.", ExitCode.BAD_INPUT)
     return view

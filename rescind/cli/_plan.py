@@ -96,7 +96,6 @@ def plan_command(
 async def _run_and_watch_plan(
     connect: ServerConnector, options: StartOptions, warnings: Sequence[Problem], command: str
 ) -> ExitCode:
-    """Print the warnings, run the plan and follow it to its end."""
     console = Console()
     for warning in warnings[:_MAX_ROWS_PRINTED]:
         console.print(Text(f"Note: {warning}", "yellow"), soft_wrap=True)
@@ -104,7 +103,6 @@ async def _run_and_watch_plan(
 
 
 def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> Plan:
-    """Return the plan, or raise `Stopped` with its validation errors."""
     if check_result.plan is not None and not check_result.problems:
         return check_result.plan
     if as_json:
@@ -112,9 +110,8 @@ def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> 
     listed = "\n".join(f"  - {problem}" for problem in check_result.problems[:_MAX_ROWS_PRINTED])
     more = len(check_result.problems) - _MAX_ROWS_PRINTED
     rest = f"\n  … and {more} more; --json prints them all" if more > 0 else ""
-    raise Stopped(
-        f"{format_input_path(file)} is invalid:\n{listed}{rest}\nNothing was started.", ExitCode.BAD_INPUT
-    )
+    message = f"{format_input_path(file)} is invalid:\n{listed}{rest}\nNothing was started."
+    raise Stopped(message, ExitCode.BAD_INPUT)
 
 
 def _print_dry_run(

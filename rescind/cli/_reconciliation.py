@@ -236,7 +236,6 @@ async def _submit_operator_decision(
 
 
 async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, step: str) -> SagaView:
-    """Return the saga. Raise `Stopped` unless `step` is one of its unresolved steps."""
     async with open_ledger(dsn) as ledger:
         try:
             view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
@@ -247,9 +246,8 @@ async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, s
     steps = build_report_from_ledger(view).steps
     target = next((report for report in steps if report.step == step), None)
     if target is None or target.state not in _UNRESOLVED_STATES:
-        unresolved = (
-            ", ".join(report.step for report in steps if report.state in _UNRESOLVED_STATES) or "none"
-        )
+        names = (report.step for report in steps if report.state in _UNRESOLVED_STATES)
+        unresolved = ", ".join(names) or "none"
         problem = f"The saga has no step {step!r}"
         if target:
             detail = f" ({format_step_note(target)})" if format_step_note(target) else ""

@@ -73,8 +73,6 @@ def add_undo_command(
 
 @dataclass(frozen=True, kw_only=True)
 class _UndoCommand:
-    """One invocation of `undo`."""
-
     connect: ServerConnector
     dsn: str | None
     identifier: str
@@ -98,9 +96,8 @@ class _UndoCommand:
                 ExitCode.UNREACHABLE,
             ) from None
         if others:
-            self.console.print(
-                Text(f"\n{format_other_applied_sagas(others, self.command)}", "yellow"), soft_wrap=True
-            )
+            notice = Text(f"\n{format_other_applied_sagas(others, self.command)}", "yellow")
+            self.console.print(notice, soft_wrap=True)
         return code
 
     async def _resolve_saga(self, server: Server) -> tuple[str, str | None, list[SagaSummary]]:
@@ -132,9 +129,8 @@ class _UndoCommand:
     ) -> ExitCode:
         """Return the exit code. It is 3 if nothing is left to undo but the user may have meant one of `others`."""
         while True:
-            preview = await self._fetch_preview(
-                server, PreviewUndoInput(saga=saga, step=self.step, task_queue=queue)
-            )
+            params = PreviewUndoInput(saga=saga, step=self.step, task_queue=queue)
+            preview = await self._fetch_preview(server, params)
             if preview.already is not None:
                 self.console.print(render_nothing_to_undo(preview.already, self.step))
                 has_residue = (

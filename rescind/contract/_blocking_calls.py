@@ -52,7 +52,6 @@ def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Ite
 
 
 def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
-    """Return the dotted name of the referenced callable if it blocks."""
     path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
     for attribute in attributes:
         if path in BLOCKING_FUNCTIONS:

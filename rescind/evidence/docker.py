@@ -35,9 +35,8 @@ def proves(error: BaseException) -> Evidence | None:
     if isinstance(error, requests.exceptions.ConnectTimeout):
         return NOTHING
     if isinstance(error, requests.exceptions.ConnectionError):
-        never_connected = any(
-            isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in _iter_wrapped_errors(error)
-        )
+        causes = _iter_wrapped_errors(error)
+        never_connected = any(isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in causes)
         return NOTHING if never_connected else None
     if type(error) is errors.DockerException:
         return NOTHING  # raised by the client constructor, which only reads the engine version

@@ -105,7 +105,6 @@ class LedgerConnection:
             return _SupportedVersions(version, version)
 
     async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
-        """Call a ledger SQL function and decode its result."""
         parameters = ", ".join(f"${number}" for number in range(1, len(values) + 1))
         return decoder(await self._execute_with_retry(f"select rescind.{function}({parameters})", *values))
 

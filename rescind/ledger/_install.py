@@ -77,9 +77,8 @@ def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = (
             ran=False,
         ) from error
     except psycopg.OperationalError as error:
-        raise LedgerUnavailable(
-            f"The ledger's database cannot be reached: {error}. Nothing was changed.", ran=False
-        ) from error
+        message = f"The ledger's database cannot be reached: {error}. Nothing was changed."
+        raise LedgerUnavailable(message, ran=False) from error
     raise AssertionError("stamina either returns or raises")
 
 
@@ -127,9 +126,8 @@ def _assume_owner_role(connection: Connection) -> None:
 
 def _migrate_schema(connection: Connection, sql_scripts: SqlScripts) -> None:
     connection.execute(_CREATE_VERSION_TABLE_SQL)
-    row = connection.execute(
-        "select version, checksum from rescind.installed order by version desc limit 1"
-    ).fetchone()
+    query = "select version, checksum from rescind.installed order by version desc limit 1"
+    row = connection.execute(query).fetchone()
     if row and cast("int", row[0]) > VERSION:
         raise LedgerNotInstalled(
             f"The database has a ledger of version {row[0]}; this program supports versions up to {VERSION}. Nothing "
@@ -176,7 +174,6 @@ def _create_transition_checks(connection: Connection) -> None:
 
 
 def _hash_sql_scripts(sql_scripts: SqlScripts) -> str:
-    text = "\n".join(sql_scripts[name] for name in _REPEATABLE_SCRIPTS) + repr(
-        (RECORD_TRANSITIONS, SAGA_TRANSITIONS)
-    )
+    scripts = "\n".join(sql_scripts[name] for name in _REPEATABLE_SCRIPTS)
+    text = scripts + repr((RECORD_TRANSITIONS, SAGA_TRANSITIONS))
     return hashlib.sha256(text.encode()).hexdigest()

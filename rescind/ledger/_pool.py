@@ -160,9 +160,8 @@ def _to_statement_error(result: PGresult) -> StatementError:
         return (result.error_field(code) or b"").decode(errors="replace")
 
     text = field(DiagnosticField.MESSAGE_PRIMARY) or result.get_error_message()
-    return StatementError(
-        text, field(DiagnosticField.SQLSTATE) or None, field(DiagnosticField.MESSAGE_DETAIL)
-    )
+    sqlstate = field(DiagnosticField.SQLSTATE) or None
+    return StatementError(text, sqlstate, field(DiagnosticField.MESSAGE_DETAIL))
 
 
 ACQUIRE_TIMEOUT_SECONDS = 5.0

@@ -53,9 +53,8 @@ def explain_validation_error(
     path, kind = error["loc"], error["type"]
     if kind == "extra_forbidden":
         suggestion = nearest(str(path[-1]), _find_field_names(model, path[:-1])).rstrip(".")
-        return ErrorExplanation(
-            "unknown field", f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
-        )
+        remedy = f"Remove it, or correct its name.{suggestion}" if suggestion else "Remove it"
+        return ErrorExplanation("unknown field", remedy)
     if kind == "value_error":
         return ErrorExplanation(error["msg"].removeprefix("Value error, ").rstrip("."), "")
     example = _find_schema_example(model, path)

@@ -37,9 +37,8 @@ def from_json(text: str) -> JsonValue:
     except json.JSONDecodeError as error:
         rest = text[error.pos :].lstrip()
         if rest.startswith(("//", "/*", "#")):
-            raise JsonCommentError(
-                f"invalid JSON: line {error.lineno} has a comment. Remove it, or use YAML"
-            ) from None
+            message = f"invalid JSON: line {error.lineno} has a comment. Remove it, or use YAML"
+            raise JsonCommentError(message) from None
         raise Unreadable(_explain_json_error(text, rest, error)) from None
     except RecursionError:
         raise Unreadable("the input is nested too deeply") from None

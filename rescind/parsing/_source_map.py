@@ -42,8 +42,6 @@ class SourceMap:
 
 @dataclass(slots=True)
 class _UnclosedMapOrList:
-    """A map or list that is still being scanned."""
-
     path: ValuePath
     is_map: bool
     count: int = 0
@@ -69,9 +67,8 @@ def build_source_map(tokens: Iterable[Token]) -> SourceMap:
         parent = stack[-1] if stack else None
         if parent and parent.is_map and parent.key is None:
             if token.name in parent.keys:
-                source_map.twice.append(
-                    duplicate_key_message(token.name, parent.keys[token.name], token.line)
-                )
+                message = duplicate_key_message(token.name, parent.keys[token.name], token.line)
+                source_map.twice.append(message)
             parent.key = token.name
             parent.keys[token.name] = token.line
             continue

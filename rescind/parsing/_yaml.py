@@ -146,9 +146,8 @@ class _JsonValueBuilder:
     def reject_unused_anchors(self) -> None:
         """Reject unused anchors, because YAML would silently drop `&co` from the start of a string."""
         for anchor, line in self._unused_anchors.items():
-            raise Unreadable(
-                f"line {line}: '&{anchor}' defines an unused anchor. If it is part of the value, quote the value"
-            )
+            message = f"line {line}: '&{anchor}' defines an unused anchor. If it is part of the value, quote the value"
+            raise Unreadable(message)
 
     def _handle_scalar(self, event: yaml.ScalarEvent, line: int) -> None:
         start_size = self._size
@@ -262,6 +261,5 @@ def _parse_scalar(event: yaml.ScalarEvent, line: int) -> JsonValue:
 
 
 def _unsupported_tag_error(tag: str, line: int) -> Unreadable:
-    return Unreadable(
-        f"line {line}: unsupported tag {tag.replace(_TAG_PREFIX, '!!')}. Write the value without a tag"
-    )
+    message = f"line {line}: unsupported tag {tag.replace(_TAG_PREFIX, '!!')}. Write the value without a tag"
+    return Unreadable(message)

@@ -84,11 +84,10 @@ def _validate_draft_steps(steps: JsonValue, params: Question, allowed: Iterable[
 def make_no_plan_result(message: str) -> PlanDraftResult:
     """Return the result for a response that contains no plan."""
     remedy = "Call the tool propose_plan once, with steps"
-    return PlanDraftResult(
-        problems=[
-            _make_draft_problem(ProblemCode.NOT_A_PLAN, "", f"the response is not a plan: {message}", remedy)
-        ]
+    problem = _make_draft_problem(
+        ProblemCode.NOT_A_PLAN, "", f"the response is not a plan: {message}", remedy
     )
+    return PlanDraftResult(problems=[problem])
 
 
 def _check_draft_limits(draft: Mapping[str, JsonValue]) -> Iterator[Problem]:
@@ -111,9 +110,8 @@ def _check_extra_fields(draft: Mapping[str, JsonValue]) -> Iterator[Problem]:
     for name in draft:
         if name not in ("steps", "declined"):
             message = f"a model cannot set {name[:80]!r}"
-            yield _make_draft_problem(
-                ProblemCode.NOT_A_PLAN, f"/{name[:80]}", message, "Return only the steps"
-            )
+            remedy = "Return only the steps"
+            yield _make_draft_problem(ProblemCode.NOT_A_PLAN, f"/{name[:80]}", message, remedy)
 
 
 def _make_draft_problem(fault: ProblemCode, pointer: str, message: str, remedy: str) -> Problem:

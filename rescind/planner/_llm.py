@@ -58,15 +58,13 @@ async def open_model_client(name: str, timeout_seconds: float) -> AsyncGenerator
     except NotReady as error:
         raise ApplicationError(str(error), type=MODEL_NOT_READY, non_retryable=True) from None
     except TimeoutError:
-        raise _model_failed_error(
-            f"{name} did not respond within {timeout_seconds:g} seconds", retryable=False
-        ) from None
+        message = f"{name} did not respond within {timeout_seconds:g} seconds"
+        raise _model_failed_error(message, retryable=False) from None
     except ModelHTTPError as error:
         raise _classify_http_error(name, error) from None
     except ModelAPIError as error:
-        raise _model_failed_error(
-            f"The request to {name} failed: {_redact_and_shorten(error)}", retryable=True
-        ) from None
+        message = f"The request to {name} failed: {_redact_and_shorten(error)}"
+        raise _model_failed_error(message, retryable=True) from None
     except UnexpectedModelBehavior as error:
         raise InvalidModelResponseError(_redact_and_shorten(error.__cause__ or error)) from None
     except UserError as error:
@@ -85,9 +83,8 @@ async def _send_plan_request(
     model: Model, instructions: str, prompt: str, schema: dict[str, Any]
 ) -> dict[str, JsonValue]:
     """Send exactly one request. The workflow, not pydantic-ai, asks for corrections."""
-    output = ToolOutput(
-        StructuredDict(schema), name="propose_plan", description="Propose the plan.", strict=False
-    )
+    plan_type = StructuredDict(schema)
+    output = ToolOutput(plan_type, name="propose_plan", description="Propose the plan.", strict=False)
     agent = Agent(model, output_type=output, instructions=instructions, retries=0)
     result = await agent.run(prompt)
     for call in result.response.tool_calls:

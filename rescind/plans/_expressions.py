@@ -102,9 +102,8 @@ def parse_expression(value: dict[str, JsonValue]) -> Reference | Join | Literal 
             return Literal(literal)
         case _:
             pass
-    raise InvalidExpressionError(
-        f"a key starts with '$', but the object is not a valid expression; {_SYNTAX_HINT}"
-    )
+    message = f"a key starts with '$', but the object is not a valid expression; {_SYNTAX_HINT}"
+    raise InvalidExpressionError(message)
 
 
 def find_expressions(
@@ -148,9 +147,8 @@ def _join_part_expressions(
 ) -> Iterator[LocatedExpression]:
     is_other_object = isinstance(part, dict) and "$ref" not in part and "$join" not in part
     if part is None or isinstance(part, list) or is_other_object:
-        yield LocatedExpression(
-            path, target, "$join accepts only strings, numbers, references and other joins"
-        )
+        message = "$join accepts only strings, numbers, references and other joins"
+        yield LocatedExpression(path, target, message)
     else:
         yield from find_expressions(part, path, target, in_join=True)
 
@@ -164,11 +162,10 @@ def unwrap_literals(value: JsonValue) -> JsonValue:
 
 def find_unescaped_placeholders(arguments: Arguments) -> Iterator[Placeholder]:
     """Yield template placeholders such as `{{name}}`, except those inside a `$literal`."""
-    return placeholders(
-        _map_expressions(
-            arguments, lambda expression, original: None if isinstance(expression, Literal) else original
-        )
+    without_literals = _map_expressions(
+        arguments, lambda expression, original: None if isinstance(expression, Literal) else original
     )
+    return placeholders(without_literals)
 
 
 def apply_reference_defaults(value: JsonValue) -> JsonValue:
@@ -185,7 +182,6 @@ def apply_reference_defaults(value: JsonValue) -> JsonValue:
 def _map_expressions(
     value: JsonValue, transform: Callable[[Reference | Join | Literal, JsonValue], JsonValue]
 ) -> JsonValue:
-    """Apply `transform` to each valid expression in a value."""
     if isinstance(value, list):
         return [_map_expressions(item, transform) for item in value]
     if not isinstance(value, dict):

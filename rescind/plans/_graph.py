@@ -213,9 +213,8 @@ class _GraphValidator:
             first = seen.setdefault(to_json([step.tool, step.arguments]), index)
             if first != index:
                 message = f"{step.id} has the same tool and arguments as {self.steps[first].id}"
-                yield make_problem(
-                    ProblemCode.SAME_STEP, self.paths[index], message, "Remove one, unless both are intended"
-                )
+                remedy = "Remove one, unless both are intended"
+                yield make_problem(ProblemCode.SAME_STEP, self.paths[index], message, remedy)
 
     def _collect_resources(self, predicate: Callable[[AnyTool], bool]) -> list[list[ResourcePath]]:
         """Return each step's resources, counting only the tools that match `predicate`."""

@@ -140,9 +140,8 @@ class Replanner:
     async def _request_replan(self, options: ReplanOptions, progress: PlanProgress) -> _ReplannedSteps:
         try:
             summary = "redact secrets from model input"
-            redacted = await start_internal_activity(
-                REDACT_PROGRESS, progress, f"go-on-{self._replan_count}/clean_stand", summary
-            )
+            activity_id = f"go-on-{self._replan_count}/clean_stand"
+            redacted = await start_internal_activity(REDACT_PROGRESS, progress, activity_id, summary)
             request = Question(ask=options.ask, stand=redacted)
             name = f"go-on-{self._replan_count}/answer"
             proposal = await request_proposal(request, name=name, queue=options.task_queue)
@@ -150,9 +149,8 @@ class Replanner:
                 return _make_empty_replan(_explain_missing_plan(proposal))
             params = ValidateReplanInput(plan=proposal.plan, stand=progress, ask=options.ask)
             summary = "validate the new plan"
-            validation = await start_internal_activity(
-                VALIDATE_REPLAN, params, f"go-on-{self._replan_count}/check_rest", summary
-            )
+            activity_id = f"go-on-{self._replan_count}/check_rest"
+            validation = await start_internal_activity(VALIDATE_REPLAN, params, activity_id, summary)
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise

@@ -88,9 +88,8 @@ def _to_openai_function(entry: CatalogueEntry) -> dict[str, Any]:
 
 def _to_mcp_tool(entry: CatalogueEntry) -> dict[str, Any]:
     read_only = entry.tool_class is ToolClass.READ
-    metadata = entry.model_dump(
-        mode="json", by_alias=True, include={"tool_class", "risk", "grade", "approvals"}
-    )
+    fields = {"tool_class", "risk", "grade", "approvals"}
+    metadata = entry.model_dump(mode="json", by_alias=True, include=fields)
     return {
         "name": entry.name,
         "title": entry.name.rpartition(".")[2].replace("_", " ").capitalize(),

@@ -173,14 +173,12 @@ def check(
     steps = list(parsed.steps.values())
     dependencies = build_graph(_dependency_indexes(steps, len(done)))
     if not isinstance(dependencies, DependencyGraph):
-        return Checked(
-            plan=plan, problems=_drop_done_step_problems([*problems, *_cycle_problems(parsed, dependencies)])
-        )
+        cycles = _cycle_problems(parsed, dependencies)
+        return Checked(plan=plan, problems=_drop_done_step_problems([*problems, *cycles]))
     analysis = analyze_graph(parsed, dependencies, by_name, pre_approved)
     placeholders = list(_check_placeholders(parsed))
-    problems = _drop_done_step_problems(
-        [*problems, *analysis.problems, *(issue for issue, names_step in placeholders if names_step)]
-    )
+    step_placeholders = (issue for issue, names_step in placeholders if names_step)
+    problems = _drop_done_step_problems([*problems, *analysis.problems, *step_placeholders])
     new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
     warnings = [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
     return Checked(
@@ -223,9 +221,8 @@ def _check_steps(
     for index, step in parsed.steps.items():
         if step.id in by_id:
             message = f"duplicate step ID {step.id!r}"
-            yield make_problem(
-                ProblemCode.DUPLICATE, ("steps", index, "id"), message, "Give each step a unique ID"
-            )
+            remedy = "Give each step a unique ID"
+            yield make_problem(ProblemCode.DUPLICATE, ("steps", index, "id"), message, remedy)
         by_id.setdefault(step.id, step)
     for index, step in parsed.steps.items():
         yield from _check_dependency_ids(step, ("steps", index, "needs"), scope)
@@ -253,9 +250,8 @@ class ReferenceScope:
 def _check_dependency_ids(step: Step, path: ValuePath, scope: ReferenceScope) -> Iterator[Problem]:
     for index, need in enumerate(step.needs):
         if need in step.needs[:index]:
-            yield make_problem(
-                ProblemCode.DUPLICATE, (*path, index), f"{need!r} is listed twice", "Remove the duplicate"
-            )
+            message = f"{need!r} is listed twice"
+            yield make_problem(ProblemCode.DUPLICATE, (*path, index), message, "Remove the duplicate")
         elif need not in scope.steps and need not in scope.malformed_ids:
             remedy = f"Use a step ID from this plan.{scope.suggest(need, scope.steps)}"
             yield make_problem(ProblemCode.UNKNOWN_STEP, (*path, index), f"there is no step {need!r}", remedy)
@@ -297,9 +293,8 @@ def _cycle_problems(parsed: ParsedPlan, cycles: Sequence[Sequence[int]]) -> Iter
     for cycle in cycles:
         chain = " needs ".join(steps[step].id for step in (*cycle, cycle[0]))
         remedy = "Remove one of these dependencies or references"
-        yield make_problem(
-            ProblemCode.CYCLE, ("steps", indexes[cycle[0]]), f"dependency cycle: {chain}", remedy
-        )
+        message = f"dependency cycle: {chain}"
+        yield make_problem(ProblemCode.CYCLE, ("steps", indexes[cycle[0]]), message, remedy)
 
 
 _STRING_TYPE = to_schema_union({"type": "string"})
@@ -312,9 +307,8 @@ def check_expression(
     """Validate one expression in the arguments that `step` passes to `tool`."""
     expression = located.expression
     if isinstance(expression, str):
-        yield make_problem(
-            ProblemCode.BAD_REFERENCE, located.path, expression, "See the plan documentation for the syntax"
-        )
+        remedy = "See the plan documentation for the syntax"
+        yield make_problem(ProblemCode.BAD_REFERENCE, located.path, expression, remedy)
         return
     target = _JOIN_PART_TYPE if located.in_join else _get_argument_type(tool, located.target)
     if not isinstance(expression, Reference):
@@ -381,9 +375,8 @@ def _get_result_type(tool: AnyTool, expression: Reference) -> SchemaUnion:
 def _get_argument_type(tool: AnyTool, path: ValuePath) -> SchemaUnion | None:
     """Return the type of a request field, or None for an unknown field, which argument validation reports."""
     try:
-        return functools.reduce(
-            get_child_type, path, to_schema_union(get_model_schema(tool.request_type, "validation"))
-        )
+        request_schema = to_schema_union(get_model_schema(tool.request_type, "validation"))
+        return functools.reduce(get_child_type, path, request_schema)
     except NoSuchField:
         return None
 
@@ -392,9 +385,5 @@ def _wrong_type_problem(
     located: LocatedExpression, subject: str, source: SchemaUnion, target: SchemaUnion, tool: AnyTool
 ) -> Problem:
     message = f"{subject} has type {source}, but {tool.name} expects {target}"
-    return make_problem(
-        ProblemCode.WRONG_TYPE,
-        located.path,
-        message,
-        "Refer to a field of that type, or build a string with $join",
-    )
+    remedy = "Refer to a field of that type, or build a string with $join"
+    return make_problem(ProblemCode.WRONG_TYPE, located.path, message, remedy)

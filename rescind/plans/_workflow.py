@@ -61,9 +61,8 @@ class ExecutePlan:
 
 async def _validate_plan(params: ExecutePlanInput) -> list[list[str]]:
     """Return the plan's stages. An activity validates, so that changes to rules or tools cannot break replay."""
-    validation = await start_internal_activity(
-        VALIDATE_PLAN, params, "check", f"validate the plan ({len(params.plan.steps)} steps)"
-    )
+    summary = f"validate the plan ({len(params.plan.steps)} steps)"
+    validation = await start_internal_activity(VALIDATE_PLAN, params, "check", summary)
     if validation.found:
         listed = "; ".join(map(str, validation.problems[:_MAX_PROBLEMS_IN_MESSAGE]))
         omitted = validation.found - _MAX_PROBLEMS_IN_MESSAGE

@@ -155,9 +155,8 @@ class RescindPlugin(SimplePlugin):
         """Give the replayer the same sandbox settings as a worker."""
         require_sdk_hooks()
         config = super().configure_replayer(config)
-        config["workflow_runner"] = self._with_passthrough(
-            config.get("workflow_runner"), config.get("workflows", ())
-        )
+        runner = config.get("workflow_runner")
+        config["workflow_runner"] = self._with_passthrough(runner, config.get("workflows", ()))
         return config
 
     async def run_worker(self, worker: Worker, next: Callable[[Worker], Awaitable[None]]) -> None:  # noqa: A002  (Temporal's own parameter name)

@@ -95,9 +95,8 @@ class SagaCheckpoint(FrozenModel):
         for name, count in numbers.items():
             new = range(self.numbers.get(name, 0) + 1, count + 1)
             by_number = {number: by_step.get(f"{name}#{number}") for number in new}
-            _extend_ranges(
-                gone, name, (number for number, record in by_number.items() if not (record and record.stands))
-            )
+            not_applied = (number for number, record in by_number.items() if not (record and record.stands))
+            _extend_ranges(gone, name, not_applied)
             applied = ((n, record) for n, record in by_number.items() if record and record.stands)
             _extend_ranges(idle, name, (n for n, record in applied if has_no_outstanding_effect(record)))
         return SagaCheckpoint(

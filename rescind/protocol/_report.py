@@ -159,8 +159,5 @@ def get_compensation_status(state: RecordState, *, changed: bool, remains: bool)
     """Return a step's status after an unwind. `remains` means that its effect is, or may be, still in place."""
     if remains:
         return CompensationStatus.FAILED
-    return (
-        CompensationStatus.COMPENSATED
-        if state is RecordState.UNDONE and changed
-        else CompensationStatus.NOT_NEEDED
-    )
+    was_undone = state is RecordState.UNDONE and changed
+    return CompensationStatus.COMPENSATED if was_undone else CompensationStatus.NOT_NEEDED

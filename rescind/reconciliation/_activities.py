@@ -158,9 +158,8 @@ class OperatorActionHandler:
 
     async def run(self) -> OperatorActionResult:
         """Check the decision against the lookup and record it. Fail with `NotTaken` if it is not allowed."""
-        saga = await self.runtime.ledger.open_effects(
-            self.runtime.ledger_saga_id(self.params.saga), _MAX_UNRESOLVED_EFFECTS
-        )
+        saga_id = self.runtime.ledger_saga_id(self.params.saga)
+        saga = await self.runtime.ledger.open_effects(saga_id, _MAX_UNRESOLVED_EFFECTS)
         if saga is None:
             raise action_rejected_error(f"the ledger has no saga {self.params.saga}")
         effect = next((candidate for candidate in saga.effects if candidate.key == self.params.key), None)

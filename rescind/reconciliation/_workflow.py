@@ -61,10 +61,9 @@ class ReconcileWorkflow:
 
     async def _sleep(self, duration: timedelta) -> None:
         try:
+            summary = "wait for the next alert or retry"
             await workflow.wait_condition(
-                lambda: self._refresh_requested,
-                timeout=duration,
-                timeout_summary="wait for the next alert or retry",
+                lambda: self._refresh_requested, timeout=duration, timeout_summary=summary
             )
         except TimeoutError:
             return

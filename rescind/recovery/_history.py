@@ -134,9 +134,8 @@ class _HistoryParser:
         if activity == MARK_STUCK_ACTIVITY.name:
             self._set_step_state(params, RecordState.STUCK)
         elif isinstance(params, UndoInput):
-            self._set_step_state(
-                params, RecordState.UNDONE, restoration=await self._decode_model(result, Restoration)
-            )
+            restoration = await self._decode_model(result, Restoration)
+            self._set_step_state(params, RecordState.UNDONE, restoration=restoration)
         elif step_result := await self._decode_model(result, StepResult):
             self._set_step_state(params, step_result.state, **_report_fields_from_result(step_result))
 

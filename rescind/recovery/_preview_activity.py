@@ -48,9 +48,8 @@ class UndoPreviewBuilder:
         """Return the preview without writing anything."""
         saga = await self.runtime.ledger.outline(self.runtime.ledger_saga_id(self.params.saga))
         if saga is None:
-            raise ApplicationError(
-                f"the ledger has no saga {self.params.saga}", type="NoSuchSaga", non_retryable=True
-            )
+            message = f"the ledger has no saga {self.params.saga}"
+            raise ApplicationError(message, type="NoSuchSaga", non_retryable=True)
         requested = self._select_requested_effects(saga)
         outstanding = [
             effect for effect in requested if effect.state in OUTSTANDING_STATES and not effect.no_op
@@ -128,9 +127,8 @@ class UndoPreviewBuilder:
     async def _describe_lookup(self, effect: EffectOutline, tool: AnyTool) -> tuple[str, bool]:
         """Return a description of the lookup's result and whether the undo should expect a conflict."""
         limit = min(tool.undo_timeout, _PREVIEW_LOOKUP_TIMEOUT)
-        attempt = AttemptContext(
-            effect.before, forbid_before_image, compute_attempt_deadline(limit), asyncio.get_running_loop()
-        )
+        deadline = compute_attempt_deadline(limit)
+        attempt = AttemptContext(effect.before, forbid_before_image, deadline, asyncio.get_running_loop())
         try:
             call = build_tool_call(tool, effect.key, effect.request)
             async with asyncio.timeout(limit.total_seconds()):
@@ -241,9 +239,8 @@ def _identifier_values(value: JsonValue) -> Iterator[str]:
 def _mentions_any(request: JsonValue, values: set[str]) -> bool:
     alternatives = "|".join(re.escape(value) for value in sorted(values, key=len, reverse=True))
     pattern = re.compile(rf"(?<![\w-])(?:{alternatives})(?![\w-])")
-    return any(
-        pattern.search(str(leaf)) for leaf in _iter_json_scalars(request) if not isinstance(leaf, bool)
-    )
+    leaves = _iter_json_scalars(request)
+    return any(pattern.search(str(leaf)) for leaf in leaves if not isinstance(leaf, bool))
 
 
 def _iter_json_scalars(value: JsonValue) -> Iterator[str | int | float | bool]:

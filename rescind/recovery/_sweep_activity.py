@@ -202,9 +202,8 @@ class Sweeper:
         if running:
             return OwnerWorkflowStatus(SagaWorkflowState.RUNNING, "being undone")
         previous = await describe_owner_workflow(self.client, strip_namespace(saga.saga))
-        return OwnerWorkflowStatus(
-            SagaWorkflowState.CLOSED, "closed, and an earlier undo did not finish", previous.task_queue
-        )
+        status = "closed, and an earlier undo did not finish"
+        return OwnerWorkflowStatus(SagaWorkflowState.CLOSED, status, previous.task_queue)
 
     async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         match owner.state:
@@ -273,9 +272,8 @@ class Sweeper:
     async def _close_saga(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
         try:
             reason = f"{_SWEEPER_ACTOR_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
-            claim = await self.runtime.ledger.claim(
-                saga.saga, saga.epoch, undo_id(strip_namespace(saga.saga)), why=reason
-            )
+            workflow_id = undo_id(strip_namespace(saga.saga))
+            claim = await self.runtime.ledger.claim(saga.saga, saga.epoch, workflow_id, why=reason)
             if isinstance(claim, Claimed):
                 await self.runtime.ledger.unwind(saga.saga, claim.epoch)
                 self.tally.closed += 1
@@ -300,9 +298,8 @@ class Sweeper:
         """Add the findings and any due alert to the result. The alert is always logged too."""
         pace, previous, findings = self.alerting.pace, self.params.asking, self.tally.findings
         sweeper = f"the sweeper of the namespace {self.client.namespace}"
-        alert_state, alert = previous.merge_findings(findings, round_over=round_over).take_due_alert(
-            previous, sweeper, pace
-        )
+        merged = previous.merge_findings(findings, round_over=round_over)
+        alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
         if alert is not None:
             activity.logger.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
         channels = [channel.name for channel in self.alerting.channels]

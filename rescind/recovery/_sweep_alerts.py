@@ -72,9 +72,8 @@ async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
             SEND_ALERT_ACTIVITY, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit
         )
     except ActivityError as error:
-        workflow.logger.error(
-            "alert %s was not delivered to %s: %s", params.alert.key, channel, get_cause_message(error)
-        )
+        reason = get_cause_message(error)
+        workflow.logger.error("alert %s was not delivered to %s: %s", params.alert.key, channel, reason)
         return channel
     return None
 

@@ -120,9 +120,8 @@ async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, cr
         started=workflow.now(),
     )
     context.records.append(record)
-    asked_by = ApprovalDecision(
-        step=_UNDO_APPROVAL_STEP, who=params.who, note=params.why[:MAX_NOTE_CHARS].strip() or None
-    )
+    note = params.why[:MAX_NOTE_CHARS].strip() or None
+    asked_by = ApprovalDecision(step=_UNDO_APPROVAL_STEP, who=params.who, note=note)
     try:
         await approvals.wait_for_approval(
             record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS, requester=asked_by
@@ -289,9 +288,8 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
             raise_unwind_outcome(report, cause, cause)
         return report
     unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
-    report = context.build_report(
-        Outcome.INCOMPLETE if unresolved else Outcome.UNDONE, error=cause.message, unwound=True
-    )
+    outcome = Outcome.INCOMPLETE if unresolved else Outcome.UNDONE
+    report = context.build_report(outcome, error=cause.message, unwound=True)
     context.set_headline("NOT fully undone: needs an operator" if unresolved else "undone")
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
     if unresolved:

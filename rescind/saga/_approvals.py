@@ -124,9 +124,8 @@ class ApprovalCoordinator:
         self._searchable, self._context.has_state_attribute = status.searchable, status.shown
         if requester and not status.given and status.state is GateState.WAITING:
             digest = approval_digest(record.tool, record.request, params.key)
-            status = await self._record_decision(
-                record, digest, Verdict.APPROVE, requester, workflow.info().run_id
-            )
+            run_id = workflow.info().run_id
+            status = await self._record_decision(record, digest, Verdict.APPROVE, requester, run_id)
         polls = 0
         while status.state is GateState.WAITING:
             raise_if_cancelled()
@@ -136,9 +135,8 @@ class ApprovalCoordinator:
                 continue
             polls += 1
             summary = f"check approval expiry: {record.summary}"
-            status = await start_internal_activity(
-                POLL_APPROVAL_ACTIVITY, params, f"{params.step}/look-{polls}", summary
-            )
+            activity_id = f"{params.step}/look-{polls}"
+            status = await start_internal_activity(POLL_APPROVAL_ACTIVITY, params, activity_id, summary)
         return status
 
     def _mark_pending(
@@ -234,9 +232,8 @@ class ApprovalCoordinator:
         step = match_decision_to_step(decision, waiting)
         record = next(candidate for candidate in self._context.records if candidate.step == step)
         info = workflow.current_update_info()
-        status = await self._record_decision(
-            record, waiting[step].digest, verdict, decision, info.id if info else ""
-        )
+        decision_id = info.id if info else ""
+        status = await self._record_decision(record, waiting[step].digest, verdict, decision, decision_id)
         if status.refused:
             raise make_invalid_decision_error(status.refused)
         if step in self._pending:
@@ -256,9 +253,8 @@ class ApprovalCoordinator:
             word=decision_id,
         )
         summary = f"{verdict} by {decision.who}: {record.summary}"
-        return start_internal_activity(
-            RECORD_DECISION_ACTIVITY, params, f"{record.step}/word-{self._decision_count}", summary
-        )
+        activity_id = f"{record.step}/word-{self._decision_count}"
+        return start_internal_activity(RECORD_DECISION_ACTIVITY, params, activity_id, summary)
 
 
 def _format_approval_reply(step: str, approvers: int, status: ApprovalStatus) -> str:

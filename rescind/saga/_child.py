@@ -97,15 +97,13 @@ async def _execute_child_step(
         undoable_only=context.undoable_only,
     )
     header = SagaCheckpoint(under=parent).payload()
-    task = asyncio.ensure_future(
-        _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
-    )
+    execution = _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
+    task = asyncio.ensure_future(execution)
     try:
         return await context.in_flight.wait_for_step(record.step, task)
     except WorkflowAlreadyStartedError as error:
-        context.set_state(
-            record, RecordState.ABSENT, error=f"a workflow with the ID {child_id} is already running"
-        )
+        reason = f"a workflow with the ID {child_id} is already running"
+        context.set_state(record, RecordState.ABSENT, error=reason)
         _raise_child_failure(record, error)
     except ChildWorkflowError as error:
         _record_child_failure(context, record, error)
@@ -202,7 +200,6 @@ def _make_lost_close_event_error(child: ChildWorkflowHandle[Any, Any]) -> ChildW
         started_event_id=0,
         retry_state=None,
     )
-    error.__cause__ = TerminatedError(
-        f"{child.id} closed, but this run received no close event, probably because the run was reset"
-    )
+    message = f"{child.id} closed, but this run received no close event, probably because the run was reset"
+    error.__cause__ = TerminatedError(message)
     return error

@@ -75,9 +75,8 @@ class StepThrottle:
 
     async def admit(self, step: str, size: int) -> None:
         """Wait until a request of `size` bytes can be scheduled."""
-        at_capacity = self._running_count >= _MAX_CONCURRENT_STEPS and workflow.patched(
-            "rescind-runs-so-many-at-a-time"
-        )
+        is_full = self._running_count >= _MAX_CONCURRENT_STEPS
+        at_capacity = is_full and workflow.patched("rescind-runs-so-many-at-a-time")
         if not at_capacity and (
             self._try_reserve_bytes(size) or not workflow.patched("rescind-asks-in-turns")
         ):

@@ -123,9 +123,8 @@ async def send_failure_notices(
         key=provider_key(f"{report.saga}/notice"),
         report=report.model_copy(update={"steps": steps}),
     )
-    await asyncio.gather(
-        *(_send_failure_notice(notifier, number, notice) for number, notifier in enumerate(notifiers, 1))
-    )
+    sends = (_send_failure_notice(notifier, number, notice) for number, notifier in enumerate(notifiers, 1))
+    await asyncio.gather(*sends)
 
 
 async def _send_failure_notice(notifier: FailureNotifier, number: int, notice: FailureNotice) -> None:

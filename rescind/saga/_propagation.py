@@ -57,9 +57,8 @@ async def _run_as_child_saga(
     run: Callable[[], Awaitable[Any]], checkpoint: SagaCheckpoint
 ) -> ChildSagaResult:
     try:
-        result = await (
-            _run_in_implicit_saga(run) if workflow.info().workflow_type in CHILD_SAGA_WORKFLOWS else run()
-        )
+        is_implicit = workflow.info().workflow_type in CHILD_SAGA_WORKFLOWS
+        result = await (_run_in_implicit_saga(run) if is_implicit else run())
         child_result = _wrap_child_result(result)
     except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise

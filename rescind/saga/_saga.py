@@ -192,9 +192,8 @@ class Saga:
             self._approvals.require_update_handlers(tool.name)
         if approvers:
             raise_if_cancelled()
-        record = self._context.push_step(
-            name, tool.name, summary, request=request_json, reversal=build_undo_spec(tool)
-        )
+        reversal = build_undo_spec(tool)
+        record = self._context.push_step(name, tool.name, summary, request=request_json, reversal=reversal)
         approval = "pre-approved in the workflow's input" if approvers and not needs_approval else None
         if tool.stands(request_json) and not needs_approval:
             approval = "the request marks its effect as permanent"
@@ -246,9 +245,8 @@ class Saga:
         require_open_saga(self._context, str(name or "a child saga"))
         validate_step_name(self._context, name or "")
         validate_child_id(child_id or "")
-        await check_size_and_throttle(
-            self._context, str(name or "a child saga"), arg, limit=_MAX_CHILD_INPUT_BYTES
-        )
+        label = str(name or "a child saga")
+        await check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
         return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:

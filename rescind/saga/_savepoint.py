@@ -71,9 +71,8 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             scope.exited = True
 
     async def _roll_back(self, scope: SavepointScope, cause: BaseException) -> None:
-        unresolved = await run_shielded(
-            _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
-        )
+        rollback = _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
+        unresolved = await run_shielded(rollback)
         if unresolved:
             states = {record.step: _format_unresolved_state(record) for record in unresolved}
             failure = RollbackIncomplete(states)

@@ -141,9 +141,8 @@ def _mark_undo_interrupted(context: SagaContext) -> None:
         if record.step in expected:
             record.error = _UNDO_INTERRUPTED_MESSAGE
     own = count_by_status(context.records)
-    context.unlisted_counts = StepCounts(steps=context.inherited.steps, standing=len(expected)) - StepCounts(
-        standing=own.standing
-    )
+    inherited = StepCounts(steps=context.inherited.steps, standing=len(expected))
+    context.unlisted_counts = inherited - StepCounts(standing=own.standing)
 
 
 async def open_reconciliation(saga: str, *, task_queue: str | None, reference: str | None) -> None:
@@ -179,9 +178,8 @@ async def open_reconciliation(saga: str, *, task_queue: str | None, reference: s
 async def _signal_reconciliation(saga: str) -> bool:
     """Signal the running reconciliation. Return False if it has just closed."""
     try:
-        await workflow.get_external_workflow_handle(_choose_workflow_id(reconciliation_id, saga)).signal(
-            REFRESH_SIGNAL
-        )
+        workflow_id = _choose_workflow_id(reconciliation_id, saga)
+        await workflow.get_external_workflow_handle(workflow_id).signal(REFRESH_SIGNAL)
     except FailureError:
         return False
     return True

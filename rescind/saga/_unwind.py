@@ -141,9 +141,8 @@ async def unwind_saga(context: SagaContext, error: BaseException) -> SagaReport:
         params = context.make_unwind_input()  # before the child records are cleared
         mark_child_records_undone(context.records)
         if await begin_unwind(context, params):
-            await undo_steps(
-                context, [record for record in context.newest_first() if record.state is RecordState.INTENDED]
-            )
+            unsettled = [record for record in context.newest_first() if record.state is RecordState.INTENDED]
+            await undo_steps(context, unsettled)
             await unwind_in_child_workflow(context, error)
         else:
             await undo_steps(context, context.newest_first())
@@ -170,9 +169,8 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
         report = _build_unwind_report(context, error)
         context.set_headline(_format_outcome_headline(report))
         incomplete = report.outcome is Outcome.INCOMPLETE
-        context.set_state_attribute(
-            StateAttributeValue.NOT_CLEAN if incomplete else StateAttributeValue.UNDONE
-        )
+        attribute = StateAttributeValue.NOT_CLEAN if incomplete else StateAttributeValue.UNDONE
+        context.set_state_attribute(attribute)
         return report
 
 
@@ -197,9 +195,8 @@ async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> Non
         if record.state is RecordState.INTENDED:
             await settle_step(context, record)
         if _needs_undo(record, whole=whole):
-            await _run_compensation(
-                context, record, UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
-            )
+            params = UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
+            await _run_compensation(context, record, params)
     except ActivityError as error:
         raise_if_taken_over(error)
         context.set_state(record, _state_after_failed_undo(record), error=get_cause_message(error))
@@ -261,9 +258,8 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
     outcome = report.outcome
     headline = _format_outcome_headline(report)
     context.set_headline(headline)
-    context.set_state_attribute(
-        StateAttributeValue.NOT_CLEAN if outcome is Outcome.INCOMPLETE else StateAttributeValue.UNDONE
-    )
+    incomplete = outcome is Outcome.INCOMPLETE
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN if incomplete else StateAttributeValue.UNDONE)
     if report.beside:
         workflow.logger.warning("ran in the saga block without an undo: %s", ", ".join(report.beside))
     params = StoreReportInput(

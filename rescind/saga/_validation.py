@@ -37,17 +37,15 @@ def validate_workflow_for_saga(*, had_saga: bool) -> None:
             "Nothing was done. Continue as new inside the saga block, or start a child workflow for each saga"
         )
     if had_saga:
-        raise SagaRefused(
-            "this workflow already had a saga; put all steps into one `async with Saga()` block"
-        )
+        message = "this workflow already had a saga; put all steps into one `async with Saga()` block"
+        raise SagaRefused(message)
 
 
 async def require_no_completed_saga(context: SagaContext) -> None:
     """Reject the saga if another with the same workflow ID has completed and was not undone."""
     ref = SagaRef(saga=context.saga, epoch=context.epoch)
-    completed = await start_internal_activity(
-        FIND_COMPLETED_SAGAS_ACTIVITY, ref, "done-before", "check for a completed saga"
-    )
+    summary = "check for a completed saga"
+    completed = await start_internal_activity(FIND_COMPLETED_SAGAS_ACTIVITY, ref, "done-before", summary)
     if completed.sagas:
         raise SagaRefused(
             f"a saga with this workflow ID has already completed: {', '.join(completed.sagas[:_MAX_LISTED_SAGAS])}. "

@@ -159,9 +159,8 @@ async def check_lookup(trial: ToolCheckContext) -> str:
         case outcome:
             raise CheckFailed(f"the call was made, but the lookup returned {outcome!r}")
     if looked_up != applied.result:
-        raise CheckFailed(
-            f"the lookup's result differs from the call's: {format_snapshot_diff(applied.result, looked_up)}"
-        )
+        diff = format_snapshot_diff(applied.result, looked_up)
+        raise CheckFailed(f"the lookup's result differs from the call's: {diff}")
     if await _try_undo_step(trial, step) and isinstance(await step.look_up(), Applied):
         raise CheckFailed(
             "the lookup still finds the call after its undo. After a lost response, this counts as a second effect "
@@ -184,9 +183,8 @@ async def check_idempotent_call(trial: ToolCheckContext) -> str:
             await _try_undo_step(trial, step)
         return f"The second attempt was rejected: {_NEVER_REPEATED_MESSAGE}."
     if outcome.state is not RecordState.APPLIED:
-        raise CheckFailed(
-            f"the effect exists, but the second attempt ended as {outcome.state.value}: {outcome.why}"
-        )
+        message = f"the effect exists, but the second attempt ended as {outcome.state.value}: {outcome.why}"
+        raise CheckFailed(message)
     await _try_undo_step(trial, step)
     if trial.tool.repeats is Repeat.DEDUPLICATED:
         return "The provider deduplicated the second attempt by its idempotency key."
@@ -278,15 +276,13 @@ async def check_read_only(trial: ToolCheckContext) -> str:
         raise CheckNotApplicable("The tool is not read-only.")
     before = await trial.snapshot()
     try:
-        await ActivityEnvironment().run(
-            create_read_only_activity(trial.tool, trial.runtime), trial.new_step().params
-        )
+        read_activity = create_read_only_activity(trial.tool, trial.runtime)
+        await ActivityEnvironment().run(read_activity, trial.new_step().params)
     except ApplicationError as error:
         raise CheckFailed(f"the call failed: {error}") from error
     if (after := await trial.snapshot()) != before:
-        raise CheckFailed(
-            f"the tool is read-only, but the external state changed: {format_snapshot_diff(before, after)}"
-        )
+        diff = format_snapshot_diff(before, after)
+        raise CheckFailed(f"the tool is read-only, but the external state changed: {diff}")
     return "Nothing was changed."
 
 
@@ -320,9 +316,8 @@ def format_snapshot_diff(before: object, after: object) -> str:
     """Summarize the differences between two snapshots."""
     if _is_mapping(before) and _is_mapping(after):
         keys = [key for key in {**before, **after} if before.get(key) != after.get(key)]
-        return "; ".join(f"{key}: {format_snapshot_diff(before.get(key), after.get(key))}" for key in keys)[
-            :_MAX_DIFF_CHARS
-        ]
+        diffs = (f"{key}: {format_snapshot_diff(before.get(key), after.get(key))}" for key in keys)
+        return "; ".join(diffs)[:_MAX_DIFF_CHARS]
     return f"{str(before)[:_MAX_DIFF_CHARS]} became {str(after)[:_MAX_DIFF_CHARS]}"
 
 
@@ -457,9 +452,8 @@ async def check_undo_detects_conflict(trial: ToolCheckContext) -> str:
     else:
         raise CheckFailed(f"the undo succeeded despite an external change: {restoration.grade}")
     if (after := await trial.snapshot()) != modified:
-        raise CheckFailed(
-            f"the undo reported a conflict but changed the state: {format_snapshot_diff(modified, after)}"
-        )
+        diff = format_snapshot_diff(modified, after)
+        raise CheckFailed(f"the undo reported a conflict but changed the state: {diff}")
     return "The undo reported a conflict and preserved the external change."
 
 

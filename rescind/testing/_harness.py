@@ -234,9 +234,8 @@ class StepHarness:
         view = await self.get_record()
         limit = self.tool.undo_timeout
         loop = asyncio.get_running_loop()
-        attempt = AttemptContext(
-            view.before if view else None, forbid_before_image, compute_attempt_deadline(limit), loop
-        )
+        before = view.before if view else None
+        attempt = AttemptContext(before, forbid_before_image, compute_attempt_deadline(limit), loop)
 
         async def run_lookup(_: object) -> LookupResult:
             try:

@@ -69,9 +69,8 @@ def remember_blocking(before: BeforeImageT) -> BeforeImageT:
     attempt = _current_attempt.get()
     if attempt is None:
         return before
-    stored = asyncio.run_coroutine_threadsafe(
-        _store_before_image(attempt, dump_request(before)), attempt.loop
-    )
+    store = _store_before_image(attempt, dump_request(before))
+    stored = asyncio.run_coroutine_threadsafe(store, attempt.loop)
     attempt.before = stored.result()
     return _parse_before_image(attempt.before, before)
 

@@ -64,16 +64,13 @@ def create_forward_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def forward(params: ForwardInput) -> StepResult:
-        return await shield_attempt(
-            _ForwardAttempt(tool, runtime, params).run(), manual_heartbeat=params.beats_itself
-        )
+        attempt = _ForwardAttempt(tool, runtime, params)
+        return await shield_attempt(attempt.run(), manual_heartbeat=params.beats_itself)
 
     return forward
 
 
 class _ForwardAttempt:
-    """One attempt of one step."""
-
     def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
@@ -127,9 +124,8 @@ class _ForwardAttempt:
 
     async def _execute_and_record(self, call: Call[Any], admission: Go) -> StepResult:
         self.attempt_number, self.counted_attempts = admission.attempt, admission.tries
-        attempt = AttemptContext(
-            admission.before, self._store_before_image, self.deadline, asyncio.get_running_loop()
-        )
+        loop = asyncio.get_running_loop()
+        attempt = AttemptContext(admission.before, self._store_before_image, self.deadline, loop)
         try:
             self._require_attempts_left()
             result, recovered = await self._call_or_recover(call, attempt, admission)
@@ -149,9 +145,8 @@ class _ForwardAttempt:
             untouched = isinstance(lookup_result, Absent)
         if untouched and self.tool.check:
             limit -= await run_precondition_check(self.tool, self.runtime, call, attempt, limit=limit)
-        return await self.runtime.run_tool_function(
-            with_fault_injection(self.tool.forward), call, attempt, limit=limit
-        ), False
+        forward = with_fault_injection(self.tool.forward)
+        return await self.runtime.run_tool_function(forward, call, attempt, limit=limit), False
 
     async def _look_up_earlier_attempts(
         self, call: Call[Any], attempt: AttemptContext
@@ -176,9 +171,8 @@ class _ForwardAttempt:
         except LedgerUnavailable:
             raise  # the outcome stays unknown until a lookup settles it
         except LedgerError as error:
-            serialized = SerializedResult(
-                None, f"returned a value that the ledger cannot store: {truncated_message(error)}"
-            )
+            problem = f"returned a value that the ledger cannot store: {truncated_message(error)}"
+            serialized = SerializedResult(None, problem)
             await self._report_applied(serialized, changed=changed, found=recovered)
         return self._build_step_result(serialized, changed=changed, recovered=recovered)
 
@@ -215,9 +209,8 @@ class _ForwardAttempt:
         is_last = not not_sent and (not evidence.try_again or self._is_last_attempt(evidence))
         evidence = Evidence(evidence.nothing_happened, not is_last, evidence.retry_after)
         outcome = AttemptOutcome.UNMADE if not_sent else evidence.outcome
-        finished = await self._record_outcome(
-            outcome, error=f"{type(error).__name__}: {truncated_message(error)}"
-        )
+        reason = f"{type(error).__name__}: {truncated_message(error)}"
+        finished = await self._record_outcome(outcome, error=reason)
         raise to_application_error(error, evidence, finished.state) from error_if_serializable(error)
 
     def _require_attempts_left(self) -> None:
@@ -271,9 +264,8 @@ def create_read_only_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def read(params: ForwardInput) -> StepResult:
-        return await shield_attempt(
-            _run_read_only_tool(tool, runtime, params), manual_heartbeat=params.beats_itself
-        )
+        attempt = _run_read_only_tool(tool, runtime, params)
+        return await shield_attempt(attempt, manual_heartbeat=params.beats_itself)
 
     return read
 
@@ -301,9 +293,8 @@ async def _run_read_only_tool(tool: AnyTool, runtime: WorkerRuntime, params: For
             raise to_application_error(error, evidence, RecordState.ABSENT) from error_if_serializable(error)
     serialized = serialize_result(tool, result)
     if serialized.error:
-        raise contract_broken_error(
-            f"{tool.name} {serialized.error}; the tool is read-only", state=RecordState.ABSENT
-        )
+        message = f"{tool.name} {serialized.error}; the tool is read-only"
+        raise contract_broken_error(message, state=RecordState.ABSENT)
     if serialized.size > MAX_PAYLOAD_BYTES:
         raise read_only_result_too_large_error(tool.name)
     return StepResult(state=RecordState.APPLIED, result=serialized.value, changed=False)

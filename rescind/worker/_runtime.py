@@ -151,9 +151,8 @@ class WorkerRuntime:
         """Return the same step summary as the workflow, restoring the field order that jsonb discards."""
         definition = self.catalogue.get(tool)
         if definition and isinstance(request, dict):
-            request = {
-                name: request[name] for name in definition.request_type.model_fields if name in request
-            }
+            fields = definition.request_type.model_fields
+            request = {name: request[name] for name in fields if name in request}
         return format_step_summary(tool, request)
 
     def effect_address(self, params: StepRef) -> EffectAddress:
@@ -210,9 +209,8 @@ class WorkerRuntime:
         assert tool.lookup is not None  # noqa: S101  (checked by the caller)
         result: LookupResult = await self.run_tool_function(tool.lookup, call, attempt, limit=limit)
         if not isinstance(cast("object", result), Applied | Absent | Unknown):
-            raise TypeError(
-                f"{tool.name}: the lookup returned {type(result).__name__}; expected Applied, Absent or Unknown"
-            )
+            actual = type(result).__name__
+            raise TypeError(f"{tool.name}: the lookup returned {actual}; expected Applied, Absent or Unknown")
         return result
 
 

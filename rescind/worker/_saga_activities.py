@@ -69,9 +69,8 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=MARK_STUCK_ACTIVITY.name)
     async def give_up(params: UndoInput) -> None:
         with _fail_on_takeover():
-            await runtime.ledger.give_up(
-                runtime.effect_address(params), _format_stuck_reason(runtime, params.tool)
-            )
+            address = runtime.effect_address(params)
+            await runtime.ledger.give_up(address, _format_stuck_reason(runtime, params.tool))
 
     @activity.defn(name=SEAL_ACTIVITY_NAME)
     async def seal(params: SealInput) -> list[str]:

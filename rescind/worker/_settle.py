@@ -99,9 +99,8 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
         serialize_result(tool, lookup_result.result) if isinstance(lookup_result, Applied) else _NO_RESULT
     )
     verdict, reason = _state_from_lookup(lookup_result)
-    settled = await runtime.ledger.settle(
-        runtime.effect_address(params), verdict, result=serialized.value, note=reason
-    )
+    address = runtime.effect_address(params)
+    settled = await runtime.ledger.settle(address, verdict, result=serialized.value, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
     if settled is not RecordState.APPLIED or _is_partially_applied(lookup_result):
@@ -120,12 +119,10 @@ async def _already_settled_result(
     if fenced.state is RecordState.APPLIED and can_settle and activity.info().attempt > 1:
         lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
         if isinstance(lookup_result, Applied) and lookup_result.partial:
-            return StepResult(
-                state=fenced.state, recovered=True, why=lookup_result.why or _PARTIAL_EFFECT_MESSAGE
-            )
-    return _recorded_step_result(
-        fenced, _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result)
-    )
+            reason = lookup_result.why or _PARTIAL_EFFECT_MESSAGE
+            return StepResult(state=fenced.state, recovered=True, why=reason)
+    serialized = _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result)
+    return _recorded_step_result(fenced, serialized)
 
 
 def _recorded_step_result(fenced: Fenced, serialized: SerializedResult) -> StepResult:
@@ -205,9 +202,8 @@ def _add_operator_hint(
 ) -> LookupResult:
     if not isinstance(lookup_result, Unknown):
         return lookup_result
-    return Unknown(
-        why=f"{truncate_and_escape(lookup_result.why)}; {_format_operator_hint(tool, params, call)}"
-    )
+    reason = f"{truncate_and_escape(lookup_result.why)}; {_format_operator_hint(tool, params, call)}"
+    return Unknown(why=reason)
 
 
 def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:

@@ -61,8 +61,6 @@ def create_undo_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
 
 
 class _UndoAttempt:
-    """One attempt to undo one step."""
-
     def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: UndoInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
@@ -119,9 +117,8 @@ class _UndoAttempt:
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
             if _is_non_retryable(error):
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=truncated_message(error))
-                raise _stuck_error(
-                    truncated_message(error), get_tool_error_type(error)
-                ) from error_if_serializable(error)
+                failure = _stuck_error(truncated_message(error), get_tool_error_type(error))
+                raise failure from error_if_serializable(error)
             await self._handle_failure(admission, error)
         state = await self._record_outcome(admission, UndoOutcome.UNDONE, restoration.model_dump(mode="json"))
         if state is RecordState.APPLIED:
@@ -140,9 +137,8 @@ class _UndoAttempt:
             lookup_result = await self._run_lookup(receipt.call)
             if not isinstance(lookup_result, Applied):
                 return restoration
-            repeated = await self._call_compensation(
-                receipt.model_copy(update={"result": lookup_result.result})
-            )
+            updated_receipt = receipt.model_copy(update={"result": lookup_result.result})
+            repeated = await self._call_compensation(updated_receipt)
             restoration = restoration if repeated.grade is Grade.NOTHING else repeated
         if isinstance(await self._run_lookup(receipt.call), Applied):
             raise StillFound(
@@ -159,9 +155,8 @@ class _UndoAttempt:
             compensate, receipt, self._build_context(), limit=self._next_call_timeout()
         )
         if not isinstance(restoration, Restoration):
-            raise TypeError(
-                f"{self.tool.name}: the compensation returned {type(restoration).__name__}; expected Restoration"
-            )
+            actual = type(restoration).__name__
+            raise TypeError(f"{self.tool.name}: the compensation returned {actual}; expected Restoration")
         detail = restoration.detail and truncate_and_escape(restoration.detail)
         return restoration.model_copy(update={"detail": detail})
 
@@ -176,9 +171,8 @@ class _UndoAttempt:
             return False
 
     async def _run_lookup(self, call: Call[Any]) -> LookupResult:
-        return await self.runtime.run_lookup(
-            self.tool, call, self._build_context(), limit=self._next_call_timeout()
-        )
+        context = self._build_context()
+        return await self.runtime.run_lookup(self.tool, call, context, limit=self._next_call_timeout())
 
     def _next_call_timeout(self) -> timedelta:
         """Return the full undo timeout for the attempt's first call and the remaining time for later calls."""
@@ -239,9 +233,8 @@ class _UndoAttempt:
     async def _mark_stuck(self, reason: str, error: Exception | None) -> NoReturn:
         await self.runtime.ledger.give_up(self.address, reason)
         cause = None if error is None else error_if_serializable(error)
-        raise _stuck_error(
-            f"{self.params.step} could not be undone and is still applied: {reason}", "Stuck"
-        ) from cause
+        message = f"{self.params.step} could not be undone and is still applied: {reason}"
+        raise _stuck_error(message, "Stuck") from cause
 
     async def _record_outcome(
         self, admission: UndoGo, outcome: UndoOutcome, restoration: JsonValue = None, error: str | None = None
@@ -257,9 +250,8 @@ class StillFound(Refused):
 
 def _is_non_retryable(error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
-    explicit = [
-        leaf for leaf in iter_leaf_errors(error) if isinstance(leaf, StatedEvidence | ApplicationError)
-    ]
+    leaves = iter_leaf_errors(error)
+    explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
     return any(not classify_error(leaf, None).try_again for leaf in explicit)
 
 

@@ -166,9 +166,8 @@ async def _run_baseline(runner: FaultRunner, application: WorkflowUnderTest) -> 
                 "changed nothing in the snapshots. Make `world` include the state that its activities change"
             )
         if reason:
-            raise SagaNotTried(
-                f"In the baseline run, workflow {application.name} {reason}. No faults were injected"
-            )
+            message = f"In the baseline run, workflow {application.name} {reason}. No faults were injected"
+            raise SagaNotTried(message)
     runner.baseline_seconds = first.injector.durations
     return first, {change.what for change in first.changes} != {change.what for change in second.changes}
 

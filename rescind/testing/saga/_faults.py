@@ -277,9 +277,8 @@ class _ActivityFaultRaiser:
     @staticmethod
     def lose_response(message: str) -> NoReturn:
         """Fail with an unknown outcome. The retry policy decides whether to retry, but not when."""
-        raise ApplicationError(
-            message, type="ConnectionError", next_retry_delay=timedelta(seconds=_RETRY_DELAY_SECONDS)
-        )
+        delay = timedelta(seconds=_RETRY_DELAY_SECONDS)
+        raise ApplicationError(message, type="ConnectionError", next_retry_delay=delay)
 
 
 class _ToolFaultRaiser(_ActivityFaultRaiser):
@@ -299,7 +298,6 @@ class _LostResponseError(StatedEvidence):
 
 
 def _format_step_name(step: ActivityKey, params: object) -> str:
-    """Return the step's name in the style of a saga report."""
     if isinstance(params, UndoInput):
         return f"undo of {params.step.removesuffix('#1')}"
     if isinstance(params, ForwardInput):

@@ -117,9 +117,8 @@ class _StepNumberingOutbound(WorkflowOutboundInterceptor):
         options.headers = self._add_position_header(options.headers, self.workflow_path, step.number)
         if run := self._runs.get(self.root):
             params = next(iter(options.args), None)
-            options.start_to_close_timeout = run.get_attempt_timeout(
-                step, options.start_to_close_timeout, params
-            )
+            timeout = run.get_attempt_timeout(step, options.start_to_close_timeout, params)
+            options.start_to_close_timeout = timeout
 
     def _next_number(self, name: str) -> int:
         self.counts[name] += 1

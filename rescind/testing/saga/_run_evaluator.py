@@ -55,9 +55,8 @@ class FaultRunEvaluator:
     def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
         run, end = result.injector, result.outcome
         if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
-            return RunVerdict.UNREACHED, "; ".join(
-                [f"{', '.join(missed)} was not called", *run.failures.values()]
-            )
+            reason = f"{', '.join(missed)} was not called"
+            return RunVerdict.UNREACHED, "; ".join([reason, *run.failures.values()])
         if others := self._describe_unrelated_failures(result):
             return RunVerdict.OTHER, others
         if end.status is WorkflowExecutionStatus.RUNNING:
@@ -75,9 +74,8 @@ class FaultRunEvaluator:
         plan, failures = result.injector.plan, result.injector.failures
         if failures.keys() & plan.keys() or not set(plan.values()) <= _RECOVERABLE_FAULTS:
             return ""
-        return "; ".join(
-            message for step, message in failures.items() if step in self.baseline.injector.steps
-        )
+        baseline_steps = self.baseline.injector.steps
+        return "; ".join(message for step, message in failures.items() if step in baseline_steps)
 
     def _compare_with_baseline(self, result: RunResult) -> tuple[RunVerdict, str]:
         actual, expected = (Counter(change.what for change in run.changes) for run in (result, self.baseline))
