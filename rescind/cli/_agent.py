@@ -19,6 +19,7 @@ import typer
 from rich.console import Console
 from temporalio.service import RPCError
 
+from rescind import plans
 from rescind.cli._agent_loop import run_agent_loop
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
@@ -28,20 +29,6 @@ from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._tools import ToolLoader, select_tools
 from rescind.contract._catalogue import AnyTool
-from rescind.plans import (
-    Checked,
-    ExecutePlan,
-    ExecutePlanInput,
-    GradeOf,
-    Plan,
-    PlanRequest,
-    Proposal,
-    ReplanOptions,
-    check,
-    entries,
-    preview,
-    unverified,
-)
 from rescind.protocol._formatting import escape_control_characters
 
 _NO_MODEL_MESSAGE = """\
@@ -71,7 +58,7 @@ def agent_command(
     tools: ToolLoader,
     *,
     command: str,
-    grade_of: GradeOf = unverified,
+    grade_of: plans.GradeOf = plans.unverified,
 ) -> None:
     """Add the `agent` command to an application's command line.
 
@@ -155,7 +142,7 @@ def agent_command(
             proposed = asyncio.run(proposing)
         plan = _require_proposed_plan(proposed)
         allowed = [tool for tool in catalogue if tool.name in request.tools]
-        check_result = check(plan, allowed, pre_approved=request.pre_approved)
+        check_result = plans.check(plan, allowed, pre_approved=request.pre_approved)
         _print_proposed_plan(check_result, plan, allowed, request, grade_of)
         with _exit_on_ctrl_c():
             agreed = _save_and_confirm_plan(plan, options)
@@ -167,9 +154,9 @@ def agent_command(
 
 async def _run_proposed_plan(
     connect: ServerConnector,
-    build_start: Callable[[ReplanOptions | None], StartOptions],
+    build_start: Callable[[plans.ReplanOptions | None], StartOptions],
     catalogue: Sequence[AnyTool],
-    request: PlanRequest,
+    request: plans.PlanRequest,
     options: _AgentOptions,
 ) -> ExitCode:
     """Run and follow the plan, serving its replanning requests for as long as this process runs."""
@@ -179,7 +166,7 @@ async def _run_proposed_plan(
     from rescind.planner import planner_worker  # noqa: PLC0415  (optional extra)
 
     async with planner_worker(server.client, catalogue) as queue:
-        continuing = ReplanOptions(
+        continuing = plans.ReplanOptions(
             ask=request, task_queue=queue, times=options.continuations, approved=options.yes
         )
         code = await start(server, build_start(continuing), console, command=options.command)
@@ -215,22 +202,26 @@ def _exit_on_ctrl_c() -> Generator[None]:
 
 
 def _print_proposed_plan(
-    check_result: Checked, plan: Plan, allowed: Sequence[AnyTool], request: PlanRequest, grade_of: GradeOf
+    check_result: plans.Checked,
+    plan: plans.Plan,
+    allowed: Sequence[AnyTool],
+    request: plans.PlanRequest,
+    grade_of: plans.GradeOf,
 ) -> None:
     """Print the full plan before its preview, which truncates arguments that the user needs to review."""
     console = Console()
     console.print(Text("Proposed plan:", "bold"))
     console.print(Text(escape_control_characters(_format_plan_json(plan))), soft_wrap=True)
     console.print(Text("\nPreview:\n", "bold"))
-    steps = preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
+    steps = plans.preview(check_result, allowed, pre_approved=request.pre_approved, grade_of=grade_of)
     console.print(render_plan_preview(plan, steps, check_result.warnings))
 
 
-def _format_plan_json(plan: Plan) -> str:
+def _format_plan_json(plan: plans.Plan) -> str:
     return json.dumps(plan.model_dump(mode="json", exclude_defaults=True), indent=2, ensure_ascii=False)
 
 
-def _save_and_confirm_plan(plan: Plan, options: _AgentOptions) -> bool:
+def _save_and_confirm_plan(plan: plans.Plan, options: _AgentOptions) -> bool:
     """Save the plan if requested and return whether to run it. Raise `Stopped` if the user declines."""
     if options.save:
         options.save.write_text(_format_plan_json(plan) + "\n", encoding="utf-8")
@@ -246,19 +237,19 @@ def _save_and_confirm_plan(plan: Plan, options: _AgentOptions) -> bool:
 
 
 def _build_start_options(
-    request: PlanRequest,
-    proposed: Proposal,
-    check_result: Checked,
+    request: plans.PlanRequest,
+    proposed: plans.Proposal,
+    check_result: plans.Checked,
     options: _AgentOptions,
-    continuing: ReplanOptions | None,
+    continuing: plans.ReplanOptions | None,
 ) -> StartOptions:
     plan = _require_proposed_plan(proposed)
     user = _get_username_or_uid()
     review = f"not reviewed (--yes, by {user})" if options.yes else f"confirmed by {user}"
     origin = f"Proposed by `{request.model}` on attempt {proposed.answers}; {review}."
     return StartOptions(
-        ExecutePlan.run,
-        ExecutePlanInput(plan=plan, pre_approved=request.pre_approved, continuing=continuing),
+        plans.ExecutePlan.run,
+        plans.ExecutePlanInput(plan=plan, pre_approved=request.pre_approved, continuing=continuing),
         options.workflow_id,
         options.task_queue,
         summary=plan.goal[:200],
@@ -281,7 +272,7 @@ def _build_plan_request(
     only: Sequence[str],
     approved: list[str],
     timeout: float,
-) -> PlanRequest:
+) -> plans.PlanRequest:
     """Build the model request. Raise `Stopped` if the planner, the model, its API key or a tool is missing."""
     try:
         from rescind.planner import NotReady, require_ready  # noqa: PLC0415  (optional extra)
@@ -291,23 +282,25 @@ def _build_plan_request(
         message = f"The goal must have 1 to 2000 characters, not {len(goal.strip())}. Nothing was started."
         raise Stopped(message, ExitCode.BAD_INPUT)
     names = [name.strip() for option in only for name in option.split(",") if name.strip()]
-    allowed = [entry.name for entry in select_tools(entries(catalogue), names)]
-    select_tools(entries(catalogue), approved)
+    allowed = [entry.name for entry in select_tools(plans.entries(catalogue), names)]
+    select_tools(plans.entries(catalogue), approved)
     try:
         require_ready(model)
     except NotReady as error:
         raise Stopped(f"{error}\nNothing was started.", ExitCode.BAD_INPUT) from None
-    return PlanRequest(goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout)
+    return plans.PlanRequest(
+        goal=goal.strip(), model=model, tools=allowed, pre_approved=approved, patience=timeout
+    )
 
 
 async def _request_llm_plan(
     connect: ServerConnector,
-    request: PlanRequest,
+    request: plans.PlanRequest,
     catalogue: Sequence[AnyTool],
     *,
     workflow_id: str,
     task_queue: str | None,
-) -> Proposal:
+) -> plans.Proposal:
     """Request a plan from the model, or raise `Stopped`.
 
     `task_queue` is checked for workers first, to avoid a wasted model call. It is None for a dry run.
@@ -336,7 +329,7 @@ async def _request_llm_plan(
         raise Stopped(message, ExitCode.UNREACHABLE) from None
 
 
-def _require_proposed_plan(proposal: Proposal) -> Plan:
+def _require_proposed_plan(proposal: plans.Proposal) -> plans.Plan:
     """Return the proposed plan, or raise `Stopped` with the reason that there is none."""
     if proposal.plan is not None:
         return proposal.plan

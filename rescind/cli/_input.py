@@ -13,17 +13,8 @@ import typer
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
+from rescind import parsing
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.parsing import (
-    STANDARD_INPUT,
-    Document,
-    Unreadable,
-    explain_validation_error,
-    placeholders,
-    read_document,
-    reject_lone_surrogates,
-    validate_new_input,
-)
 from rescind.protocol._formatting import escape_control_characters
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -41,22 +32,22 @@ def read_input(path: Path, model: type[ModelT]) -> ModelT:
     return _validate_input(document.plain, model, source=format_input_path(path), document=document)
 
 
-def parse_input_file(path: Path) -> Document:
+def parse_input_file(path: Path) -> parsing.Document:
     """Parse a JSON or YAML file (`-` for standard input), or raise `Stopped` with the line number and a fix."""
     try:
-        return read_document(path)
-    except Unreadable as error:
+        return parsing.read_document(path)
+    except parsing.Unreadable as error:
         raise _build_bad_input_error(f"{format_input_path(path)}: {error}.") from None
 
 
 def short_name(path: Path) -> str:
     """Return a name for use in a workflow ID: the file's stem, or a random name for standard input."""
-    return uuid.uuid4().hex[:8] if path == STANDARD_INPUT else path.stem
+    return uuid.uuid4().hex[:8] if path == parsing.STANDARD_INPUT else path.stem
 
 
 def format_input_path(path: Path) -> str:
     """Return the file's name for use in messages."""
-    return "Standard input" if path == STANDARD_INPUT else escape_control_characters(str(path))
+    return "Standard input" if path == parsing.STANDARD_INPUT else escape_control_characters(str(path))
 
 
 def validate_workflow_input(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
@@ -91,12 +82,12 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
 
 
 def _validate_input(
-    data: JsonValue, model: type[ModelT], *, source: str, document: Document | None
+    data: JsonValue, model: type[ModelT], *, source: str, document: parsing.Document | None
 ) -> ModelT:
     try:
-        reject_lone_surrogates(data)
+        parsing.reject_lone_surrogates(data)
         instance = _validate_with_coercion(model, data)
-    except Unreadable as error:
+    except parsing.Unreadable as error:
         raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
         errors = error.errors(include_url=False)
@@ -106,7 +97,7 @@ def _validate_input(
         omitted = len(errors) - _MAX_ERRORS_PRINTED
         more = f"\n  … and {omitted} more" if omitted > 0 else ""
         raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
-    for placeholder in placeholders(data):
+    for placeholder in parsing.placeholders(data):
         field, text = ".".join(map(str, placeholder.place)), escape_control_characters(placeholder.written)
         typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
     return instance
@@ -114,13 +105,15 @@ def _validate_input(
 
 def _validate_with_coercion(model: type[ModelT], data: JsonValue) -> ModelT:
     try:
-        return validate_new_input(model, data)
+        return parsing.validate_new_input(model, data)
     except ValidationError as error:
-        return validate_new_input(model, _coerce_string_fields(data, error))
+        return parsing.validate_new_input(model, _coerce_string_fields(data, error))
 
 
-def _format_input_error(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:
-    problem = explain_validation_error(model, error)
+def _format_input_error(
+    model: type[BaseModel], error: ErrorDetails, document: parsing.Document | None
+) -> str:
+    problem = parsing.explain_validation_error(model, error)
     message = problem.about(".".join(map(str, error["loc"])))
     line = document.places.lines.get(error["loc"]) if document else None
     if document and isinstance(value := error["input"], float | bool):  # parsing turned 42.00 into 42.0

@@ -13,6 +13,7 @@ from pydantic import JsonValue
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
+from rescind import plans
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._input import format_input_path, parse_input_file, short_name
@@ -21,18 +22,6 @@ from rescind.cli._rerun_guard import Again
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.cli._tools import ToolLoader, require_known_tools
-from rescind.plans import (
-    Checked,
-    ExecutePlan,
-    ExecutePlanInput,
-    GradeOf,
-    Plan,
-    Problem,
-    StepPreview,
-    check,
-    preview,
-    unverified,
-)
 from rescind.plans._preview import format_step_preview
 from rescind.protocol._formatting import escape_control_characters, table_row
 
@@ -45,7 +34,7 @@ def plan_command(
     tools: ToolLoader,
     *,
     command: str,
-    grade_of: GradeOf = unverified,
+    grade_of: plans.GradeOf = plans.unverified,
 ) -> None:
     """Add the `plan` command to an application's command line.
 
@@ -75,15 +64,15 @@ def plan_command(
         """
         approved, catalogue = pre_approve or [], list(tools())
         require_known_tools(catalogue, approved)
-        check_result = check(parse_input_file(file).plain, catalogue)
+        check_result = plans.check(parse_input_file(file).plain, catalogue)
         plan = _require_valid_plan(check_result, file, as_json=as_json)
         if dry_run:
-            steps = preview(check_result, catalogue, pre_approved=approved, grade_of=grade_of)
+            steps = plans.preview(check_result, catalogue, pre_approved=approved, grade_of=grade_of)
             _print_dry_run(plan, steps, check_result.warnings, as_json=as_json)
             return
         options = StartOptions(
-            ExecutePlan.run,
-            ExecutePlanInput(plan=plan, pre_approved=approved),
+            plans.ExecutePlan.run,
+            plans.ExecutePlanInput(plan=plan, pre_approved=approved),
             workflow_id or f"plan-{short_name(file)}",
             task_queue,
             summary=(plan.goal or f"The plan {format_input_path(file)}")[:200],
@@ -94,7 +83,7 @@ def plan_command(
 
 
 async def _run_and_watch_plan(
-    connect: ServerConnector, options: StartOptions, warnings: Sequence[Problem], command: str
+    connect: ServerConnector, options: StartOptions, warnings: Sequence[plans.Problem], command: str
 ) -> ExitCode:
     console = Console()
     for warning in warnings[:_MAX_ROWS_PRINTED]:
@@ -102,7 +91,7 @@ async def _run_and_watch_plan(
     return await start(await connect(), options, console, command=command)
 
 
-def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> Plan:
+def _require_valid_plan(check_result: plans.Checked, file: Path, *, as_json: bool) -> plans.Plan:
     if check_result.plan is not None and not check_result.problems:
         return check_result.plan
     if as_json:
@@ -115,7 +104,7 @@ def _require_valid_plan(check_result: Checked, file: Path, *, as_json: bool) -> 
 
 
 def _print_dry_run(
-    plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem], *, as_json: bool
+    plan: plans.Plan, steps: Sequence[plans.StepPreview], warnings: Sequence[plans.Problem], *, as_json: bool
 ) -> None:
     if as_json:
         previews: JsonValue = [step.model_dump(mode="json") for step in steps]
@@ -127,7 +116,7 @@ def _print_dry_run(
 
 
 def render_plan_preview(
-    plan: Plan, steps: Sequence[StepPreview], warnings: Sequence[Problem]
+    plan: plans.Plan, steps: Sequence[plans.StepPreview], warnings: Sequence[plans.Problem]
 ) -> RenderableType:
     """Render a plan's preview, grouped by stage."""
     parts: list[RenderableType] = [Text(escape_control_characters(plan.goal), "bold")] if plan.goal else []
@@ -142,16 +131,16 @@ def render_plan_preview(
     return Group(*parts)
 
 
-def _render_step_heading(step: StepPreview) -> Text:
+def _render_step_heading(step: plans.StepPreview) -> Text:
     text = Text(f"  {step.step}: {step.tool} ")
     return text.append(escape_control_characters(step.arguments), "dim")
 
 
-def _problems_to_json(problems: Sequence[Problem]) -> list[JsonValue]:
+def _problems_to_json(problems: Sequence[plans.Problem]) -> list[JsonValue]:
     return [problem.model_dump(mode="json") for problem in problems]
 
 
-def format_plan_markdown(check_result: Checked, plan: Plan) -> str:
+def format_plan_markdown(check_result: plans.Checked, plan: plans.Plan) -> str:
     """Format the plan's first steps, in execution order, as a Markdown table for the Web UI."""
     tools = {step.id: step.tool for step in plan.steps}
     rows = [

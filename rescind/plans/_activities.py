@@ -9,17 +9,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind.contract._catalogue import AnyTool
-from rescind.plans._payloads import (
-    MAX_REPORTED_PROBLEMS,
-    REDACT_PROGRESS,
-    VALIDATE_PLAN,
-    VALIDATE_REPLAN,
-    ExecutePlanInput,
-    PlanProgress,
-    PlanValidationResult,
-    ValidateReplanInput,
-    redact_progress,
-)
+from rescind.plans import _payloads
 from rescind.plans._preview import format_replan, validate_replan
 from rescind.plans._redaction import redact_secrets
 from rescind.plans._replan_tool import REPLAN_TOOL
@@ -30,16 +20,16 @@ from rescind.worker._runtime import WorkerRuntime
 def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that `ExecutePlan` needs."""
 
-    @activity.defn(name=VALIDATE_PLAN.name)
-    async def check_plan(params: ExecutePlanInput) -> PlanValidationResult:
+    @activity.defn(name=_payloads.VALIDATE_PLAN.name)
+    async def check_plan(params: _payloads.ExecutePlanInput) -> _payloads.PlanValidationResult:
         return _to_validation_result(check(params.plan, _get_plan_tools(runtime)))
 
-    @activity.defn(name=REDACT_PROGRESS.name)
-    async def redact(progress: PlanProgress) -> PlanProgress:
-        return redact_progress(progress, redact_secrets)
+    @activity.defn(name=_payloads.REDACT_PROGRESS.name)
+    async def redact(progress: _payloads.PlanProgress) -> _payloads.PlanProgress:
+        return _payloads.redact_progress(progress, redact_secrets)
 
-    @activity.defn(name=VALIDATE_REPLAN.name)
-    async def check_replan(params: ValidateReplanInput) -> PlanValidationResult:
+    @activity.defn(name=_payloads.VALIDATE_REPLAN.name)
+    async def check_replan(params: _payloads.ValidateReplanInput) -> _payloads.PlanValidationResult:
         allowed = [tool for tool in _get_plan_tools(runtime) if tool.name in params.ask.tools]
         steps: JsonValue = params.plan.model_dump(mode="json")["steps"]
         approved = params.ask.pre_approved
@@ -57,9 +47,9 @@ def _get_plan_tools(runtime: WorkerRuntime) -> list[AnyTool]:
     return [tool for tool in runtime.catalogue if tool.name != REPLAN_TOOL.name]
 
 
-def _to_validation_result(checked: Checked, dry_run: str = "") -> PlanValidationResult:
-    return PlanValidationResult(
-        problems=checked.problems[:MAX_REPORTED_PROBLEMS],
+def _to_validation_result(checked: Checked, dry_run: str = "") -> _payloads.PlanValidationResult:
+    return _payloads.PlanValidationResult(
+        problems=checked.problems[: _payloads.MAX_REPORTED_PROBLEMS],
         found=len(checked.problems),
         stages=checked.stages,
         dry_run=dry_run,

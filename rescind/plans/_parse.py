@@ -9,13 +9,7 @@ from typing import TypeVar
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
-from rescind.parsing import (
-    Nearest,
-    deeper_than,
-    explain_validation_error,
-    format_input_value,
-    validate_new_input,
-)
+from rescind import parsing
 from rescind.plans._plan import (
     MAX_STEPS,
     Plan,
@@ -55,7 +49,7 @@ class ParsedPlan:
 
 def parse_plan(data: JsonValue) -> ParsedPlan:
     """Parse a plan. Input that exceeds the size or depth limit is rejected without further checks."""
-    parsed, suggest = ParsedPlan(problems=list(_check_plan_limits(data))), Nearest()
+    parsed, suggest = ParsedPlan(problems=list(_check_plan_limits(data))), parsing.Nearest()
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):
@@ -78,11 +72,11 @@ def _missing_steps_problem(steps: JsonValue) -> Problem:
     if steps is None or steps == []:
         return _malformed_problem(("steps",), "the plan has no steps", "Add at least one step")
     remedy = "Use a list: start each step with '- ' in YAML, or enclose the steps in [ ] in JSON"
-    return _malformed_problem(("steps",), f"steps is {format_input_value(steps)}", remedy)
+    return _malformed_problem(("steps",), f"steps is {parsing.format_input_value(steps)}", remedy)
 
 
 def _check_plan_limits(data: JsonValue) -> Iterator[Problem]:
-    if deeper_than(data, MAX_PLAN_DEPTH):
+    if parsing.deeper_than(data, MAX_PLAN_DEPTH):
         yield _too_large_problem(
             (), f"the plan is nested more than {MAX_PLAN_DEPTH} levels deep", "Reduce the nesting"
         )
@@ -104,18 +98,20 @@ def _measure_json_bytes(data: JsonValue) -> int | None:
 
 
 def _parse_model(
-    model: type[ModelT], data: JsonValue, path: ValuePath, problems: list[Problem], suggest: Nearest
+    model: type[ModelT], data: JsonValue, path: ValuePath, problems: list[Problem], suggest: parsing.Nearest
 ) -> ModelT | None:
     try:
-        return validate_new_input(model, data)
+        return parsing.validate_new_input(model, data)
     except ValidationError as error:
         problems += [_field_problem(model, item, path, suggest) for item in error.errors(include_url=False)]
         return None
 
 
-def _field_problem(model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: Nearest) -> Problem:
+def _field_problem(
+    model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: parsing.Nearest
+) -> Problem:
     location: ValuePath = tuple(item for item in error["loc"] if item not in ("retry", "substitute", "skip"))
-    explanation = explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
+    explanation = parsing.explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
     name = str(location[-1]) if location else ""
     remedy = explanation.remedy or "Correct the value"
     return _malformed_problem((*path, *location), explanation.about(name), remedy)

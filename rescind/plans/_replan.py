@@ -17,21 +17,8 @@ from temporalio.exceptions import (
 
 from rescind.approvals import is_denied
 from rescind.contract._errors import StepFailed, get_cause_message
+from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
-from rescind.plans._payloads import (
-    ANSWERS,
-    ASK_MODEL,
-    REDACT_PROGRESS,
-    VALIDATE_REPLAN,
-    ExecutePlanInput,
-    PlanDraftResult,
-    PlanProgress,
-    Proposal,
-    Question,
-    ReplanOptions,
-    ValidateReplanInput,
-    truncate_error,
-)
 from rescind.plans._plan import Problem, Step
 from rescind.plans._redaction import has_redaction_marker
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
@@ -52,7 +39,9 @@ _TIMEOUT_MARGIN_SECONDS = 10.0
 """Added to the model timeout for loading the client and validating the response."""
 
 
-async def request_proposal(request: Question, *, name: str = "answer", queue: str | None = None) -> Proposal:
+async def request_proposal(
+    request: _payloads.Question, *, name: str = "answer", queue: str | None = None
+) -> _payloads.Proposal:
     """Request a plan from the model, sending validation errors back for correction.
 
     Args:
@@ -63,27 +52,27 @@ async def request_proposal(request: Question, *, name: str = "answer", queue: st
     Raises:
         ActivityError: The request failed, was cancelled, or was not picked up by a worker.
     """
-    response = PlanDraftResult()
-    for number in range(1, ANSWERS + 1):
+    response = _payloads.PlanDraftResult()
+    for number in range(1, _payloads.ANSWERS + 1):
         response = await _run_model_activity(request, f"{name}-{number}", number, queue)
         if response.plan or response.declined:
-            return Proposal(plan=response.plan, declined=response.declined, answers=number)
+            return _payloads.Proposal(plan=response.plan, declined=response.declined, answers=number)
         request = request.model_copy(update={"last": response.draft, "problems": response.problems})
-    return Proposal(problems=response.problems, answers=ANSWERS)
+    return _payloads.Proposal(problems=response.problems, answers=_payloads.ANSWERS)
 
 
 async def _run_model_activity(
-    request: Question, activity_id: str, number: int, queue: str | None
-) -> PlanDraftResult:
+    request: _payloads.Question, activity_id: str, number: int, queue: str | None
+) -> _payloads.PlanDraftResult:
     timeout = timedelta(seconds=request.ask.patience + _TIMEOUT_MARGIN_SECONDS)
     subject = "a plan" if request.stand is None else "a new plan"
-    response: PlanDraftResult = await workflow.execute_activity(
-        ASK_MODEL,
+    response: _payloads.PlanDraftResult = await workflow.execute_activity(
+        _payloads.ASK_MODEL,
         request,
-        result_type=PlanDraftResult,
+        result_type=_payloads.PlanDraftResult,
         activity_id=activity_id,
         task_queue=queue,
-        summary=f"request {subject} from {request.ask.model}, attempt {number} of {ANSWERS}",
+        summary=f"request {subject} from {request.ask.model}, attempt {number} of {_payloads.ANSWERS}",
         start_to_close_timeout=timeout,
         schedule_to_start_timeout=SCHEDULE_TO_START_TIMEOUT if queue else None,
         heartbeat_timeout=choose_heartbeat_timeout(timeout),
@@ -109,7 +98,7 @@ class _ReplannedSteps:
 class Replanner:
     """Replans after a failed step, as often as the workflow input allows."""
 
-    def __init__(self, saga: Saga, params: ExecutePlanInput, executor: PlanExecutor) -> None:
+    def __init__(self, saga: Saga, params: _payloads.ExecutePlanInput, executor: PlanExecutor) -> None:
         self._saga, self._options, self._executor = saga, params.continuing, executor
         self._replan_count = 0
         self._first_failure: StepFailed | None = None
@@ -137,20 +126,26 @@ class Replanner:
         replan = await self._request_replan(options, self._executor.get_progress(failures))
         return await self._record_and_approve(replan, failures, ask=not options.approved)
 
-    async def _request_replan(self, options: ReplanOptions, progress: PlanProgress) -> _ReplannedSteps:
+    async def _request_replan(
+        self, options: _payloads.ReplanOptions, progress: _payloads.PlanProgress
+    ) -> _ReplannedSteps:
         try:
             summary = "redact secrets from model input"
             activity_id = f"go-on-{self._replan_count}/clean_stand"
-            redacted = await start_internal_activity(REDACT_PROGRESS, progress, activity_id, summary)
-            request = Question(ask=options.ask, stand=redacted)
+            redacted = await start_internal_activity(
+                _payloads.REDACT_PROGRESS, progress, activity_id, summary
+            )
+            request = _payloads.Question(ask=options.ask, stand=redacted)
             name = f"go-on-{self._replan_count}/answer"
             proposal = await request_proposal(request, name=name, queue=options.task_queue)
             if proposal.plan is None:
                 return _make_empty_replan(_explain_missing_plan(proposal))
-            params = ValidateReplanInput(plan=proposal.plan, stand=progress, ask=options.ask)
+            params = _payloads.ValidateReplanInput(plan=proposal.plan, stand=progress, ask=options.ask)
             summary = "validate the new plan"
             activity_id = f"go-on-{self._replan_count}/check_rest"
-            validation = await start_internal_activity(VALIDATE_REPLAN, params, activity_id, summary)
+            validation = await start_internal_activity(
+                _payloads.VALIDATE_REPLAN, params, activity_id, summary
+            )
         except ActivityError as error:
             if is_cancelled_exception(error):
                 raise
@@ -173,7 +168,7 @@ class Replanner:
         # Replay recomputes this request's approval digest, so a request that has steps must not change format.
         request = ReplanRequest(
             after=", ".join(failures),
-            error=replan.recorded_error or truncate_error(get_cause_message(first)),
+            error=replan.recorded_error or _payloads.truncate_error(get_cause_message(first)),
             then=replan.summary,
             plan=replan.dry_run,
             steps=replan.steps,
@@ -195,7 +190,7 @@ def _make_empty_replan(reason: str) -> _ReplannedSteps:
     return _ReplannedSteps(reason, [], [])
 
 
-def _explain_missing_plan(proposal: Proposal) -> str:
+def _explain_missing_plan(proposal: _payloads.Proposal) -> str:
     if proposal.declined is not None:
         return f"the model declined to replan: {escape_control_characters(proposal.declined)}"
     return f"the model produced no valid plan in {proposal.answers} attempts: {_format_problems(proposal.problems)}"

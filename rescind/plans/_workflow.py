@@ -8,15 +8,8 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import StepFailed
+from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
-from rescind.plans._payloads import (
-    EXECUTE_PLAN_WORKFLOW,
-    PLAN_REFUSED,
-    VALIDATE_PLAN,
-    ExecutePlanInput,
-    PlanDone,
-    StepDone,
-)
 from rescind.plans._replan import Replanner
 from rescind.saga._interceptor import get_worker_catalogue
 from rescind.saga._saga import Saga
@@ -27,12 +20,12 @@ _MAX_RETURNED_BYTES = 500_000
 """Larger results are omitted from the workflow result. They remain in the ledger."""
 
 
-@workflow.defn(name=EXECUTE_PLAN_WORKFLOW, failure_exception_types=[ValidationError])
+@workflow.defn(name=_payloads.EXECUTE_PLAN_WORKFLOW, failure_exception_types=[ValidationError])
 class ExecutePlan:
     """A workflow that validates a plan and runs its steps as one saga."""
 
     @workflow.run
-    async def run(self, order: ExecutePlanInput) -> PlanDone:
+    async def run(self, order: _payloads.ExecutePlanInput) -> _payloads.PlanDone:
         """Run the plan.
 
         Raises:
@@ -56,23 +49,23 @@ class ExecutePlan:
                 except StepFailed as failed:
                     stages = await replanner.replan_after(failed)
             await saga.commit()
-        return PlanDone(steps=_drop_oversized_results(executor.done))
+        return _payloads.PlanDone(steps=_drop_oversized_results(executor.done))
 
 
-async def _validate_plan(params: ExecutePlanInput) -> list[list[str]]:
+async def _validate_plan(params: _payloads.ExecutePlanInput) -> list[list[str]]:
     """Return the plan's stages. An activity validates, so that changes to rules or tools cannot break replay."""
     summary = f"validate the plan ({len(params.plan.steps)} steps)"
-    validation = await start_internal_activity(VALIDATE_PLAN, params, "check", summary)
+    validation = await start_internal_activity(_payloads.VALIDATE_PLAN, params, "check", summary)
     if validation.found:
         listed = "; ".join(map(str, validation.problems[:_MAX_PROBLEMS_IN_MESSAGE]))
         omitted = validation.found - _MAX_PROBLEMS_IN_MESSAGE
         more = f"; and {omitted} more" if omitted > 0 else ""
         message = f"the plan is invalid, so no step was started: {listed}{more}"
-        raise ApplicationError(message, *validation.problems, type=PLAN_REFUSED, non_retryable=True)
+        raise ApplicationError(message, *validation.problems, type=_payloads.PLAN_REFUSED, non_retryable=True)
     return validation.stages
 
 
-def _drop_oversized_results(done: dict[str, StepDone]) -> dict[str, StepDone]:
+def _drop_oversized_results(done: dict[str, _payloads.StepDone]) -> dict[str, _payloads.StepDone]:
     if len(to_json(done)) <= _MAX_RETURNED_BYTES:
         return done
     return {name: outcome.model_copy(update={"result": None}) for name, outcome in done.items()}

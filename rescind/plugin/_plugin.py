@@ -20,12 +20,8 @@ from rescind.adapters._undoable import build_undoable_tools
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.ledger._discovery import resolve_ledger_dsn
+from rescind.plugin import _payload_converter
 from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
-from rescind.plugin._payload_converter import (
-    any_plugin_sets_converter,
-    supports_pydantic,
-    with_pydantic_support,
-)
 from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
 from rescind.plugin._system_worker import SystemWorker, build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
@@ -115,7 +111,7 @@ class RescindPlugin(SimplePlugin):
         self._has_warned = False
         super().__init__(
             "rescind.RescindPlugin",
-            data_converter=with_pydantic_support,
+            data_converter=_payload_converter.with_pydantic_support,
             interceptors=[SagaInterceptor(lambda: self.catalogue), StepHeartbeatInterceptor()],
             activities=self._add_saga_activities,
         )
@@ -127,7 +123,7 @@ class RescindPlugin(SimplePlugin):
         if (
             original
             and self in plugins
-            and any_plugin_sets_converter(original, plugins[plugins.index(self) + 1 :])
+            and _payload_converter.any_plugin_sets_converter(original, plugins[plugins.index(self) + 1 :])
         ):
             config["data_converter"] = original
         return config
@@ -219,7 +215,7 @@ class RescindPlugin(SimplePlugin):
                 "RescindPlugin was passed to the worker but not to its client. No worker was started. Pass it to the "
                 "client instead; workers inherit it: Client.connect(..., plugins=[RescindPlugin(...)])"
             )
-        if not supports_pydantic(client.data_converter.payload_converter):
+        if not _payload_converter.supports_pydantic(client.data_converter.payload_converter):
             raise PluginConfigurationError(
                 f"A later plugin set the payload converter {client.data_converter.payload_converter_class.__name__}, "
                 "which cannot serialize Rescind's Pydantic models. No worker was started. "

@@ -27,6 +27,7 @@ from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._payloads import SagaRef, build_undo_spec
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
+from rescind.reconciliation import _reconciler
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.reconciliation._payloads import (
@@ -36,11 +37,6 @@ from rescind.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
     action_rejected_error,
-)
-from rescind.reconciliation._reconciler import (
-    CLOSE_RECONCILIATION_ACTIVITY,
-    LIST_UNRESOLVED_ACTIVITY,
-    OPERATOR_ACTION_ACTIVITY,
 )
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import build_tool_call
@@ -58,11 +54,11 @@ def create_reconciliation_activities(
 ) -> Sequence[Callable[..., Any]]:
     """Return the reconciliation activities for a worker to register."""
 
-    @activity.defn(name=LIST_UNRESOLVED_ACTIVITY.name)
+    @activity.defn(name=_reconciler.LIST_UNRESOLVED_ACTIVITY.name)
     async def look(params: SagaRef) -> ReconciliationStatus:
         return await _read_reconciliation_status(runtime, alerting, params)
 
-    @activity.defn(name=OPERATOR_ACTION_ACTIVITY.name)
+    @activity.defn(name=_reconciler.OPERATOR_ACTION_ACTIVITY.name)
     async def take_word(params: OperatorActionInput) -> OperatorActionResult:
         return await shield_attempt(OperatorActionHandler(runtime, params).run())
 
@@ -75,7 +71,7 @@ def create_reconciliation_activities(
             )
         await channel.send(params.alert)
 
-    @activity.defn(name=CLOSE_RECONCILIATION_ACTIVITY.name)
+    @activity.defn(name=_reconciler.CLOSE_RECONCILIATION_ACTIVITY.name)
     async def close(params: SagaRef) -> None:
         view = await runtime.ledger.show(runtime.ledger_saga_id(params.saga))
         if view is not None and view.state is SagaState.CLOSED:

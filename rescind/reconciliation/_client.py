@@ -6,22 +6,13 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind.protocol import _system_workflows
 from rescind.protocol._keys import split_saga_id
-from rescind.protocol._system_workflows import (
-    OPERATIONS_QUEUE,
-    RECONCILE_WORKFLOW,
-    REFRESH_SIGNAL,
-    Reconciled,
-    ReconcileInput,
-    format_reconciliation_summary,
-    format_static_reconciliation_details,
-    reconciliation_id,
-)
 
 
 async def ensure_reconciliation(
     client: Client, saga: str, *, reference: str | None = None
-) -> WorkflowHandle[object, Reconciled]:
+) -> WorkflowHandle[object, _system_workflows.Reconciled]:
     """Start a saga's reconciliation, or signal the running one to reload its unresolved steps.
 
     The client needs the plugin or the Pydantic data converter. `reference` is a business reference for alerts.
@@ -30,18 +21,18 @@ async def ensure_reconciliation(
         temporalio.service.RPCError: The server is unavailable.
     """
     task_queue = await get_saga_task_queue(client, saga)
-    params = ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
+    params = _system_workflows.ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
     return await client.start_workflow(
-        RECONCILE_WORKFLOW,
+        _system_workflows.RECONCILE_WORKFLOW,
         params,
-        id=reconciliation_id(saga),
-        task_queue=OPERATIONS_QUEUE,
-        result_type=Reconciled,
+        id=_system_workflows.reconciliation_id(saga),
+        task_queue=_system_workflows.OPERATIONS_QUEUE,
+        result_type=_system_workflows.Reconciled,
         id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        start_signal=REFRESH_SIGNAL,
-        static_summary=format_reconciliation_summary(params),
-        static_details=format_static_reconciliation_details(saga),
+        start_signal=_system_workflows.REFRESH_SIGNAL,
+        static_summary=_system_workflows.format_reconciliation_summary(params),
+        static_details=_system_workflows.format_static_reconciliation_details(saga),
     )
 
 

@@ -20,17 +20,7 @@ from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import UndoSagaInput, reconciliation_id, undo_id
 from rescind.reconciliation._alerts import AlertConfig, SweepFinding
 from rescind.reconciliation._client import ensure_reconciliation
-from rescind.recovery._sweep_alerts import (
-    SweepAlertInput,
-    blocked_activity_finding,
-    ledger_behind_finding,
-    missing_workflows_finding,
-    not_committed_finding,
-    sealed_orphan_finding,
-    stalled_workflow_finding,
-    sweep_error_finding,
-    unswept_namespace_findings,
-)
+from rescind.recovery import _sweep_alerts
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.recovery._undo_workflow import start_undo
 from rescind.worker._failures import truncated_message
@@ -112,12 +102,14 @@ class Sweeper:
         except LedgerBehind as error:
             # Preserve Temporal's count.
             behind = SweepResult(looks=params.looks or 0, next_after=params.after)
-            self.tally.findings.append(ledger_behind_finding(error))
+            self.tally.findings.append(_sweep_alerts.ledger_behind_finding(error))
             return self._add_alert_state(behind, round_over=False)
         next_after = await self._sweep_pages(params.after)
         if self.tally.too_many_gone:
-            self.tally.findings.append(missing_workflows_finding(self.tally.gone, self.tally.scanned))
-        self.tally.findings += unswept_namespace_findings(
+            self.tally.findings.append(
+                _sweep_alerts.missing_workflows_finding(self.tally.gone, self.tally.scanned)
+            )
+        self.tally.findings += _sweep_alerts.unswept_namespace_findings(
             await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
         )
         return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
@@ -191,7 +183,7 @@ class Sweeper:
         name = strip_namespace(saga.saga)
         activity.logger.error("the sweeper could not process %s: %s", name, truncated_message(error))
         if not _is_transient(error):
-            self.tally.findings.append(sweep_error_finding(name, truncated_message(error)))
+            self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
 
     async def _describe_owner(self, saga: Unfinished) -> OwnerWorkflowStatus:
         """Describe the saga's own workflow or, once the saga has been claimed, its undo workflow."""
@@ -218,10 +210,10 @@ class Sweeper:
         self.tally.running += 1
         if owner.task_failures >= self.params.sweeping.stalled_after:
             self.tally.stalled.append(strip_namespace(saga.saga))
-            finding = stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
+            finding = _sweep_alerts.stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
             self.tally.findings.append(finding)
         elif owner.blocked_reason:
-            finding = blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
+            finding = _sweep_alerts.blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
             self.tally.findings.append(finding)
 
     async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
@@ -229,7 +221,9 @@ class Sweeper:
             await self.runtime.ledger.promote(saga.saga)
             self.tally.promoted += 1
         elif saga.state is SagaState.OPEN and saga.undoable:
-            self.tally.findings.append(not_committed_finding(strip_namespace(saga.saga), saga.undoable))
+            self.tally.findings.append(
+                _sweep_alerts.not_committed_finding(strip_namespace(saga.saga), saga.undoable)
+            )
         else:
             await self._recover_saga(saga, owner)
 
@@ -237,7 +231,7 @@ class Sweeper:
         if saga.quiet < self.params.sweeping.grace.total_seconds():
             return
         if saga.state is SagaState.SEALED:
-            self.tally.findings.append(sealed_orphan_finding(strip_namespace(saga.saga)))
+            self.tally.findings.append(_sweep_alerts.sealed_orphan_finding(strip_namespace(saga.saga)))
             return
         await self._recover_saga(saga, owner)
 
@@ -306,6 +300,7 @@ class Sweeper:
         update = {
             "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
             "asking": alert_state,
-            "ask": alert and SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
+            "ask": alert
+            and _sweep_alerts.SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
         }
         return result.model_copy(update=update)

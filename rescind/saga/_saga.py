@@ -22,35 +22,15 @@ from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._payloads import ForwardInput, build_undo_spec
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.saga import _step_activities
+from rescind.saga import _exit, _step_activities, _validation
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
 from rescind.saga._concurrency import raise_if_evicted, run_shielded
-from rescind.saga._exit import (
-    ExitAction,
-    FailureNotifier,
-    classify_exit,
-    is_agent_stop_error,
-    raise_takeover_from_group,
-    seal_saga,
-    send_failure_notices,
-)
 from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._savepoint import Mark, Savepoint, roll_back_to_mark, undo_abandoned_steps
 from rescind.saga._state import SagaContext, get_inherited_checkpoint
 from rescind.saga._step import execute_step, get_default_step_name, raise_if_cancelled
 from rescind.saga._unwind import unwind_child_saga, unwind_saga
-from rescind.saga._validation import (
-    admit_and_serialize_step,
-    check_size_and_throttle,
-    require_no_completed_saga,
-    require_open_saga,
-    validate_child_id,
-    validate_commit,
-    validate_continue_as_new,
-    validate_step_name,
-    validate_workflow_for_saga,
-)
 
 QUERY = "rescind_report"
 """The name of the query that returns the current `SagaReport`. It needs a running worker."""
@@ -102,8 +82,8 @@ class Saga:
         approved: Iterable[str] = (),
         approval_within: timedelta = timedelta(days=1),
         reference: str | None = None,
-        on_failure: Iterable[FailureNotifier] = (),
-        tell: Iterable[FailureNotifier] = (),
+        on_failure: Iterable[_exit.FailureNotifier] = (),
+        tell: Iterable[_exit.FailureNotifier] = (),
         once: bool = False,
         undoable_only: bool = False,
     ) -> None:
@@ -123,9 +103,9 @@ class Saga:
 
     async def __aenter__(self) -> Self:
         """Open the saga. This writes nothing, and reads the ledger only if `once` is set."""
-        validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
+        _validation.validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
         if self._once and not workflow.info().continued_run_id and self._context.parent is None:
-            await require_no_completed_saga(self._context)
+            await _validation.require_no_completed_saga(self._context)
         workflow.set_query_handler(QUERY, self.report)
         self._approvals.register_update_handlers()
         self._block = self._scope()
@@ -177,7 +157,7 @@ class Saga:
             await undo_abandoned_steps(self._context, before="a-step")
             await self._context.local_activities.yield_workflow_task(force=approvers > 0)
         name = name or get_default_step_name(tool.name)
-        request_json = await admit_and_serialize_step(self._context, tool, request, name)
+        request_json = await _validation.admit_and_serialize_step(self._context, tool, request, name)
         summary = format_step_summary(tool.name, request)
         if tool.read_only:
             self._has_read_only_step = True
@@ -201,7 +181,7 @@ class Saga:
             if needs_approval:
                 await self._approvals.wait_for_approval(record, risk=tool.risk, approvers=approvers or 1)
                 raise_if_cancelled()
-                await check_size_and_throttle(self._context, tool.name, request_json)
+                await _validation.check_size_and_throttle(self._context, tool.name, request_json)
             with self._context.throttle.count_running():
                 await execute_step(self._context, tool, record, approval=approval, asked=needs_approval)
             raise_if_cancelled()
@@ -242,11 +222,11 @@ class Saga:
         child_id: str | None,
     ) -> ChildResultT:
         await undo_abandoned_steps(self._context, before="a-step")
-        require_open_saga(self._context, str(name or "a child saga"))
-        validate_step_name(self._context, name or "")
-        validate_child_id(child_id or "")
+        _validation.require_open_saga(self._context, str(name or "a child saga"))
+        _validation.validate_step_name(self._context, name or "")
+        _validation.validate_child_id(child_id or "")
         label = str(name or "a child saga")
-        await check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
+        await _validation.check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
         return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
@@ -264,7 +244,7 @@ class Saga:
         """
         raise_if_cancelled()
         await undo_abandoned_steps(self._context, before="a-commit")
-        validate_commit(self._context)
+        _validation.validate_commit(self._context)
         self._context.committed, self._context.final = True, final
 
     def savepoint(self) -> Savepoint:
@@ -300,7 +280,7 @@ class Saga:
             RollbackIncomplete: A step could not be undone. Further steps and the commit are rejected.
             asyncio.CancelledError: The workflow was cancelled during the rollback.
         """
-        require_open_saga(self._context, "undo_to")
+        _validation.require_open_saga(self._context, "undo_to")
         return [record.step for record in await roll_back_to_mark(self._context, mark)]
 
     def report(self) -> SagaReport:
@@ -317,7 +297,7 @@ class Saga:
         if self._has_exited and self._context.parent is None:
             return None
         raise_if_cancelled()
-        validate_continue_as_new(self._context)
+        _validation.validate_continue_as_new(self._context)
         header = self._context.make_checkpoint().payload()
         self._context.stop_reason = "the workflow has continued as new"
         return header
@@ -327,17 +307,17 @@ class Saga:
         if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
             return
         raise_if_evicted()
-        action = classify_exit(error, committed=self._context.committed)
-        if action is ExitAction.SEAL:
+        action = _exit.classify_exit(error, committed=self._context.committed)
+        if action is _exit.ExitAction.SEAL:
             action = await run_shielded(self._seal_if_root())
-        if isinstance(action, ExitAction):
+        if isinstance(action, _exit.ExitAction):
             self._has_exited = True
-            raise_takeover_from_group(error)
+            _exit.raise_takeover_from_group(error)
             return
         self._context.closed = True
         report = self._unwind_report = await run_shielded(self._unwind(action))
         self._has_exited = True
-        await run_shielded(send_failure_notices(self._on_failure, self._reference, report))
+        await run_shielded(_exit.send_failure_notices(self._on_failure, self._reference, report))
         if report.outcome is Outcome.UNDONE and error is action and self._should_keep_original_error(action):
             return  # callers see the same error as without a saga
         raise_unwind_outcome(report, action, error)
@@ -364,7 +344,11 @@ class Saga:
 
     def _should_keep_original_error(self, error: BaseException) -> bool:
         """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
-        if self._context.parent is not None or isinstance(error, StepFailed) or is_agent_stop_error(error):
+        if (
+            self._context.parent is not None
+            or isinstance(error, StepFailed)
+            or _exit.is_agent_stop_error(error)
+        ):
             return False
         tools = [record.tool for record in self._context.records if not record.is_saga]
         is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
@@ -379,8 +363,8 @@ class Saga:
 
     async def undo_after(self, error: BaseException) -> None:
         """Unwind a child saga whose workflow failed after the block, and raise the outcome. Called by the plugin."""
-        action = classify_exit(error, committed=False)
-        if isinstance(action, ExitAction) or not self._has_exited or self._context.closed:
+        action = _exit.classify_exit(error, committed=False)
+        if isinstance(action, _exit.ExitAction) or not self._has_exited or self._context.closed:
             return
         self._context.closed = True
         raise_unwind_outcome(await run_shielded(self._unwind(action)), action, error)
@@ -389,12 +373,12 @@ class Saga:
         unwind = unwind_saga if self._context.parent is None else unwind_child_saga
         return await unwind(self._context, error)
 
-    async def _seal_if_root(self) -> ExitAction | BaseException:
+    async def _seal_if_root(self) -> _exit.ExitAction | BaseException:
         """Seal a root saga. A child saga is sealed with its root."""
         if self._context.parent is None:
-            return await seal_saga(self._context)
+            return await _exit.seal_saga(self._context)
         self._context.set_headline("done, as a child saga")
-        return ExitAction.LEAVE
+        return _exit.ExitAction.LEAVE
 
 
 def saga_of_this_workflow() -> Saga | None:

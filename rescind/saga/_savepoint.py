@@ -15,16 +15,11 @@ from rescind.contract._errors import RollbackIncomplete
 from rescind.protocol._report import sort_newest_first
 from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
+from rescind.saga import _unwind
 from rescind.saga._concurrency import raise_if_evicted, run_shielded
 from rescind.saga._exit import classify_exit
 from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
-from rescind.saga._unwind import (
-    begin_child_unwind,
-    cancel_steps_and_wait,
-    mark_child_records_undone,
-    undo_step,
-)
 
 
 class Savepoint(AbstractAsyncContextManager["Savepoint"]):
@@ -129,17 +124,17 @@ async def _roll_back_steps(
     async with context.undo_lock:
         if context.closed or context.stop_reason or unless():
             return []
-        await cancel_steps_and_wait(context, records)
+        await _unwind.cancel_steps_and_wait(context, records)
         context.local_activities.require_regular_activity()
         for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
-            outstanding = await begin_child_unwind(context, child.step, child.seq)
+            outstanding = await _unwind.begin_child_unwind(context, child.step, child.seq)
             context.child_checkpoints.pop(child.step, None)
             context.records += outstanding
             records += outstanding
-        mark_child_records_undone(records)
+        _unwind.mark_child_records_undone(records)
         for record in sort_newest_first(records):
             if record.state not in CLEARED_STATES:
-                await undo_step(context, record, whole=False)
+                await _unwind.undo_step(context, record, whole=False)
     return [record for record in records if not has_no_outstanding_effect(record)]
 
 

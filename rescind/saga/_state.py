@@ -13,18 +13,9 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 
+from rescind.protocol import _report
 from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSagaPosition, SagaCheckpoint
 from rescind.protocol._payloads import StepRef, UndoSpec
-from rescind.protocol._report import (
-    MAX_REPORT_STEPS,
-    Outcome,
-    SagaReport,
-    count_by_status,
-    drop_oversized_results,
-    select_report_steps,
-    sort_newest_first,
-    to_step_report,
-)
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts
@@ -258,7 +249,7 @@ class SagaContext:
 
     def newest_first(self) -> list[Record]:
         """Return the records in undo order: last started, first undone."""
-        return sort_newest_first(self.records)
+        return _report.sort_newest_first(self.records)
 
     def set_headline(self, headline: str) -> None:
         """Show the step table under this headline in the workflow's current details."""
@@ -285,28 +276,30 @@ class SagaContext:
 
     def build_report(
         self,
-        outcome: Outcome,
+        outcome: _report.Outcome,
         *,
         failed_at: str | None = None,
         error: str | None = None,
         unwound: bool = False,
-    ) -> SagaReport:
+    ) -> _report.SagaReport:
         """Build a report of the saga's current state."""
-        listed = select_report_steps(self.records, MAX_REPORT_STEPS, first=(failed_at or "",))
+        listed = _report.select_report_steps(self.records, _report.MAX_REPORT_STEPS, first=(failed_at or "",))
         counts = self.count_steps()
-        return SagaReport(
+        return _report.SagaReport(
             saga=self.saga,
             outcome=outcome,
             failed_at=failed_at,
             error=error,
-            steps=drop_oversized_results([to_step_report(record, unwound=unwound) for record in listed]),
+            steps=_report.drop_oversized_results(
+                [_report.to_step_report(record, unwound=unwound) for record in listed]
+            ),
             counts=counts if counts.steps > len(listed) else None,
             beside=self.untracked_calls,
         )
 
     def count_steps(self) -> StepCounts:
         """Count the steps by status, including those not in `records`."""
-        return count_by_status(self.records) + self.unlisted_counts
+        return _report.count_by_status(self.records) + self.unlisted_counts
 
     def _next_step_name(self, name: str) -> str:
         self._numbers[name] += 1

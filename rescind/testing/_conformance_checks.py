@@ -17,14 +17,8 @@ from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import Applied, Grade, Repeat, Request, Restoration, Result
 from rescind.protocol._payloads import StepResult
 from rescind.protocol._states import RecordState
+from rescind.testing import _world
 from rescind.testing._harness import CrashingRuntime, CrashPoint, StepHarness
-from rescind.testing._world import (
-    Removable,
-    SupportsEquivalence,
-    SupportsExternalChange,
-    SupportsPreexistingState,
-    World,
-)
 from rescind.worker._forward import create_read_only_activity
 
 _NEVER_REPEATED_MESSAGE = "the tool is never called twice"
@@ -47,7 +41,7 @@ class ToolCheckContext:
     """
 
     def __init__(
-        self, tool: AnyTool, runtime: CrashingRuntime, world: World, request: Callable[[], Request]
+        self, tool: AnyTool, runtime: CrashingRuntime, world: _world.World, request: Callable[[], Request]
     ) -> None:
         self.tool, self.runtime, self.world = tool, runtime, world
         self._make_request = request
@@ -106,7 +100,7 @@ class ToolCheckContext:
         """Return whether two snapshots are equal, or equivalent if the tool's undo is not exact."""
         if expected == actual:
             return True
-        if self.grade is CertifiedGrade.EXACT or not isinstance(self.world, SupportsEquivalence):
+        if self.grade is CertifiedGrade.EXACT or not isinstance(self.world, _world.SupportsEquivalence):
             return False
         return bool(self.world.meaning(expected) == self.world.meaning(actual))
 
@@ -142,7 +136,9 @@ class ToolCheckContext:
 
     def _is_equivalent(self, before: Any, after: Any) -> bool:
         world = self.world
-        return isinstance(world, SupportsEquivalence) and bool(world.meaning(before) == world.meaning(after))
+        return isinstance(world, _world.SupportsEquivalence) and bool(
+            world.meaning(before) == world.meaning(after)
+        )
 
 
 async def check_lookup(trial: ToolCheckContext) -> str:
@@ -303,7 +299,7 @@ _MAX_DIFF_CHARS = 300
 
 
 def _explain_grade_mismatch(trial: ToolCheckContext, grade: Grade) -> str:
-    if grade is Grade.EQUIVALENT and not isinstance(trial.world, SupportsEquivalence):
+    if grade is Grade.EQUIVALENT and not isinstance(trial.world, _world.SupportsEquivalence):
         return "differs; implement `World.meaning(snapshot)` to ignore irrelevant differences"
     return "was not restored"
 
@@ -367,12 +363,12 @@ async def check_nothing_to_undo(trial: ToolCheckContext) -> str:
         raise CheckFailed(f"the undo of a call that was never made reported {restoration.grade.value!r}")
     after = await trial.snapshot()
     trial.require_same(before, after, "the undo of a call that was never made changed something")
-    if not isinstance(trial.world, Removable):
+    if not isinstance(trial.world, _world.Removable):
         return "Tested with a call that was never made. External removal needs `World.take_away`."
     return await _verify_undo_after_removal(trial, trial.world, before)
 
 
-async def _verify_undo_after_removal(trial: ToolCheckContext, world: Removable, before: Any) -> str:
+async def _verify_undo_after_removal(trial: ToolCheckContext, world: _world.Removable, before: Any) -> str:
     step = trial.new_step()
     await trial.apply_step(step)
     created = await trial.snapshot()
@@ -436,7 +432,7 @@ async def _verify_paused_attempt_harmless(trial: ToolCheckContext) -> None:
 async def check_undo_detects_conflict(trial: ToolCheckContext) -> str:
     """Modify the effect externally, then undo."""
     _skip_if_no_undo(trial)
-    if not isinstance(trial.world, SupportsExternalChange):
+    if not isinstance(trial.world, _world.SupportsExternalChange):
         raise CheckNotApplicable("Testing external changes needs `World.disturb`.")
     step = trial.new_step()
     await trial.apply_step(step)
@@ -460,7 +456,7 @@ async def check_undo_detects_conflict(trial: ToolCheckContext) -> str:
 async def check_preexisting_state_kept(trial: ToolCheckContext) -> str:
     """Apply and undo a step whose requested state already exists."""
     _skip_if_no_undo(trial)
-    if not isinstance(trial.world, SupportsPreexistingState):
+    if not isinstance(trial.world, _world.SupportsPreexistingState):
         raise CheckNotApplicable("Testing pre-existing state needs `World.already`.")
     step = trial.new_step()
     await trial.world.already()

@@ -32,50 +32,32 @@ from rescind.ledger import (
 from rescind.protocol._keys import approval_digest, request_digest
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
+from rescind.worker import _failures, _runtime
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import build_call_from_input, run_precondition_check
-from rescind.worker._failures import (
-    TooLate,
-    attempt_in_flight_error,
-    contract_broken_error,
-    ledger_rejection_error,
-    read_only_result_too_large_error,
-    result_too_large_error,
-    taken_over_error,
-    to_application_error,
-    truncated_message,
-)
 from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted
 from rescind.worker._result import SerializedResult, serialize_result
-from rescind.worker._runtime import (
-    WorkerRuntime,
-    compute_attempt_deadline,
-    get_call_timeout,
-    reject_call_outside_saga,
-    shield_attempt,
-    with_fault_injection,
-)
 
 _retry_ledger_call = stamina.AsyncRetryingCaller(attempts=5, timeout=ATTEMPT_OVERHEAD).on(LedgerUnavailable)
 
 
-def create_forward_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
+def create_forward_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's forward activity."""
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def forward(params: ForwardInput) -> StepResult:
         attempt = _ForwardAttempt(tool, runtime, params)
-        return await shield_attempt(attempt.run(), manual_heartbeat=params.beats_itself)
+        return await _runtime.shield_attempt(attempt.run(), manual_heartbeat=params.beats_itself)
 
     return forward
 
 
 class _ForwardAttempt:
-    def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> None:
+    def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
-        self.timeout = get_call_timeout(tool)
-        self.deadline = compute_attempt_deadline(self.timeout)
+        self.timeout = _runtime.get_call_timeout(tool)
+        self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.attempt_number = self.counted_attempts = 0
         default_limit = 0 if tool.retriable else tool.retries.tries
         self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
@@ -91,9 +73,9 @@ class _ForwardAttempt:
             case Replay():
                 return self._build_step_result(serialize_result(self.tool, admission.result))
             case Busy():
-                raise attempt_in_flight_error(admission.wait)
+                raise _failures.attempt_in_flight_error(admission.wait)
             case Refused():
-                raise ledger_rejection_error(admission, self.params.step)
+                raise _failures.ledger_rejection_error(admission, self.params.step)
             case Go():
                 return await self._execute_and_record(call, admission)
         assert_never(admission)
@@ -113,7 +95,7 @@ class _ForwardAttempt:
                 approval=self._get_approval(),
             )
         except TakenOver as error:
-            raise taken_over_error(error) from error
+            raise _failures.taken_over_error(error) from error
 
     def _get_approval(self) -> JsonValue:
         """Return the pre-approval, or the digest of the approval request if one was made."""
@@ -145,7 +127,7 @@ class _ForwardAttempt:
             untouched = isinstance(lookup_result, Absent)
         if untouched and self.tool.check:
             limit -= await run_precondition_check(self.tool, self.runtime, call, attempt, limit=limit)
-        forward = with_fault_injection(self.tool.forward)
+        forward = _runtime.with_fault_injection(self.tool.forward)
         return await self.runtime.run_tool_function(forward, call, attempt, limit=limit), False
 
     async def _look_up_earlier_attempts(
@@ -171,7 +153,7 @@ class _ForwardAttempt:
         except LedgerUnavailable:
             raise  # the outcome stays unknown until a lookup settles it
         except LedgerError as error:
-            problem = f"returned a value that the ledger cannot store: {truncated_message(error)}"
+            problem = f"returned a value that the ledger cannot store: {_failures.truncated_message(error)}"
             serialized = SerializedResult(None, problem)
             await self._report_applied(serialized, changed=changed, found=recovered)
         return self._build_step_result(serialized, changed=changed, recovered=recovered)
@@ -187,11 +169,11 @@ class _ForwardAttempt:
     ) -> StepResult:
         if serialized.error:
             message = f"{self.tool.name} took effect but {serialized.error}; the effect is recorded"
-            raise contract_broken_error(
+            raise _failures.contract_broken_error(
                 f"{message} and will be undone or escalated to an operator", state=RecordState.APPLIED
             )
         if serialized.size > MAX_PAYLOAD_BYTES:
-            raise result_too_large_error(self.tool.name)
+            raise _failures.result_too_large_error(self.tool.name)
         changed = changed and get_changed_flag(serialized.value)
         step_result = StepResult(
             state=RecordState.APPLIED, result=serialized.value, changed=changed, recovered=recovered
@@ -205,13 +187,15 @@ class _ForwardAttempt:
 
     async def _handle_failure(self, error: Exception) -> NoReturn:
         evidence = REFUSED if isinstance(error, EffectFenced) else classify_error(error, self.tool.proves)
-        not_sent = isinstance(error, TooLate)
+        not_sent = isinstance(error, _failures.TooLate)
         is_last = not not_sent and (not evidence.try_again or self._is_last_attempt(evidence))
         evidence = Evidence(evidence.nothing_happened, not is_last, evidence.retry_after)
         outcome = AttemptOutcome.UNMADE if not_sent else evidence.outcome
-        reason = f"{type(error).__name__}: {truncated_message(error)}"
+        reason = f"{type(error).__name__}: {_failures.truncated_message(error)}"
         finished = await self._record_outcome(outcome, error=reason)
-        raise to_application_error(error, evidence, finished.state) from error_if_serializable(error)
+        raise _failures.to_application_error(error, evidence, finished.state) from error_if_serializable(
+            error
+        )
 
     def _require_attempts_left(self) -> None:
         """Enforce the attempt limit when the last allowed attempt died without failing the step.
@@ -259,42 +243,46 @@ class _ForwardAttempt:
         return await _retry_ledger_call(report)
 
 
-def create_read_only_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
+def create_read_only_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of a read-only tool's activity."""
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def read(params: ForwardInput) -> StepResult:
         attempt = _run_read_only_tool(tool, runtime, params)
-        return await shield_attempt(attempt, manual_heartbeat=params.beats_itself)
+        return await _runtime.shield_attempt(attempt, manual_heartbeat=params.beats_itself)
 
     return read
 
 
-async def _run_read_only_tool(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> StepResult:
-    reject_call_outside_saga(params)
-    limit = get_call_timeout(tool)
-    deadline = compute_attempt_deadline(limit)
+async def _run_read_only_tool(
+    tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput
+) -> StepResult:
+    _runtime.reject_call_outside_saga(params)
+    limit = _runtime.get_call_timeout(tool)
+    deadline = _runtime.compute_attempt_deadline(limit)
     attempt = AttemptContext(None, forbid_before_image, deadline, asyncio.get_running_loop())
     call = build_call_from_input(tool, params)
     if counted_attempt_number() > tool.retries.tries:
         timeout_error = TimeoutError(f"all {tool.retries.tries} attempts of the read-only tool timed out")
-        raise to_application_error(timeout_error, REFUSED, RecordState.ABSENT)
+        raise _failures.to_application_error(timeout_error, REFUSED, RecordState.ABSENT)
     async with runtime.reserve_thread(tool):
         try:
-            forward = with_fault_injection(tool.forward)
+            forward = _runtime.with_fault_injection(tool.forward)
             result = await runtime.run_tool_function(forward, call, attempt, limit=limit)
-        except TooLate as error:
+        except _failures.TooLate as error:
             await mark_attempt_uncounted()
-            raise to_application_error(error, error.evidence, RecordState.ABSENT) from None
+            raise _failures.to_application_error(error, error.evidence, RecordState.ABSENT) from None
         except Exception as error:  # noqa: BLE001  (every tool error is classified and re-raised)
             evidence = classify_error(error, tool.proves)
             should_retry = evidence.try_again and counted_attempt_number() < tool.retries.tries
             evidence = Evidence(evidence.nothing_happened, should_retry, evidence.retry_after)
-            raise to_application_error(error, evidence, RecordState.ABSENT) from error_if_serializable(error)
+            raise _failures.to_application_error(
+                error, evidence, RecordState.ABSENT
+            ) from error_if_serializable(error)
     serialized = serialize_result(tool, result)
     if serialized.error:
         message = f"{tool.name} {serialized.error}; the tool is read-only"
-        raise contract_broken_error(message, state=RecordState.ABSENT)
+        raise _failures.contract_broken_error(message, state=RecordState.ABSENT)
     if serialized.size > MAX_PAYLOAD_BYTES:
-        raise read_only_result_too_large_error(tool.name)
+        raise _failures.read_only_result_too_large_error(tool.name)
     return StepResult(state=RecordState.APPLIED, result=serialized.value, changed=False)

@@ -23,6 +23,7 @@ from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
 from rescind.protocol._payloads import FailedAttempt, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
+from rescind.worker import _runtime
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import build_tool_call, parse_json_as_model
 from rescind.worker._failures import (
@@ -34,13 +35,6 @@ from rescind.worker._failures import (
     taken_over_error,
     truncated_message,
 )
-from rescind.worker._runtime import (
-    LookupResult,
-    WorkerRuntime,
-    compute_attempt_deadline,
-    shield_attempt,
-    with_fault_injection,
-)
 
 KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
@@ -50,22 +44,22 @@ _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
 
-def create_undo_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
+def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's compensation activity."""
 
     @activity.defn(name=get_activity_names(tool)["compensate"])
     async def compensate(params: UndoInput) -> Restoration:
-        return await shield_attempt(_UndoAttempt(tool, runtime, params).run())
+        return await _runtime.shield_attempt(_UndoAttempt(tool, runtime, params).run())
 
     return compensate
 
 
 class _UndoAttempt:
-    def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: UndoInput) -> None:
+    def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
         self.timeout = tool.undo_timeout * (2 if params.look_first else 1)
-        self.deadline = compute_attempt_deadline(self.timeout)
+        self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.before: JsonValue = None
         self.max_attempts = params.last_try or tool.undo_retries.tries
         self._has_called = False
@@ -150,7 +144,7 @@ class _UndoAttempt:
 
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
-        compensate = with_fault_injection(self.tool.compensate)
+        compensate = _runtime.with_fault_injection(self.tool.compensate)
         restoration = await self.runtime.run_tool_function(
             compensate, receipt, self._build_context(), limit=self._next_call_timeout()
         )
@@ -170,7 +164,7 @@ class _UndoAttempt:
             activity.logger.warning("%s: the lookup failed: %s", self.params.step, error)
             return False
 
-    async def _run_lookup(self, call: Call[Any]) -> LookupResult:
+    async def _run_lookup(self, call: Call[Any]) -> _runtime.LookupResult:
         context = self._build_context()
         return await self.runtime.run_lookup(self.tool, call, context, limit=self._next_call_timeout())
 
