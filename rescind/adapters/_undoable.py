@@ -234,7 +234,8 @@ class _UndoableDeclaration:
         def undo_arguments(receipt: Any) -> Sequence[Any]:
             args = self._decode_arguments(receipt.call)
             if self.undo_args:
-                return self.undo_args(SimpleNamespace(**args), self._decode_result(receipt.result))
+                result = decode_value(receipt.result.value, self._get_return_type(), get_payload_converter())
+                return self.undo_args(SimpleNamespace(**args), result)
             return [args.get(name, default) for name, default in undo_defaults.items()]
 
         def forward_arguments(call: Any) -> Sequence[Any]:
@@ -349,9 +350,6 @@ class _UndoableDeclaration:
             else parameter.default
             for name, parameter in self.parameters.items()
         }
-
-    def _decode_result(self, result: Any) -> Any:
-        return decode_value(result.value, self._get_return_type(), get_payload_converter())
 
     def _classify_error(self, error: BaseException) -> Evidence | None:
         """Treat only the `refused` errors as having no effect. The call's retry policy limits the attempts."""

@@ -37,8 +37,9 @@ def check_tool_activities(activities: Mapping[str, Callable[..., Any] | None]) -
                     "import their types at module level and not under TYPE_CHECKING"
                 )
     if "forward" in signatures:
-        yield from _check_forward_signature(signatures["forward"])
-        if _is_valid_forward_signature(signatures["forward"]):
+        problems = list(_check_forward_signature(signatures["forward"]))
+        yield from problems
+        if not problems:
             yield from _check_non_forward_signatures(signatures)
 
 
@@ -59,10 +60,6 @@ class ActivitySignature:
     parameter_origin: Any
     parameter_arguments: tuple[Any, ...]
     returns: Any
-
-
-def _is_valid_forward_signature(forward: ActivitySignature) -> bool:
-    return not list(_check_forward_signature(forward))
 
 
 def _check_forward_signature(forward: ActivitySignature) -> Iterator[str]:

@@ -43,7 +43,7 @@ class ReconcileWorkflow:
             self._refresh_requested = False
             status = await reconciler.refresh_status()
             if not status.steps:
-                if self._can_complete():
+                if workflow.all_handlers_finished() and not self._refresh_requested:
                     break
                 await workflow.wait_condition(
                     lambda: self._refresh_requested or workflow.all_handlers_finished()
@@ -67,9 +67,6 @@ class ReconcileWorkflow:
             )
         except TimeoutError:
             return
-
-    def _can_complete(self) -> bool:
-        return workflow.all_handlers_finished() and not self._refresh_requested
 
     def _should_continue_as_new(self) -> bool:
         info = workflow.info()

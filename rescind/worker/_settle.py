@@ -103,7 +103,7 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     settled = await runtime.ledger.settle(address, verdict, result=serialized.value, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
-    if settled is not RecordState.APPLIED or _is_partially_applied(lookup_result):
+    if settled is not RecordState.APPLIED or (isinstance(lookup_result, Applied) and lookup_result.partial):
         return StepResult(state=settled, recovered=settled is RecordState.APPLIED, why=reason)
     return _applied_step_result(serialized, recovered=True)
 
@@ -220,10 +220,6 @@ def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> st
         f"check with the provider whether {params.step} took effect: look in {system} for the key {call.key}"
         f"{f', or for {fields}' if fields else ''}"
     )
-
-
-def _is_partially_applied(lookup_result: LookupResult) -> bool:
-    return isinstance(lookup_result, Applied) and lookup_result.partial
 
 
 def _state_from_lookup(lookup_result: LookupResult) -> tuple[RecordState, str | None]:
