@@ -8,11 +8,12 @@ import pytest
 from embedded.botocore_files import read_once
 from tests.leftovers import nothing_left_open, pytest_collection_finish
 from tests.longest_first import pytest_collection_modifyitems
-from tests.support.application import application, idle_application
+from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.stack_fixture import stack, stack_environment
 
 __all__ = [
     "application",
+    "empty_operations_queue",
     "idle_application",
     "nothing_left_open",
     "pytest_collection_finish",

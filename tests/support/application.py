@@ -61,12 +61,13 @@ def add_revoked_webhook(environment: dict[str, str]) -> str:
     return json.dumps(webhooks | {"revoked": webhooks["ops"].replace("/hook/", "/revoked/")})
 
 
-async def _terminate_system_workflows(address: str) -> None:
+@pytest.fixture(scope="module")
+async def empty_operations_queue(stack_environment: dict[str, str]) -> None:
     """Terminate what earlier test files left on the operations queue.
 
-    The application's worker would send their alerts and reminders, which changes the state that tests compare.
+    A new worker would have to replay them, and their alerts and reminders would change the state that tests compare.
     """
-    client = await Client.connect(address)
+    client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
     async for execution in client.list_workflows(
         f"TaskQueue = '{OPERATIONS_QUEUE}' AND ExecutionStatus = 'Running'"
     ):
@@ -80,10 +81,9 @@ async def _terminate_system_workflows(address: str) -> None:
 
 
 @pytest.fixture(scope="module")
-async def idle_application(stack_environment: dict[str, str]) -> Application:
+def idle_application(stack_environment: dict[str, str], empty_operations_queue: None) -> Application:
     """The application with its ledger and without a worker."""
     install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-    await _terminate_system_workflows(stack_environment["TEMPORAL_ADDRESS"])
     return Application(stack_environment)
 
 

@@ -15,7 +15,7 @@ def unattended(stack_environment: dict[str, str], ledger_dsn: str) -> Program:
 
 
 @pytest.fixture(scope="module")
-def program(unattended: Program) -> Iterator[Program]:
+def program(unattended: Program, empty_operations_queue: None) -> Iterator[Program]:
     """The program with a worker and a world for the tests of one file.
 
     In it `refused` is refused, `theirs` is somebody else's by now, and each `theirs-N` as well; the answer to each
