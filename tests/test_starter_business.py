@@ -135,7 +135,7 @@ async def test_a_trip_whose_hotel_is_in_doubt(
     ran = await trip(application, name, "--blind-hotel", "Grand")
     assert ran.code == 3, ran
     said = "".join(ran.out.split())
-    for word in ("NOTCLEAN", "lookinhotels", "Grand", name, "rsc-"):
+    for word in ("NOTFULLYUNDONE", "lookinhotels", "Grand", name, "rsc-"):
         assert word in said
     assert await sandbox.list_active_bookings("flights", name) == []
 

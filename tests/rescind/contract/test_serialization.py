@@ -70,8 +70,8 @@ def test_a_request_with_all_that_models_have() -> None:
 def test_sets_in_another_process() -> None:
     """Their order does not depend on the process, so that an approval and a retry are for the same request."""
     code = (
-        "from tests.rescind.contract.test_serialization import INVITE, written, request_digest;"
-        "print(request_digest('a.b', written(INVITE)))"
+        "from tests.rescind.contract.test_serialization import INVITE, dump_request, request_digest;"
+        "print(request_digest('a.b', dump_request(INVITE)))"
     )
     told = {
         subprocess.run(

@@ -1,5 +1,6 @@
 """A ledger is compared with its journal: whatever was changed behind the functions' back is found, and named."""
 
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -173,5 +174,7 @@ async def test_command(own: tuple[str, str], address: At) -> None:
     assert forged.returncode == 3
     assert forged.stdout.endswith("attempt is 9, but the journal has 1\n")
     assert "stop the workers" in forged.stderr
-    away = run("postgresql://127.0.0.1:1/x")
-    assert (away.returncode, "Cannot use the database" in away.stderr) == (4, True)
+    with socket.socket() as reserved:  # Bound but not listening, so connections fail.
+        reserved.bind(("127.0.0.1", 0))
+        away = run(f"postgresql://127.0.0.1:{reserved.getsockname()[1]}/x")
+    assert (away.returncode, "database is unreachable" in away.stderr) == (4, True)

@@ -155,7 +155,8 @@ NOT_SOUND: list[tuple[list[dict[str, Any]], str]] = [
     ([{"id": "a", "tool": "toy.make_thing"}], "duplicate step ID 'a'"),
     ([{"id": "d", "tool": "toy.make_thing", "needs": ["b"]}], "there is no step 'b'"),
     ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.nome"}}}], "no field 'nome'"),
-    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.changed"}}}], "a.changed is boolean"),
+    ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": {"$ref": "a.changed"}}}],
+     "a.changed has type boolean"),
     ([{"id": "d", "tool": "toy.make_thing", "arguments": {"name": "x" * 64_000}}], "the limit is 64000"),
     ([{"id": f"d{number}", "tool": "toy.make_thing"} for number in range(51)], "the limit is 50"),
 ]  # fmt: skip
