@@ -3,7 +3,7 @@
 from temporalio import workflow
 
 with workflow.unsafe.imports_passed_through():  # importable in the sandbox of a worker without the plugin
-    from rescind._aliases import install_aliases
+    from rescind._old_import_paths import install_aliases
 
 # Import paths of earlier releases.
 install_aliases(

@@ -1,6 +1,6 @@
 """Local servers and fake services, on loopback, for every external system that the examples use."""
 
-from embedded._aliases import ALIASES
+from embedded._old_import_paths import ALIASES
 from embedded.environment import addresses, adopt, environment, require_loopback, require_stand_ins
 from embedded.errors import NotLoopbackError
 from embedded.stack import Stack

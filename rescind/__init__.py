@@ -8,7 +8,7 @@ if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():
         "Add the plugin: Client.connect(..., plugins=[RescindPlugin(...)])"
     )
 
-from rescind import _aliases
+from rescind import _old_import_paths
 from rescind.adapters._undoable import idempotency_key, saga_part, undoable
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
@@ -102,4 +102,4 @@ __all__ = [
     "visible",
 ]
 
-_aliases.install_aliases(_aliases.ALIASES)
+_old_import_paths.install_aliases(_old_import_paths.ALIASES)

@@ -11,7 +11,7 @@ from rescind_dev.errors import StandInError
 EXIT_DOWNLOAD_FAILED = 3  # the Makefile then falls back to PyPI
 
 
-def prefetch_server_binary(server: str, directory: str = "") -> int:
+def prefetch_temporal_or_postgres(server: str, directory: str = "") -> int:
     """Find or download a server that can open the data in `directory`, and return the exit code."""
     try:
         if server == "temporal":
@@ -25,4 +25,4 @@ def prefetch_server_binary(server: str, directory: str = "") -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(prefetch_server_binary(*sys.argv[1:]))
+    sys.exit(prefetch_temporal_or_postgres(*sys.argv[1:]))

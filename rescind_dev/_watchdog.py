@@ -44,10 +44,10 @@ def drop_root_to_user(account: str) -> None:
     os.setgid(entry.pw_gid)
     os.setuid(entry.pw_uid)
     if is_linux():
-        keep_only_file_capability(libc)
+        keep_file_access_capability(libc)
 
 
-def keep_only_file_capability(libc: ctypes.CDLL) -> None:
+def keep_file_access_capability(libc: ctypes.CDLL) -> None:
     """Drop all capabilities except the first available one of FILE_ACCESS_CAPABILITIES, which survives exec."""
     for capability in (*FILE_ACCESS_CAPABILITIES, None):
         bit = 0 if capability is None else 1 << capability

@@ -111,7 +111,7 @@ class BucketUntagged(Exception):
     """The bucket was created, but it may not be tagged with the call key."""
 
 
-class _BucketCreator(Enum):
+class _BucketOrigin(Enum):
     THIS_CALL = auto()
     OTHER_CALL = auto()
     UNCLEAR = auto()
@@ -152,7 +152,7 @@ def delete_bucket(receipt: Receipt[CreateBucket, Bucket]) -> Restoration:
     tags = _read_tags_when_visible(s3, name, before)
     if tags is None:
         return Restoration.nothing(f"the bucket {name!r} was already deleted")
-    if _identify_creator(s3, receipt.call, tags, before) is not _BucketCreator.THIS_CALL:
+    if _identify_creator(s3, receipt.call, tags, before) is not _BucketOrigin.THIS_CALL:
         raise Conflict(
             f"cannot verify that this step created the bucket {name!r}: it does not have the tag "
             f"{KEY_TAG}={receipt.call.key}. Nothing was deleted. Delete it manually if it is yours"
@@ -188,12 +188,12 @@ def find_bucket(call: Call[CreateBucket]) -> Applied[Bucket] | Absent | Unknown:
     if tags is None:
         return Absent()
     ownership = _identify_creator(s3, call, tags, before)
-    if ownership is _BucketCreator.THIS_CALL:
+    if ownership is _BucketOrigin.THIS_CALL:
         result = Bucket(bucket=name, region=s3.meta.region_name)
         if KEY_TAG not in tags:
             _put_key_tag(s3, result, call.key)
         return Applied(result=result)
-    if ownership is _BucketCreator.OTHER_CALL or before is None:
+    if ownership is _BucketOrigin.OTHER_CALL or before is None:
         return Absent()
     return Unknown(
         why=(
@@ -362,16 +362,16 @@ def _delete_untaggable_bucket(s3: S3Client, name: str, error: KeepsNoTags) -> No
 
 def _identify_creator(
     s3: S3Client, call: Call[CreateBucket], tags: dict[str, str], before: NoBucket | None
-) -> _BucketCreator:
+) -> _BucketOrigin:
     """Attribute the bucket by its tag. An untagged bucket belongs to this call if it was created during the attempt.
 
     That is wrong only if another client in the same account created it, without tags, within those seconds.
     """
     if KEY_TAG in tags:
-        return _BucketCreator.THIS_CALL if tags[KEY_TAG] == call.key else _BucketCreator.OTHER_CALL
+        return _BucketOrigin.THIS_CALL if tags[KEY_TAG] == call.key else _BucketOrigin.OTHER_CALL
     if tags or before is None or before.at is None:
-        return _BucketCreator.UNCLEAR
+        return _BucketOrigin.UNCLEAR
     created = get_bucket_creation_time(s3, call.request.bucket)
     if created and before.at - _CLOCK_TOLERANCE <= created <= before.at + _CREATE_TIMEOUT + _CLOCK_TOLERANCE:
-        return _BucketCreator.THIS_CALL
-    return _BucketCreator.UNCLEAR
+        return _BucketOrigin.THIS_CALL
+    return _BucketOrigin.UNCLEAR

@@ -35,7 +35,7 @@ from rescind.protocol._report import (
     Outcome,
     SagaReport,
     StepReport,
-    get_compensation_status,
+    get_step_undo_status,
 )
 from rescind.protocol._states import OUTSTANDING_STATES
 from rescind.recovery._history import read_steps_from_history, root_failure_message
@@ -115,7 +115,7 @@ async def _build_failure_result(
 def _infer_undo_status(step: StepReport) -> CompensationStatus:
     is_outstanding = step.state in OUTSTANDING_STATES and step.changed
     remains = is_outstanding or step.compensation is CompensationStatus.FAILED
-    return get_compensation_status(step.state, changed=step.changed, remains=remains)
+    return get_step_undo_status(step.state, changed=step.changed, remains=remains)
 
 
 def _infer_outcome(steps: list[StepReport], cause: BaseException) -> Outcome:

@@ -11,7 +11,7 @@ from rescind.protocol._report import (
     Outcome,
     SagaReport,
     StepReport,
-    get_compensation_status,
+    get_step_undo_status,
 )
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
@@ -120,7 +120,7 @@ def _is_resolved_with_residue(effect: EffectView) -> bool:
 
 def _derive_compensation_status(effect: EffectView) -> CompensationStatus:
     remains = (effect.state in OUTSTANDING_STATES and effect.changed) or _is_resolved_with_residue(effect)
-    return get_compensation_status(effect.state, changed=effect.changed, remains=remains)
+    return get_step_undo_status(effect.state, changed=effect.changed, remains=remains)
 
 
 def _parse_stored_report(report: JsonValue) -> SagaReport | None:

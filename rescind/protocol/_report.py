@@ -139,7 +139,7 @@ class SagaReport(BaseModel):
 def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     """Convert a step record to its report entry."""
     remains = not has_no_outstanding_effect(record)
-    compensation = get_compensation_status(record.state, changed=record.changed, remains=remains)
+    compensation = get_step_undo_status(record.state, changed=record.changed, remains=remains)
     return StepReport(
         step=record.step,
         tool=record.tool,
@@ -155,7 +155,7 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
     )
 
 
-def get_compensation_status(state: RecordState, *, changed: bool, remains: bool) -> CompensationStatus:
+def get_step_undo_status(state: RecordState, *, changed: bool, remains: bool) -> CompensationStatus:
     """Return a step's status after an unwind. `remains` means that its effect is, or may be, still in place."""
     if remains:
         return CompensationStatus.FAILED

@@ -17,9 +17,9 @@ from rescind.adapters._value_encoding import encode_value
 from rescind.contract._errors import SagaRefused
 from rescind.protocol._checkpoint import SAGA_HEADER, SagaCheckpoint
 from rescind.saga._child import ChildSagaResult, pending_child_header
+from rescind.saga._preconditions import measure_json_bytes
 from rescind.saga._saga import Saga, saga_of_this_workflow
 from rescind.saga._state import get_inherited_checkpoint, get_inherited_header
-from rescind.saga._validation import measure_json_bytes
 
 
 class SagaHeaderInterceptor(WorkflowOutboundInterceptor):

@@ -22,7 +22,7 @@ from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._payloads import ForwardInput, build_undo_spec
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.saga import _exit, _step_activities, _validation
+from rescind.saga import _exit, _preconditions, _step_activities
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
 from rescind.saga._concurrency import raise_if_evicted, run_shielded
@@ -103,9 +103,9 @@ class Saga:
 
     async def __aenter__(self) -> Self:
         """Open the saga. This writes nothing, and reads the ledger only if `once` is set."""
-        _validation.validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
+        _preconditions.validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
         if self._once and not workflow.info().continued_run_id and self._context.parent is None:
-            await _validation.require_no_completed_saga(self._context)
+            await _preconditions.require_no_completed_saga(self._context)
         workflow.set_query_handler(QUERY, self.report)
         self._approvals.register_update_handlers()
         self._block = self._scope()
@@ -157,7 +157,7 @@ class Saga:
             await undo_abandoned_steps(self._context, before="a-step")
             await self._context.local_activities.yield_workflow_task(force=approvers > 0)
         name = name or get_default_step_name(tool.name)
-        request_json = await _validation.admit_and_serialize_step(self._context, tool, request, name)
+        request_json = await _preconditions.admit_and_serialize_step(self._context, tool, request, name)
         summary = format_step_summary(tool.name, request)
         if tool.read_only:
             self._has_read_only_step = True
@@ -181,7 +181,7 @@ class Saga:
             if needs_approval:
                 await self._approvals.wait_for_approval(record, risk=tool.risk, approvers=approvers or 1)
                 raise_if_cancelled()
-                await _validation.check_size_and_throttle(self._context, tool.name, request_json)
+                await _preconditions.check_size_and_throttle(self._context, tool.name, request_json)
             with self._context.throttle.count_running():
                 await execute_step(self._context, tool, record, approval=approval, asked=needs_approval)
             raise_if_cancelled()
@@ -222,11 +222,11 @@ class Saga:
         child_id: str | None,
     ) -> ChildResultT:
         await undo_abandoned_steps(self._context, before="a-step")
-        _validation.require_open_saga(self._context, str(name or "a child saga"))
-        _validation.validate_step_name(self._context, name or "")
-        _validation.validate_child_id(child_id or "")
+        _preconditions.require_open_saga(self._context, str(name or "a child saga"))
+        _preconditions.validate_step_name(self._context, name or "")
+        _preconditions.validate_child_id(child_id or "")
         label = str(name or "a child saga")
-        await _validation.check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
+        await _preconditions.check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
         return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
@@ -244,7 +244,7 @@ class Saga:
         """
         raise_if_cancelled()
         await undo_abandoned_steps(self._context, before="a-commit")
-        _validation.validate_commit(self._context)
+        _preconditions.validate_commit(self._context)
         self._context.committed, self._context.final = True, final
 
     def savepoint(self) -> Savepoint:
@@ -280,7 +280,7 @@ class Saga:
             RollbackIncomplete: A step could not be undone. Further steps and the commit are rejected.
             asyncio.CancelledError: The workflow was cancelled during the rollback.
         """
-        _validation.require_open_saga(self._context, "undo_to")
+        _preconditions.require_open_saga(self._context, "undo_to")
         return [record.step for record in await roll_back_to_mark(self._context, mark)]
 
     def report(self) -> SagaReport:
@@ -297,7 +297,7 @@ class Saga:
         if self._has_exited and self._context.parent is None:
             return None
         raise_if_cancelled()
-        _validation.validate_continue_as_new(self._context)
+        _preconditions.validate_continue_as_new(self._context)
         header = self._context.make_checkpoint().payload()
         self._context.stop_reason = "the workflow has continued as new"
         return header

@@ -119,11 +119,13 @@ def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     listed = {step.step for step in report.steps}
     workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
     unlisted = [record for record in workflow_only if record.step not in listed]
-    context.records = [_merge_step_report(by_step.get(step.step), step) for step in report.steps] + unlisted
+    context.records = [
+        _copy_report_to_record(by_step.get(step.step), step) for step in report.steps
+    ] + unlisted
     context.unlisted_counts = report.tally - count_by_status(context.records)
 
 
-def _merge_step_report(record: Record | None, step: StepReport) -> Record:
+def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
     if record is None:
         record = Record(step=step.step, seq=(0,), tool=step.tool, summary=step.summary)
     record.state, record.changed, record.restoration = step.state, step.changed, step.restoration

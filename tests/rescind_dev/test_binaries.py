@@ -13,7 +13,7 @@ import pytest
 from rescind.testing import NoTestLedger, own_database
 from rescind_dev import DevServers, StandInError
 from rescind_dev._conda import DownloadError
-from rescind_dev._prefetch import prefetch_server_binary
+from rescind_dev._prefetch import prefetch_temporal_or_postgres
 from rescind_dev.isolated import isolated
 from rescind_dev.postgres import binaries
 from rescind_dev.temporal import find_program
@@ -71,7 +71,7 @@ def test_wrong_configured_path(server, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv(variable, str(tmp_path / "missing"))
     with pytest.raises(StandInError, match=variable):
         DevServers(tmp_path / "data").start()
-    assert prefetch_server_binary(server) == 1
+    assert prefetch_temporal_or_postgres(server) == 1
 
 
 @pytest.mark.parametrize("server", ["1.24.2", "unknown"])
@@ -153,7 +153,7 @@ def test_moved_cache(tmp_path, monkeypatch, cache) -> None:
 def test_channel_without_a_build(tmp_path) -> None:
     """The exit code makes `make` fall back."""
     (tmp_path / "channel/noarch/repodata.json").write_text('{"packages": {}}')
-    assert prefetch_server_binary("temporal") == 3
+    assert prefetch_temporal_or_postgres("temporal") == 3
 
 
 @pytest.mark.slow
