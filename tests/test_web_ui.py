@@ -147,7 +147,7 @@ def choose(page: Page, update: str) -> None:
 
 def send(page: Page, word: dict[str, object]) -> None:
     """Send what the form has chosen with this argument."""
-    data = page.get_by_role("textbox", name="Data")
+    data = page.locator("dialog[open] .cm-content").first  # UI 2.49 does not label the editor
     data.fill(json.dumps(word))
     data.blur()  # the form tidies the JSON when its field is left, and moves Submit from under the mouse
     page.get_by_role("button", name="Submit").click()
