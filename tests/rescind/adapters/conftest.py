@@ -15,11 +15,15 @@ from tests.rescind.adapters.congress import ACTIVITIES, InviteByHand, Lodge
 from tests.rescind.adapters.converted import Greet, GreetAndLeave, Invite
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 async def congress(
     stack_environment: dict[str, str], ledger_dsn: str, tmp_path_factory: pytest.TempPathFactory
 ) -> AsyncIterator[Client]:
-    """The client of a running worker on the queue `congress`."""
+    """The client of a running worker on the queue `congress`.
+
+    The worker must not outlive the module. It also polls the shared operations queue, and would hold other tests' tasks
+    while a synchronous test blocks the event loop.
+    """
     folder: Path = tmp_path_factory.mktemp("congress")
     with pytest.MonkeyPatch.context() as patched:
         patched.setenv("PROVIDERS", str(folder / "world.sqlite"))

@@ -33,7 +33,7 @@ RESTARTS = -(-SAGAS // AT_ONCE)
 """Restarts of each of the workers, every few seconds from the beginning."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 async def model_clients(stack_environment: dict[str, str], ledger_dsn: str) -> list[Client]:
     """Clients with the model's tools, one for each worker of a queue, where the sweeper finds no other sagas."""
     plugins = [
@@ -45,7 +45,7 @@ async def model_clients(stack_environment: dict[str, str], ledger_dsn: str) -> l
     return [await Client.connect(address, namespace=namespace, plugins=[plugin]) for plugin in plugins]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 async def model_sagas(model_clients: list[Client], ledger: Ledger) -> AsyncIterator[Sagas]:
     """Sagas of the model; another worker keeps the queue of the operations."""
     async with Worker(model_clients[0], task_queue=f"model-{uuid.uuid4()}", workflows=[RunProgram]):
