@@ -54,7 +54,7 @@ def rescind_check_saga(
 
     def print_progress(message: str) -> None:
         if terminal:
-            with _disable_capture(request.config):
+            with _suspend_pytest_capture(request.config):
                 terminal.write_line(f"\n{message}")
 
     check_saga = import_module("rescind.testing").check_saga
@@ -66,11 +66,11 @@ def _get_or_start_server(
     variable: str, temporary_server: AbstractContextManager[str], config: pytest.Config
 ) -> Generator[str]:
     with ExitStack() as stack:
-        with _disable_capture(config):  # shows the progress of a first download
+        with _suspend_pytest_capture(config):  # shows the progress of a first download
             address = os.environ.get(variable) or stack.enter_context(temporary_server)
         yield address
 
 
-def _disable_capture(config: pytest.Config) -> AbstractContextManager[None]:
+def _suspend_pytest_capture(config: pytest.Config) -> AbstractContextManager[None]:
     capture = config.pluginmanager.get_plugin("capturemanager")
     return capture.global_and_fixture_disabled() if capture else nullcontext()

@@ -1,6 +1,7 @@
 """The `rescind init` command, which creates an example project."""
 
 import json
+import os
 import re
 import shlex
 from importlib.metadata import PackageNotFoundError, distribution
@@ -34,7 +35,7 @@ def init(
         template.name.removesuffix(".txt").replace("gitignore", ".gitignore"): template.read_text("utf-8")
         for template in files("rescind.cli").joinpath("project").iterdir()
     }
-    if existing := sorted(path for path in templates if (folder / path).exists()):
+    if existing := sorted(path for path in templates if os.path.lexists(folder / path)):
         message = f"{folder} already contains {', '.join(existing)}. Nothing was written. Choose an empty directory."
         raise Stopped(message, ExitCode.BAD_INPUT)
     origin = _read_install_origin()

@@ -107,7 +107,7 @@ def _validate_with_coercion(model: type[ModelT], data: JsonValue) -> ModelT:
     try:
         return parsing.validate_new_input(model, data)
     except ValidationError as error:
-        return parsing.validate_new_input(model, _coerce_string_fields(data, error))
+        return parsing.validate_new_input(model, _parse_string_scalars(data, error))
 
 
 def _format_input_error(
@@ -121,7 +121,7 @@ def _format_input_error(
     return f"{message}{f' (line {line})' if line else ''}{f'. {problem.remedy}' if problem.remedy else ''}"
 
 
-def _coerce_string_fields(data: JsonValue, error: ValidationError) -> JsonValue:
+def _parse_string_scalars(data: JsonValue, error: ValidationError) -> JsonValue:
     """Convert strings to numbers or booleans where the model needs them, because options arrive as strings."""
     converted = deepcopy(data)
     for detail in error.errors(include_url=False):

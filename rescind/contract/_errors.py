@@ -150,7 +150,9 @@ def truncate_and_escape(message: str) -> str:
     """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
     excess = len(message) - _MAX_MESSAGE_CHARS
     if excess > _MAX_TRUNCATION_NOTE_CHARS:
-        message = f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters omitted)"
+        message = (
+            f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters are left out)"  # can feed digests
+        )
     return message.encode(errors="backslashreplace").decode()
 
 

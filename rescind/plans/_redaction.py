@@ -30,7 +30,8 @@ def redact_secrets_in_text(text: str) -> str:
 
 def has_redaction_marker(text: str) -> bool:
     """Return whether the text contains what could be a placeholder for a secret."""
-    return re.search(r"\[[\w.-]+\]", text) is not None
+    # A variable's name in brackets, but not `[1]` or `list[str]`. Any variable can hold the password of a URL.
+    return re.search(r"\[[\w.-]*[A-Z_][\w.]*\]|:\[[\w.-]+\]@", text) is not None
 
 
 def _find_environment_secrets() -> Iterator[tuple[str, str]]:

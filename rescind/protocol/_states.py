@@ -76,7 +76,7 @@ class SagaTransition:
     when: str
 
 
-def _make_record_transition(before: str | None, to: str, by: str, when: str) -> RecordTransition:
+def _make_step_transition(before: str | None, to: str, by: str, when: str) -> RecordTransition:
     return RecordTransition(RecordState(before) if before else None, RecordState(to), tuple(by.split()), when)
 
 
@@ -85,66 +85,64 @@ def _make_saga_transition(before: str | None, to: str, by: str, when: str) -> Sa
 
 
 RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
-    _make_record_transition(None, "intended", "begin", "the first attempt is about to start"),
-    _make_record_transition(
+    _make_step_transition(None, "intended", "begin", "the first attempt is about to start"),
+    _make_step_transition(
         None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"
     ),
-    _make_record_transition(
+    _make_step_transition(
         None, "in_doubt", "finish mistrust", "an attempt has no recorded start: the ledger lost rows"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"
     ),
-    _make_record_transition("intended", "in_doubt", "settle mistrust", "the outcome is unknown"),
-    _make_record_transition(
+    _make_step_transition("intended", "in_doubt", "settle mistrust", "the outcome is unknown"),
+    _make_step_transition(
         "intended", "absent", "finish fence settle", "errors or a conclusive lookup show no effect"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "absent", "intended", "begin mistrust", "a retry starts in an open saga, before any fence"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "absent", "applied", "finish", "stray: an attempt recorded as having no effect reports one"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "absent",
         "in_doubt",
         "finish mistrust",
         "an attempt recorded as having no effect reports an unknown outcome, or its record may be lost",
     ),
-    _make_record_transition("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
-    _make_record_transition(
+    _make_step_transition("applied", "undoing", "undo_begin", "an undo attempt is about to start"),
+    _make_step_transition(
         "applied", "undone", "undo_begin unwind", "no-op: the effect changed nothing, so nothing is undone"
     ),
-    _make_record_transition("applied", "stuck", "give_up", "the effect cannot be undone"),
-    _make_record_transition("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
-    _make_record_transition(
+    _make_step_transition("applied", "stuck", "give_up", "the effect cannot be undone"),
+    _make_step_transition("undoing", "undone", "undo_finish", "an undo attempt succeeds"),
+    _make_step_transition(
         "undoing", "applied", "undo_finish", "the effect was applied twice and needs another undo"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "undoing", "stuck", "undo_finish give_up", "a conflict, or the undo attempts are exhausted"
     ),
-    _make_record_transition("stuck", "undoing", "undo_begin", "another undo attempt starts"),
-    _make_record_transition("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
-    _make_record_transition(
+    _make_step_transition("stuck", "undoing", "undo_begin", "another undo attempt starts"),
+    _make_step_transition("stuck", "undone", "undo_finish", "a late undo attempt succeeds"),
+    _make_step_transition(
         "stuck", "applied", "undo_finish resolve", "a late undo leaves a duplicate, or an operator retries"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "stuck", "resolved", "resolve", "an operator undid the effect manually or waived it"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "in_doubt", "applied", "finish settle resolve", "an attempt, lookup or operator confirms it"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "in_doubt", "absent", "finish settle resolve", "the attempts, lookup or operator rule it out"
     ),
-    _make_record_transition(
+    _make_step_transition(
         "in_doubt", "resolved", "resolve", "an operator handled the effect manually or waived it"
     ),
-    _make_record_transition("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
-    _make_record_transition(
-        "undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"
-    ),
-    _make_record_transition(
+    _make_step_transition("undone", "applied", "finish", "stray: an attempt took effect after the undo"),
+    _make_step_transition("undone", "in_doubt", "finish", "an attempt may have taken effect after the undo"),
+    _make_step_transition(
         "resolved", "applied", "finish", "stray: an attempt took effect after an operator's decision"
     ),
 )

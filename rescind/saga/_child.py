@@ -102,7 +102,7 @@ async def _execute_child_step(
     try:
         return await context.in_flight.wait_for_step(record.step, task)
     except WorkflowAlreadyStartedError as error:
-        reason = f"a workflow with the ID {child_id} is already running"
+        reason = f"a workflow with the id {child_id} is running already"  # do not reword: see below
         context.set_state(record, RecordState.ABSENT, error=reason)
         _raise_child_failure(record, error)
     except ChildWorkflowError as error:

@@ -32,7 +32,7 @@ print(*{{name.partition(".")[0] for name in sys.modules.keys() - before}} - sys.
 def test_missing_extra(monkeypatch) -> None:
     """Both temporary servers name the extra to install."""
     monkeypatch.setitem(sys.modules, "psutil", None)
-    with pytest.raises(NoTestLedger, match="`testing`"), own_database():
+    with pytest.raises(NoTestLedger, match=r"\[testing\]"), own_database():
         pass
-    with pytest.raises(ImportError, match="`testing`"), own_temporal():
+    with pytest.raises(ImportError, match=r"\[testing\]"), own_temporal():
         pass

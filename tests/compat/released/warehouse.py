@@ -68,7 +68,7 @@ class Audit(Request):
     @classmethod
     def _reject_change(cls, changed: bool) -> bool:
         if changed:
-            raise ValueError(f"rejected by {sys.modules['rescind'].__file__}")
+            raise ValueError(f"[1] is no list[str] in {sys.modules['rescind'].__file__}")
         return changed
 
 

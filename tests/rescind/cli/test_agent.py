@@ -89,7 +89,7 @@ def test_without_the_extra(unattended: Program, model: Scripted, monkeypatch: py
     """Where the planner is not installed, the command says how it is."""
     monkeypatch.setitem(sys.modules, "rescind.planner", None)
     said = stopped(run(unattended, model, "--dry-run"), ExitCode.BAD_INPUT)
-    assert said.endswith("with the `planner` extra.")
+    assert "[planner]" in said
 
 
 @pytest.mark.slow

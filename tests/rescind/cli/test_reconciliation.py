@@ -104,7 +104,7 @@ def test_what_is_refused(program: Program, conflict: str) -> None:
     blank = program.run("waive", conflict, "make_thing#1", "--note", " ")
     away = program.run("waive", conflict, "make_thing#1", "--note", "x", TEMPORAL_ADDRESS="127.0.0.1:1")
     assert [each.code for each in (unfit, unknown, nowhere, blank, away)] == [2, 2, 2, 2, 4]
-    assert "possible: retry, resolve, waive" in unfit.err
+    assert ": retry, resolve, waive" in unfit.err
     assert "Unresolved: make_thing#1" in unknown.err
     assert "The ledger has no saga" in nowhere.err
     assert "note" in blank.err

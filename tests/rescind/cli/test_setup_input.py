@@ -12,7 +12,7 @@ from tests.forked import run, start
 RESCIND = ("-m", "rescind")
 
 
-@pytest.mark.parametrize("target", ["file", "file/project"])
+@pytest.mark.parametrize("target", ["file", "file/project", pytest.param("x" * 300, id="too long")])
 def test_init_into_a_file(tmp_path, target):
     """The path is invalid input, and the file is kept."""
     (tmp_path / "file").write_text("kept")
