@@ -60,10 +60,11 @@ test: $(DEV_INSTALLED)
 	@$(BIN)/python -m pytest -m "not ($(LONG))" $(addprefix --ignore=,$(ALL_SLOW)) \
 	  --numprocesses 4 --dist loadfile --durations 5 --durations-min 4
 
-# Most of these wait for timeouts, so six files run at a time, the longest first (tests/longest_first.py).
+# Most of these wait for timeouts, so four files run at a time, the longest first (tests/longest_first.py).
+# More would starve the tests with real deadlines on two cores.
 test-all: $(DEV_INSTALLED)
 	@$(call ensure_servers)
-	@$(BIN)/python -m pytest -m "$(LONG)" --numprocesses 6 --dist loadfile --no-loadscope-reorder
+	@$(BIN)/python -m pytest -m "$(LONG)" --numprocesses 4 --dist loadfile --no-loadscope-reorder
 
 soak: $(DEV_INSTALLED)
 	@$(call ensure_servers)

@@ -7,6 +7,8 @@ import pytest
 
 LONGEST = (
     "system/matrix/test_processes.py",
+    "system/matrix/test_resumed_worker.py",
+    "docs/test_quick_start_page.py",
     "system/matrix/tools/test_tools_matrix.py",
     "system/matrix/test_matrix.py",
     "test_demo.py",
@@ -21,6 +23,9 @@ LONGEST = (
     "system/storm/",
     "system/model/",
     "system/certificates/",
+    "test_web_ui.py",
+    "install/",
+    "workflows/",
 )
 """In this order, under tests/; the others come as they are. The demo and the certificates want the same engine."""
 

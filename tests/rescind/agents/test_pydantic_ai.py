@@ -1,6 +1,7 @@
 """An agent of pydantic-ai whose calls are steps: what it does stands together, or is taken back."""
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator
 
 import pytest
@@ -8,7 +9,7 @@ from pydantic_ai.durable_exec.temporal import PydanticAIPlugin
 from temporalio.client import Client
 from temporalio.worker import Worker
 
-from embedded.scripted_model import KEY, Raw, Scripted, calls
+from embedded.scripted_model import KEY, Held, Raw, Scripted, calls
 from rescind import RescindPlugin, SagaReport
 from tests.rescind.agents.agent_workflows import ACTIVITIES, MakeByAgent
 from tests.rescind.agents.scenarios import *  # noqa: F403  (the tests that each framework has)
@@ -196,8 +197,12 @@ async def test_more_calls_than_allowed(answers: int, model: Scripted, world: Wor
 @pytest.mark.slow
 async def test_two_agents_at_a_time(model: Scripted, world: World, sagas: Sagas) -> None:
     """Each has its own calls and savepoints."""
-    model.answers = [*[calls(("savepoint", {}))] * 2, DONE, DONE]
+    both_asked = threading.Event()  # otherwise the faster agent could take both savepoint responses
+    model.answers = [*[Held(calls(("savepoint", {})), both_asked)] * 2, DONE, DONE]
     handles = [await sagas.start(MakeByAgent.run, Goal()) for _ in range(2)]
+    while len(model.asked) < 2:  # noqa: ASYNC110  (the fake model has no event for a request)
+        await asyncio.sleep(0.05)
+    both_asked.set()
     assert await asyncio.gather(*(handle.result() for handle in handles)) == ["done", "done"]
     assert world.things == {}
     assert model.heard(2) == model.heard(3) == ["savepoint-1 is set."]

@@ -1,9 +1,9 @@
-"""A worker that is stopped in mid-call for longer than the step's time, and wakes when all is undone (scenario 43)."""
+"""A worker that is stopped in mid-call for longer than the step's time, and wakes when all is undone."""
 
 import asyncio
 import uuid
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,53 +21,60 @@ from tests.faults.http_proxy import Dialect, HttpFaults
 from tests.faults.http_wire import Answer
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.fault_points import Point, points_of
-from tests.system.matrix.harness import closed, start, start_together, strike, wake, worker
+from tests.system.matrix.harness import closed, start, strike, wake, worker
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import saga_view
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-CELLS = [
-    Cell(step, Trouble.STOPPED, doomed=True, run="woken") for step in (Step.BRANCH, Step.BUCKET, Step.SCHEMA)
-]
-QUEUE = "woken"
 CRM = Dialect({"change": "^PATCH /crm/orders/"}, Answer(422), Answer(429), Answer(503))
 ORDER = f"woken-{uuid.uuid4().hex[:8]}"
 
 
-async def test_woken_when_all_is_undone(stack_environment: dict[str, str], tmp_path: Path) -> None:
-    """A late push, migration or change of status is refused; only a late bucket stands, and no saga is called clean."""
+@pytest.mark.parametrize(
+    ("tool", "step"),
+    [
+        ("crm.set_status", None),
+        ("git.create_branch", Step.BRANCH),
+        ("postgres.migrate", Step.SCHEMA),
+        ("s3.create_bucket", Step.BUCKET),
+    ],
+)
+async def test_resumed_after_the_undo(
+    tool: str, step: Step | None, stack_environment: dict[str, str], tmp_path: Path
+) -> None:
+    """The provider rejects the late call, except for a bucket, and the saga is no longer reported as clean.
+
+    Each tool has its own worker: a held call would time out while a busy machine brings other calls to their gates.
+    """
     install(stack_environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
     client = await Client.connect(
         stack_environment["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter
     )
-    places = places_of(CELLS, stack_environment, tmp_path, None)
-    async with (
-        points_of(CELLS, places) as (environment, points),
-        crm(stack_environment) as (url, points[ORDER]),
-        Ledger(stack_environment["RESCIND_LEDGER_DSN"], connections=1) as ledger,
-    ):
-        environment["RESCIND_CRM_URL"] = url
+    cell = Cell(step or Step.BRANCH, Trouble.STOPPED, doomed=True, run="woken" if step else "woken-crm")
+    places = places_of([cell], stack_environment, tmp_path, None)
+    queue = f"woken-{tool}"
+    async with AsyncExitStack() as resources:
+        environment, points = await resources.enter_async_context(points_of([cell], places))
+        point = points[cell.name]
+        if step is None:
+            environment["RESCIND_CRM_URL"], point = await resources.enter_async_context(
+                crm(stack_environment)
+            )
         before = await asyncio.to_thread(snapshot, places.environment)
-        async with worker(environment, QUEUE, tmp_path / "first.log") as first:
-            sagas = [(cell.step.number, start(cell, client, QUEUE)) for cell in CELLS]
-            handles = await start_together([*sagas, (1, order(client))])
-            assert set((await strike(first, points, stop=True)).values()) == {""}
-            async with worker(environment, QUEUE, tmp_path / "second.log"):
-                assert [(await closed(handle))[0] for handle in handles] == ["SagaUndone"] * len(handles)
+        async with worker(environment, queue, tmp_path / "first.log") as first:
+            handle = await (start(cell, client, queue) if step else order(client, queue))
+            assert await strike(first, {tool: point}, stop=True) == {tool: ""}
+            async with worker(environment, queue, tmp_path / "second.log"):
+                assert (await closed(handle))[0] == "SagaUndone"
             assert await left(before, places) == []
-            await wake(first, points.values())
-        late = [name for name, point in points.items() if point.calls()[0].acted]
-        views = [await view_of(ledger, client, handle) for handle in handles]
-        assert late == [CELLS[1].name]
-        assert all(CELLS[1].name in line for line in await left(before, places))
-    assert [view.state for view in views] == [SagaState.UNWINDING] * len(views)
-    assert [doubtful(view) for view in views] == [
-        ["git.create_branch"],
-        ["s3.create_bucket"],
-        ["postgres.migrate"],
-        ["crm.set_status"],
-    ]
+            await wake(first, [point])
+        remaining = await left(before, places)
+        assert point.calls()[0].acted == bool(remaining) == (step is Step.BUCKET)
+        assert all(cell.name in line for line in remaining)
+    async with Ledger(stack_environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+        view = await view_of(ledger, client, handle)
+    assert (view.state, doubtful(view)) == (SagaState.UNWINDING, [tool])
 
 
 async def left(before: World, places: Places) -> list[str]:
@@ -81,7 +88,7 @@ def doubtful(view: SagaView) -> list[str]:
     return [effect.tool for effect in view.effects if effect.state is RecordState.IN_DOUBT]
 
 
-async def order(client: Client) -> WorkflowHandle[Any, Any]:
+async def order(client: Client, queue: str) -> WorkflowHandle[Any, Any]:
     """The saga of an order whose customer Stripe does not know, so that its status goes back."""
     asked = {
         "order": ORDER,
@@ -90,7 +97,7 @@ async def order(client: Client) -> WorkflowHandle[Any, Any]:
         "amount": 4200,
         "description": "A book",
     }
-    return await client.start_workflow("FulfilOrder", asked, id=ORDER, task_queue=QUEUE)
+    return await client.start_workflow("FulfilOrder", asked, id=ORDER, task_queue=queue)
 
 
 @asynccontextmanager
