@@ -20,7 +20,7 @@ import psycopg
 import pytest
 
 from embedded import Description, environment
-from rescind_dev.ports import any_free
+from rescind_dev.ports import OURS, is_free
 from tests.activities.fake_providers import connect_fake_providers
 from tests.deploy.conftest import build_job_path
 from tests.deploy.runners import ContainerRunner, ProcessRunner, Services, resolve_command
@@ -55,9 +55,11 @@ def allocate_ports(servers: Description) -> dict[str, int]:
     replaced = {"temporal:7233": "temporal", "s3:7070": "aws", "ecs:5000": "aws"}
     replaced |= {f"{name}:5432": "postgres" for name in DATABASE_SERVICES}
     ports = {address: servers.services[name].port for address, name in replaced.items()}
+    # These ports stay unbound during the build, so take them from outside the range that other tests choose from.
+    free_ports = filter(is_free, range(OURS.start - 500, OURS.start))
     for name, service in services().items():
         for published in service.get("ports", []) if "build" in service else []:
-            ports[f"{name}:{published.rpartition(':')[2]}"] = any_free(ports.values())
+            ports[f"{name}:{published.rpartition(':')[2]}"] = next(free_ports)
     return ports
 
 
