@@ -1,0 +1,130 @@
+"""Ledger calls for steps that need an operator."""
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from pydantic import JsonValue
+from pydantic_core import to_json
+
+from rescind.ledger._connection import LedgerConnection, StoredJson, encode_optional_jsonb, truncate_message
+from rescind.ledger._decoders import ResultDecoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._results import EffectAddress, LedgerRefusal, SettleResult, Wait
+from rescind.protocol._states import OperatorAction, RecordState, SagaState
+
+
+class UnresolvedReason(StrEnum):
+    """Why an effect needs an operator.
+
+    `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
+    undo was attempted because the tool has no compensation or is not registered.
+    """
+
+    IN_DOUBT = "in_doubt"
+    CONFLICT = "conflict"
+    FINAL = "final"
+    FAILED = "failed"
+    UNTRIED = "untried"
+
+
+@dataclass(frozen=True, slots=True)
+class OpenEffect:
+    """An effect that has needed an operator from the time `since`.
+
+    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
+    """
+
+    key: str
+    seq: tuple[int, ...]
+    tool: str
+    version: int
+    request: StoredJson
+    before: StoredJson
+    state: RecordState
+    how: UnresolvedReason
+    since: datetime
+    error: str | None
+    undo_try: int
+    undo_tries: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class OpenSaga:
+    """A saga's unresolved effects. `effects` holds the newest ones first, and `total` counts them all.
+
+    `error` and `failed_at` come from the saga's stored report.
+    """
+
+    id: str
+    state: SagaState
+    epoch: int
+    owner: str | None
+    error: str | None
+    failed_at: str | None
+    total: int
+    effects: tuple[OpenEffect, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LookupFinding:
+    """The lookup's finding (`words`) at the time of an operator's decision, and whether it contradicts the decision."""
+
+    words: str
+    disagrees: bool = False
+
+
+_DECODE_UNRESOLVED_SAGA: ResultDecoder[OpenSaga | None] = single_value_decoder(OpenSaga | None)
+_DECODE_UNRESOLVED_SAGAS: ResultDecoder[list[OpenSaga]] = single_value_decoder(list[OpenSaga])
+_DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_union_decoder(
+    resolved=SettleResult, wait=Wait, refused=LedgerRefusal
+)
+
+
+class UnresolvedCalls(LedgerConnection):
+    """Lists unresolved steps and records operator decisions."""
+
+    async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
+        """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
+        return await self._call_function(_DECODE_UNRESOLVED_SAGA, "open_effects", saga, limit)
+
+    async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
+        """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
+        return await self._call_function(_DECODE_UNRESOLVED_SAGAS, "desk", prefix, limit)
+
+    async def resolve(
+        self,
+        at: EffectAddress,
+        verdict: OperatorAction,
+        *,
+        who: str,
+        note: str | None = None,
+        result: JsonValue = None,
+        word: str | None = None,
+        seen: LookupFinding | None = None,
+    ) -> RecordState | Wait | LedgerRefusal:
+        """Record an operator's decision on an effect that is stuck or in doubt.
+
+        Args:
+            at: The effect's address.
+            verdict: The decision. After a retry, an effect in doubt stays in doubt until it is looked up again.
+            who: The operator's name. It is not authenticated.
+            note: The reason for the decision.
+            result: The tool result that the operator confirms.
+            word: The decision ID. A decision that is resent with the same ID is applied only once.
+            seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
+        """
+        lookup = (
+            None if seen is None else {"words": truncate_message(seen.words), "disagrees": seen.disagrees}
+        )
+        args = (
+            verdict.value,
+            truncate_message(who),
+            truncate_message(note),
+            encode_optional_jsonb(result),
+            word,
+        )
+        lookup_json = None if lookup is None else to_json(lookup).decode()
+        response = await self._call_function(
+            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *args, lookup_json
+        )
+        return response.state if isinstance(response, SettleResult) else response
