@@ -1,13 +1,9 @@
 """Statement execution, error mapping and jsonb encoding for the ledger client."""
 
-import json
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Annotated, LiteralString, Self, TypeAlias, TypeVar, cast
-
-from pydantic import AfterValidator, JsonValue
+from typing import LiteralString, Self, TypeVar, cast
 
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import (
@@ -20,7 +16,24 @@ from rescind.ledger._errors import (
     TakenOver,
 )
 from rescind.ledger._pool import ConnectionPool, StatementError
+from rescind.ledger._values import (
+    JsonDocument,
+    StoredJson,
+    decode_jsonb,
+    encode_jsonb,
+    encode_optional_jsonb,
+    truncate_message,
+)
 from rescind.ledger._version import VERSION
+
+__all__ = [
+    "LedgerConnection",
+    "StoredJson",
+    "decode_jsonb",
+    "encode_jsonb",
+    "encode_optional_jsonb",
+    "truncate_message",
+]
 
 T = TypeVar("T")
 
@@ -136,6 +149,8 @@ def _encode_parameter(value: object) -> bytes | None:
     match value:
         case None:
             return None
+        case JsonDocument():
+            return _encode_parameter(encode_optional_jsonb(value.value))
         case str():
             # PostgreSQL text cannot hold NUL. Messages must be stored regardless, and IDs never contain one.
             return value.replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="backslashreplace")
@@ -188,55 +203,3 @@ def _to_generic_ledger_error(error: StatementError, statement: str) -> LedgerErr
         f"The connection to the ledger was lost during {name}: {error.text}. The statement may or may not have been "
         "committed. It started no effect, and an unreported attempt counts as outcome unknown. Retry the operation."
     )
-
-
-_JSON_WRAPPER_KEY = "$json"
-
-_LARGE_FLOAT = re.compile(r"\de\+\d")
-
-_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
-
-
-def encode_jsonb(value: JsonValue) -> str:
-    """Encode any JSON value as text that jsonb accepts, so that no outcome is lost because of its content.
-
-    jsonb rejects NUL, lone surrogates, NaN and infinities, and turns large floats into slightly different integers.
-    Such values are stored as JSON text in an object with the single key `$json`. So is None, which is a real value
-    ("nothing existed before") and must stay distinct from SQL NULL.
-    """
-    if value is None:
-        return _wrap_as_json_text(value)
-    try:
-        text = _encode_strict_json(value)
-        text.encode()
-    except ValueError:
-        return _wrap_as_json_text(value)
-    looks_wrapped = isinstance(value, dict) and _JSON_WRAPPER_KEY in value
-    if "\\u0000" in text or _LARGE_FLOAT.search(text) or looks_wrapped:
-        return _wrap_as_json_text(value)
-    return text
-
-
-def encode_optional_jsonb(value: JsonValue) -> str | None:
-    """Like `encode_jsonb`, but map None to SQL NULL."""
-    return None if value is None else encode_jsonb(value)
-
-
-def decode_jsonb(value: JsonValue) -> JsonValue:
-    """Reverse `encode_jsonb`."""
-    if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_JSON_WRAPPER_KEY), str):
-        return cast("JsonValue", json.loads(text))
-    return value
-
-
-StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
-"""A field of a ledger result that was written with `encode_jsonb`."""
-
-
-def truncate_message(text: str | None) -> str | None:
-    """Truncate a message to 10,000 characters."""
-    return None if text is None else text[:10_000]
-
-
-def _wrap_as_json_text(value: JsonValue) -> str:
-    return json.dumps({_JSON_WRAPPER_KEY: json.dumps(value)}, separators=(",", ":"))

@@ -1,6 +1,7 @@
 """Installs or upgrades the ledger's tables, functions and roles."""
 
 import hashlib
+import re
 from collections.abc import Iterable
 from importlib.resources import files
 from typing import Any, cast
@@ -20,10 +21,22 @@ Connection = psycopg.Connection[tuple[object, ...]]
 
 _TABLES_SCRIPT = "tables.sql"
 
-_REPEATABLE_SCRIPTS = (
-    *("columns.sql", "journal.sql", "restore.sql", "forward.sql", "settle.sql", "undo.sql"),
+_CORE_SCRIPTS = (
+    *(
+        _TABLES_SCRIPT,
+        "grants.sql",
+        "columns.sql",
+        "journal.sql",
+        "restore.sql",
+        "forward.sql",
+        "settle.sql",
+        "undo.sql",
+    ),
     *("saga.sql", "recovery.sql", "people.sql", "gates.sql", "views.sql", "roles.sql"),
 )
+
+_INSTALL_BEFORE = re.compile(r"^-- install before: (\S+)$", re.MULTILINE)
+"""Positions any other script ahead of a core script. The default is `roles.sql`, which runs last."""
 
 _ROLES = ("rescind_owner", "rescind_worker", "rescind_reader")
 
@@ -49,10 +62,14 @@ _CREATE_VERSION_TABLE_SQL = (
 
 
 def load_sql_scripts() -> SqlScripts:
-    """Return the ledger's SQL scripts by file name."""
-    folder = files("rescind.ledger")
-    names = (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS)
-    return {name: (folder / name).read_text(encoding="utf-8") for name in names}
+    """Return the ledger's SQL scripts by file name, in installation order. All but the first are repeatable."""
+    paths = (path for path in files("rescind.ledger").iterdir() if path.name.endswith(".sql"))
+    scripts = {path.name: path.read_text(encoding="utf-8") for path in paths}
+    names = list[str](_CORE_SCRIPTS)
+    for name in sorted(scripts.keys() - names):
+        directive = _INSTALL_BEFORE.search(scripts[name])
+        names.insert(names.index(directive[1] if directive else "roles.sql"), name)
+    return {name: scripts[name] for name in names}
 
 
 def install(dsn: str, *, workers: Iterable[str] = (), readers: Iterable[str] = ()) -> int:
@@ -139,8 +156,9 @@ def _migrate_schema(connection: Connection, sql_scripts: SqlScripts) -> None:
     if row:
         _lock_tables(connection)
     _create_transition_checks(connection)
-    for name in _REPEATABLE_SCRIPTS if row else (_TABLES_SCRIPT, *_REPEATABLE_SCRIPTS):
-        _run_script(connection, sql_scripts[name])
+    for name, script in sql_scripts.items():
+        if not row or name != _TABLES_SCRIPT:
+            _run_script(connection, script)
     connection.execute(
         "insert into rescind.installed (version, checksum) values (%s, %s)"
         " on conflict (version) do update set checksum = excluded.checksum, at = clock_timestamp()",
@@ -174,6 +192,6 @@ def _create_transition_checks(connection: Connection) -> None:
 
 
 def _hash_sql_scripts(sql_scripts: SqlScripts) -> str:
-    scripts = "\n".join(sql_scripts[name] for name in _REPEATABLE_SCRIPTS)
+    scripts = "\n".join(sql_scripts.values())
     text = scripts + repr((RECORD_TRANSITIONS, SAGA_TRANSITIONS))
     return hashlib.sha256(text.encode()).hexdigest()
