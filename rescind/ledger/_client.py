@@ -1,6 +1,6 @@
 """The ledger client. Each method calls one SQL function in one round trip and one transaction."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Annotated, Any
@@ -19,6 +19,7 @@ from rescind.ledger._connection import (
 )
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerBehind
+from rescind.ledger._options import encode_options
 from rescind.ledger._results import (
     Busy,
     Claimed,
@@ -133,6 +134,9 @@ class Ledger(LedgerConnection):
         ttl: float,
         owner: str,
         approval: JsonValue = None,
+        origin: Mapping[str, JsonValue] | None = None,
+        min_version: int | None = None,
+        activity_attempt: int | None = None,
     ) -> Go | Replay | Busy | LedgerRefusal:
         """Record an attempt before it runs. The attempt may proceed only on `Go`, and only for `ttl` seconds.
 
@@ -147,12 +151,22 @@ class Ledger(LedgerConnection):
             owner: The ID of the Temporal run that owns the saga.
             approval: Text that names a pre-approval for the journal, or `{"digest": ...}` of an approval request. In
                 the second case the approval is consumed, and the attempt is rejected if there is none.
+            origin: Where and how the step runs. It is returned with the effect for every undo.
+            min_version: The earliest ledger version whose workers may process the saga from now on.
+            activity_attempt: Temporal's attempt number.
         """
+        headers = origin.get("headers") if origin else None
+        options = encode_options(
+            origin=origin and {name: value for name, value in origin.items() if name != "headers"},
+            min_version=min_version,
+            activity_attempt=activity_attempt,
+        )
         return await self._call_function(
             _DECODE_BEGIN,
             "begin",
             *(at.saga, at.epoch, at.key, list(at.seq), tool, version, repeat.value, digest),
             *(encode_jsonb(request), ttl, owner, encode_optional_jsonb(approval)),
+            *(encode_optional_jsonb(headers), options),
         )
 
     async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
@@ -196,7 +210,9 @@ class Ledger(LedgerConnection):
 
     async def fence(self, at: EffectAddress) -> Fenced:
         """Block new attempts of an effect, and return its state and the time until the in-flight deadline."""
-        return await self._call_function(_DECODE_FENCE, "fence", at.saga, at.epoch, at.key, list(at.seq))
+        return await self._call_function(
+            _DECODE_FENCE, "fence", at.saga, at.epoch, at.key, list(at.seq), encode_options()
+        )
 
     async def settle(
         self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
@@ -218,7 +234,15 @@ class Ledger(LedgerConnection):
         `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False.
         """
         return await self._call_function(
-            _DECODE_UNDO_BEGIN, "undo_begin", at.saga, at.epoch, at.key, list(at.seq), ttl, whole
+            _DECODE_UNDO_BEGIN,
+            "undo_begin",
+            at.saga,
+            at.epoch,
+            at.key,
+            list(at.seq),
+            ttl,
+            whole,
+            encode_options(),
         )
 
     async def undo_finish(

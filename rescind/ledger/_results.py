@@ -3,13 +3,16 @@
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 from pydantic import Field, JsonValue
 
 from rescind.contract._models import Repeat
 from rescind.ledger._connection import StoredJson
 from rescind.protocol._states import GateState, RecordState, SagaState
+
+StoredOrigin: TypeAlias = dict[str, StoredJson] | None
+"""A serialized `StepOrigin`, or None if an earlier release recorded the step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +156,9 @@ class Fenced:
     before: StoredJson
     wait: float
     quiet: float | None = field(default=None, compare=False)
+    origin: StoredOrigin = None
+    version: int = field(default=0, compare=False)
+    unproven: tuple[int, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +177,7 @@ class UndoGo:
     tool: str
     version: int
     tries: int = field(default=1, compare=False)
+    origin: StoredOrigin = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +209,7 @@ class OutstandingEffectRow:
     version: int
     state: RecordState
     changed: bool
+    origin: StoredOrigin = field(default=None, kw_only=True)
 
 
 class Extent(StrEnum):
@@ -303,6 +311,7 @@ class EffectView:
     dirty: bool
     restoration: StoredJson
     error: str | None
+    origin: StoredOrigin = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,6 +428,7 @@ class OpenEffect:
     error: str | None
     undo_try: int
     undo_tries: int = 0
+    origin: StoredOrigin = None
 
 
 @dataclass(frozen=True, slots=True)

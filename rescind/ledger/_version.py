@@ -5,4 +5,4 @@ Upgrade the ledger first, then the workers one by one. A function that this vers
 next.
 """
 
-VERSION = 4
+VERSION = 5

@@ -18,3 +18,8 @@ select add_column('saga', 'part', 'text[] not null default ''{}''');
 select add_column('effect', 'landings', 'jsonb');   -- in-flight deadline of each attempt in `unproven`, by number
 select add_column('effect', 'unmade', 'int');       -- attempts that started too late to make a call; not counted
 select add_column('effect', 'undo_unmade', 'int');  -- the same for undo attempts
+
+-- Version 5, also null in older rows.
+select add_column('saga', 'min_version', 'int');     -- workers of an earlier ledger version must not process the saga
+select add_column('effect', 'origin', 'jsonb');      -- where and how the step ran, for its compensation
+select add_column('effect', 'resources', 'text[]');  -- the resources that the step changes or relies on

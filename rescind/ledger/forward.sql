@@ -1,8 +1,11 @@
 -- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it.
 
+-- `options` holds `origin`, `min_version` and `activity_attempt`. The origin's `headers` are passed separately, because
+-- they may be encrypted.
 create or replace function begin(
     saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
-    tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb
+    tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb,
+    headers jsonb, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter_in_step(saga_id, caller_epoch);
@@ -66,15 +69,30 @@ begin
         become.attempt := was.attempt;
         become.unmade := was.unmade;
     end if;
+    become.origin := coalesce(become.origin, options -> 'origin' || case
+        when headers is null then '{}' else jsonb_build_object('headers', headers) end);
     become.state := 'intended';
     become.attempt := become.attempt + 1;
     become.unproven := become.unproven || become.attempt;
     become := may_land(become, become.attempt, ttl);
     this.owner := run;
-    perform store('begin', entered, this, was, become, jsonb_build_object('run', run, 'approval', approved));
+    this.min_version := greatest(this.min_version, (options ->> 'min_version')::int);
+    perform store('begin', entered, this, was, become, jsonb_build_object(
+        'run', run, 'approval', approved, 'activity_attempt', options -> 'activity_attempt'));
     return jsonb_build_object(
         'answer', 'go', 'attempt', become.attempt, 'tries', become.attempt - coalesce(become.unmade, 0),
         'ask', ask, 'proven', all_proven, 'before', become.before);
+end $$;
+
+-- For version 3 and 4 workers.
+create or replace function begin(
+    saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
+    tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb
+) returns jsonb language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return rescind.begin(saga_id, caller_epoch, effect_key, place, tool_name, tool_version, tool_repeat,
+        request_digest, request_body, ttl, run, approval, null, '{}');
 end $$;
 
 create or replace function remember(
@@ -220,11 +238,6 @@ begin
         become.error := coalesce(error_text, become.error);
         perform store('finish', entered, entered, was, become,
             jsonb_build_object('attempt', attempt_n, 'outcome', attempt_outcome));
-        -- Losing this commit in a crash only leaves an unreported attempt, which is settled as usual. Other reports can
-        -- reopen a finished effect, so they commit synchronously.
-        if was.state = 'intended' and attempt_outcome <> 'unknown' then
-            perform set_config('synchronous_commit', 'off', true);
-        end if;
     end if;
     return jsonb_build_object('state', become.state, 'unproven', become.unproven);
 end $$;

@@ -18,6 +18,15 @@ begin
     return this;
 end $$;
 
+-- For the signatures that version 3 and 4 workers call. They treat this SQLSTATE as temporary, so Temporal retries the
+-- activity until a current worker receives it.
+create or replace function reject_old_worker(saga_id text) returns void language plpgsql as $$
+begin
+    if (select min_version from saga where id = saga_id for no key update) > 4 then
+        raise 'Saga % needs a worker with Rescind 0.3.0 or later; upgrade this worker', saga_id using errcode = '55000';
+    end if;
+end $$;
+
 -- An effect with default values. A null key means that it has no row yet.
 create or replace function blank_effect() returns effect language sql immutable as $$
     select jsonb_populate_record(null::effect, jsonb_build_object(
@@ -119,7 +128,8 @@ begin
         before = become.before, result = become.result, changed = become.changed, found = become.found,
         landings = become.landings, unmade = become.unmade, undo_unmade = become.undo_unmade,
         undo_try = become.undo_try, undo_landing = become.undo_landing, dirty = become.dirty,
-        restoration = become.restoration, error = become.error
+        restoration = become.restoration, error = become.error,
+        origin = become.origin, resources = become.resources
     where key = become.key;
 end $$;
 
@@ -179,7 +189,7 @@ begin
     this.n := this.n + 1;
     this.head := line_hash(this.head, this.id, this.n, line_at, line_event, line_body);
     update saga set state = this.state, epoch = this.epoch, owner = this.owner, report = this.report,
-        part = this.part, n = this.n, head = this.head
+        part = this.part, min_version = this.min_version, n = this.n, head = this.head
     where id = this.id;
     insert into journal values (this.id, this.n, line_at, line_event, line_body, this.head);
     return this;

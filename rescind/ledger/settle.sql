@@ -13,8 +13,8 @@ begin
     return become;
 end $$;
 
-create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[]) returns jsonb
-language plpgsql as $$
+create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[], options jsonb)
+returns jsonb language plpgsql as $$
 declare
     entered saga := enter_in_step(saga_id, caller_epoch);
     was effect := find_effect(saga_id, effect_key);
@@ -33,8 +33,17 @@ begin
     end if;
     return jsonb_build_object(
         'state', become.state, 'result', become.result, 'request', become.request, 'before', become.before,
+        'origin', become.origin, 'version', become.version, 'unproven', become.unproven,
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
         'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);
+end $$;
+
+-- For version 3 and 4 workers.
+create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[]) returns jsonb
+language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return fence(saga_id, caller_epoch, effect_key, place, '{}');
 end $$;
 
 create or replace function settle(

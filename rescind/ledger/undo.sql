@@ -38,7 +38,7 @@ create or replace function undo_busy(was effect) returns float8 language sql vol
 $$;
 
 create or replace function undo_begin(
-    saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean
+    saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter_in_step(saga_id, caller_epoch);
@@ -78,13 +78,22 @@ begin
         become.undo_landing := in_seconds(ttl);
         answer := jsonb_build_object(
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
-            'request', was.request, 'before', was.before,
+            'request', was.request, 'before', was.before, 'origin', was.origin,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version);
     end if;
     if become is distinct from was or this.state <> entered.state then
         perform store('undo_begin', entered, this, was, become);
     end if;
     return answer;
+end $$;
+
+-- For version 3 and 4 workers.
+create or replace function undo_begin(
+    saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean
+) returns jsonb language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return undo_begin(saga_id, caller_epoch, effect_key, place, ttl, whole, '{}');
 end $$;
 
 -- Accepted from any caller in any epoch. Conflicts and failures count only if they come from the latest attempt.
