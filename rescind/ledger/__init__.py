@@ -11,39 +11,28 @@ from rescind.ledger._errors import (
     TakenOver,
 )
 from rescind.ledger._install import install
+from rescind.ledger._recovery import Claimed, EffectOutline, Extent, SagaOutline, Unfinished
 from rescind.ledger._results import (
     ApproverVote,
     Busy,
-    Claimed,
     EffectAddress,
-    EffectOutline,
-    EffectView,
-    Extent,
     Fenced,
     Finished,
     GateAnswer,
     Go,
-    JournalLine,
-    LookupFinding,
-    OpenEffect,
     OpenGate,
-    OpenSaga,
-    OpenTool,
     OutstandingEffectRow,
     Refusal,
     Replay,
-    SagaOutline,
-    SagaSummary,
-    SagaView,
     Sealed,
     UndoDone,
     UndoGo,
-    Unfinished,
-    UnresolvedReason,
     Wait,
 )
 from rescind.ledger._results import LedgerRefusal as Refused
+from rescind.ledger._unresolved import LookupFinding, OpenEffect, OpenSaga, UnresolvedReason
 from rescind.ledger._verify import Difference, Verified
+from rescind.ledger._views import EffectView, JournalLine, OpenTool, SagaSummary, SagaView
 from rescind.protocol._keys import seal_digest
 from rescind.protocol._states import GateState
 

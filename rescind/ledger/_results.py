@@ -5,10 +5,9 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Annotated, TypeAlias
 
-from pydantic import Field, JsonValue
+from pydantic import Field
 
-from rescind.contract._models import Repeat
-from rescind.ledger._connection import StoredJson
+from rescind.ledger._values import StoredJson
 from rescind.protocol._states import GateState, RecordState, SagaState
 
 StoredOrigin: TypeAlias = dict[str, StoredJson] | None
@@ -193,13 +192,6 @@ class Sealed:
 
 
 @dataclass(frozen=True, slots=True)
-class Claimed:
-    """The caller owns the saga in this epoch. Callers with an earlier epoch are locked out."""
-
-    epoch: int
-
-
-@dataclass(frozen=True, slots=True)
 class OutstandingEffectRow:
     """An outstanding effect: intended, applied, undoing, stuck or in doubt."""
 
@@ -210,147 +202,6 @@ class OutstandingEffectRow:
     state: RecordState
     changed: bool
     origin: StoredOrigin = field(default=None, kw_only=True)
-
-
-class Extent(StrEnum):
-    """The scope of a claim. See `Ledger.claim`."""
-
-    UNFINISHED = "unfinished"
-    WHOLE = "whole"
-    PART = "part"
-
-
-@dataclass(frozen=True, slots=True)
-class Unfinished:
-    """A saga that the sweeper must check.
-
-    Attributes:
-        saga: The saga's ledger ID.
-        state: The saga's state.
-        epoch: The current epoch. Greater than 0 if the saga has been claimed.
-        owner: The ID of the owning run, or the claimant.
-        quiet: Seconds since the last ledger activity.
-        standing: The number of outstanding effects.
-        undoable: The number of effects that an undo can process. In a committed saga, only those in `part` count.
-        needs_person: The number of effects that need an operator.
-        part: The effect keys of a partial undo in progress.
-    """
-
-    saga: str
-    state: SagaState
-    epoch: int
-    owner: str | None
-    quiet: float
-    standing: int
-    undoable: int
-    needs_person: int
-    part: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class EffectOutline(OutstandingEffectRow):
-    """An effect with the data for an undo after completion. JSON values larger than 64 kB are None."""
-
-    no_op: bool
-    request: StoredJson
-    before: StoredJson
-    result: StoredJson
-    restoration: StoredJson
-    error: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class SagaOutline:
-    """A saga with the data for an undo after completion.
-
-    Attributes:
-        state: The saga's state.
-        epoch: The current epoch. Greater than 0 if the saga has been claimed.
-        owner: The ID of the owning run, or the claimant.
-        part: The effect keys of a partial undo in progress.
-        since_seal: Seconds since the saga was sealed, or None if it never was.
-        effects: The effects in saga order.
-    """
-
-    state: SagaState
-    epoch: int
-    owner: str | None
-    part: tuple[str, ...]
-    since_seal: float | None
-    effects: tuple[EffectOutline, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class OpenTool:
-    """A tool and schema version that an outstanding effect still needs."""
-
-    tool: str
-    version: int
-
-
-@dataclass(frozen=True, slots=True)
-class EffectView:
-    """An effect's row in the ledger. `tables.sql` describes the columns."""
-
-    key: str
-    seq: tuple[int, ...]
-    tool: str
-    version: int
-    repeat: Repeat | None
-    digest: str
-    request: StoredJson
-    state: RecordState
-    fenced: bool
-    attempt: int
-    unproven: tuple[int, ...]
-    before: StoredJson
-    result: StoredJson
-    changed: bool
-    found: bool
-    undo_try: int
-    dirty: bool
-    restoration: StoredJson
-    error: str | None
-    origin: StoredOrigin = None
-
-
-@dataclass(frozen=True, slots=True)
-class JournalLine:
-    """A journal entry: its sequence number, its time, the operation and the changes it made."""
-
-    n: int
-    at: datetime
-    event: str
-    body: JsonValue
-
-
-@dataclass(frozen=True, slots=True)
-class SagaSummary:
-    """A saga in a listing. `standing` counts outstanding effects, `left_standing` those resolved with residue."""
-
-    id: str
-    state: SagaState
-    epoch: int
-    owner: str | None
-    effects: int
-    standing: int
-    started: datetime
-    left_standing: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class SagaView:
-    """A saga with its effects and journal. `part` holds the effect keys of a partial undo in progress."""
-
-    id: str
-    state: SagaState
-    epoch: int
-    owner: str | None
-    part: tuple[str, ...]
-    report: StoredJson
-    started: datetime
-    effects: tuple[EffectView, ...]
-    journal: tuple[JournalLine, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,64 +244,3 @@ class OpenGate:
     asked: datetime
     until: datetime
     given: tuple[ApproverVote, ...]
-
-
-class UnresolvedReason(StrEnum):
-    """Why an effect needs an operator.
-
-    `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
-    undo was attempted because the tool has no compensation or is not registered.
-    """
-
-    IN_DOUBT = "in_doubt"
-    CONFLICT = "conflict"
-    FINAL = "final"
-    FAILED = "failed"
-    UNTRIED = "untried"
-
-
-@dataclass(frozen=True, slots=True)
-class OpenEffect:
-    """An effect that has needed an operator from the time `since`.
-
-    `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
-    """
-
-    key: str
-    seq: tuple[int, ...]
-    tool: str
-    version: int
-    request: StoredJson
-    before: StoredJson
-    state: RecordState
-    how: UnresolvedReason
-    since: datetime
-    error: str | None
-    undo_try: int
-    undo_tries: int = 0
-    origin: StoredOrigin = None
-
-
-@dataclass(frozen=True, slots=True)
-class OpenSaga:
-    """A saga's unresolved effects. `effects` holds the newest ones first, and `total` counts them all.
-
-    `error` and `failed_at` come from the saga's stored report.
-    """
-
-    id: str
-    state: SagaState
-    epoch: int
-    owner: str | None
-    error: str | None
-    failed_at: str | None
-    total: int
-    effects: tuple[OpenEffect, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class LookupFinding:
-    """The lookup's finding (`words`) at the time of an operator's decision, and whether it contradicts the decision."""
-
-    words: str
-    disagrees: bool = False

@@ -1,11 +1,9 @@
 -- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it.
 
--- `options` holds `origin`, `min_version` and `activity_attempt`. The origin's `headers` are passed separately, because
--- they may be encrypted.
+-- `Ledger.begin` describes the members of `options`.
 create or replace function begin(
     saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
-    tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb,
-    headers jsonb, options jsonb
+    tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter_in_step(saga_id, caller_epoch);
@@ -13,11 +11,12 @@ declare
     was effect := find_effect(saga_id, effect_key);
     become effect := was;
     all_proven boolean := cardinality(was.unproven) = 0;
+    same_request boolean := was.digest in ('', request_digest) or coalesce(options -> 'digests' ? was.digest, false);
     ask boolean := false;
     approved jsonb := approval;
 begin
     if this.state in ('sealed', 'committed') and this.owner = run
-        and was.state = 'applied' and was.digest in ('', request_digest)
+        and was.state = 'applied' and same_request
     then  -- a retry of the workflow task that sealed the saga
         return jsonb_build_object('answer', 'replay', 'result', was.result);
     elsif this.state <> 'open' then
@@ -28,7 +27,7 @@ begin
     if was.key is not null then
         if was.state = 'in_doubt' then
             return refused('in_doubt', 'effect', was.state);
-        elsif was.digest not in ('', request_digest) and (was.state <> 'absent' or was.fenced) then
+        elsif not same_request and (was.state <> 'absent' or was.fenced) then
             return refused('key_reused', 'effect', was.state);
         elsif was.state = 'applied' then
             return jsonb_build_object('answer', 'replay', 'result', was.result);
@@ -69,8 +68,7 @@ begin
         become.attempt := was.attempt;
         become.unmade := was.unmade;
     end if;
-    become.origin := coalesce(become.origin, options -> 'origin' || case
-        when headers is null then '{}' else jsonb_build_object('headers', headers) end);
+    become.origin := coalesce(become.origin, options -> 'origin');
     become.state := 'intended';
     become.attempt := become.attempt + 1;
     become.unproven := become.unproven || become.attempt;
@@ -92,7 +90,7 @@ create or replace function begin(
 begin
     perform reject_old_worker(saga_id);
     return rescind.begin(saga_id, caller_epoch, effect_key, place, tool_name, tool_version, tool_repeat,
-        request_digest, request_body, ttl, run, approval, null, '{}');
+        request_digest, request_body, ttl, run, approval, '{}');
 end $$;
 
 create or replace function remember(
