@@ -1,4 +1,4 @@
-"""The example application's tools, with one module or package per external system."""
+"""The example application's own tools, one module or package per system. General ones are in `rescind.tools`."""
 
 from temporalio import workflow
 
@@ -8,11 +8,29 @@ with workflow.unsafe.imports_passed_through():  # importable in the sandbox of a
 # Import paths of earlier releases.
 install_aliases(
     {
+        "activities.billing": "rescind.tools.stripe",
+        "activities.container": "rescind.tools.docker",
+        "activities.container.service": "rescind.tools.docker.service",
         "activities.crm_find": "activities.crm.find",
-        "activities.git_find": "activities.git.find",
+        "activities.ecs": "rescind.tools.ecs",
+        "activities.ecs.service": "rescind.tools.ecs.service",
+        "activities.files": "rescind.tools.files.write",
+        "activities.git": "rescind.tools.git",
+        "activities.git.branch": "rescind.tools.git.branch",
+        "activities.git.find": "rescind.tools.git.find",
+        "activities.git_find": "rescind.tools.git.find",
+        "activities.mail": "rescind.tools.smtp.send",
+        "activities.mailbox": "rescind.tools.smtp.address",
+        "activities.money": "rescind.tools.money",
         "activities.postgres_migration": "activities.postgres.migration",
-        "activities.s3_bucket": "activities.s3.bucket",
-        "activities.s3_find": "activities.s3.find",
-        "activities.s3_object": "activities.s3.object",
+        "activities.s3": "rescind.tools.s3",
+        "activities.s3.bucket": "rescind.tools.s3.bucket",
+        "activities.s3.find": "rescind.tools.s3.find",
+        "activities.s3.object": "rescind.tools.s3.object",
+        "activities.s3_bucket": "rescind.tools.s3.bucket",
+        "activities.s3_find": "rescind.tools.s3.find",
+        "activities.s3_object": "rescind.tools.s3.object",
+        "activities.vm": "rescind.tools.ec2.instance",
+        "activities.webhook": "rescind.tools.webhook.post",
     }
 )

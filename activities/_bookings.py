@@ -10,11 +10,11 @@ import httpx
 from pydantic import BaseModel, ConfigDict, Field, JsonValue, ValidationError
 
 from activities._http import get_uncached, send_request
-from activities.money import format_amount
 from activities.settings import settings
 from rescind import Request, Restoration, WhenNew
 from rescind.evidence import REFUSED, Conflict, Evidence
 from rescind.evidence.http import proves
+from rescind.tools.money import format_amount
 
 _HTTP_CONFLICT, _HTTP_GONE = 409, 410
 

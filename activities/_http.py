@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
-import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import TypeVar, cast
-from urllib.parse import urlsplit
 
 import httpx
 from pydantic import BaseModel, JsonValue, ValidationError
@@ -17,6 +13,8 @@ from pydantic_core import from_json
 
 from activities.settings import settings
 from rescind import time_left
+from rescind.tools._http import get_httpx_verify_option
+from rescind.tools._urls import is_loopback
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
@@ -111,20 +109,6 @@ async def get_uncached(
     return response
 
 
-def is_loopback(url: str) -> bool:
-    """Return True if the URL has a loopback host, which must not be proxied."""
-    host = urlsplit(url).hostname or ""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
-def get_httpx_verify_option(url: str) -> ssl.SSLContext | bool:
-    """Return httpx's `verify` argument. The context is cached because loading it takes longer than a request."""
-    return _get_ssl_context() if url.startswith("https:") else False
-
-
 def extract_error_message(content: bytes) -> str:
     """Return the `error`, `detail` or `message` field of an error body, or else the body itself, truncated."""
     try:
@@ -159,8 +143,3 @@ async def _read_limited_body(response: httpx.Response, provider: str) -> bytes:
                 "not read"
             )
     return content
-
-
-@cache
-def _get_ssl_context() -> ssl.SSLContext:
-    return httpx.create_ssl_context()

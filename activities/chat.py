@@ -7,10 +7,10 @@ from datetime import timedelta
 from pydantic import Field, JsonValue
 from temporalio import activity
 
-from activities._webhooks import Webhook
 from activities.settings import settings
 from rescind import Call, Repeat, Request, Result, Risk, Tool, escape_control_characters
 from rescind.evidence.http import proves
+from rescind.tools.webhook._client import Webhook
 
 LONGEST = 40_000
 """Maximum message length in characters. Slack truncates longer ones (docs.slack.dev, "Truncating content")."""

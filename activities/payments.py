@@ -8,11 +8,11 @@ from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
 from activities._http import get_uncached, send_request
-from activities.money import WHOLE, Currency, format_amount
 from activities.settings import settings
 from rescind import Absent, Applied, Call, Request, Result, Risk, Tool, Unknown, WhenNew
 from rescind.evidence import Refused
 from rescind.evidence.http import proves
+from rescind.tools.money import WHOLE, Currency, format_amount
 
 _PROVIDER_NAME = "the bank"
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from activities.money import with_currency
 from rescind.cli import ExitCode, Stopped
+from rescind.tools.money import with_currency
 from starter import app
 from workflows.fulfil_order import CustomerOrder
 

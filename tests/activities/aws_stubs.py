@@ -11,8 +11,8 @@ from typing import Any
 from moto.moto_server.werkzeug_app import MotoRequestHandler
 from werkzeug.serving import make_server
 
-from activities._aws import ec2_client, ecs_client, s3_client
 from embedded.aws import Remembering
+from rescind.tools._aws import ec2_client, ecs_client, s3_client
 
 
 @contextmanager

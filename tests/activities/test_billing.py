@@ -7,7 +7,9 @@ import pytest
 import stripe
 from psycopg.conninfo import make_conninfo
 
-from activities.billing import (
+from rescind import Absent, Applied, Call, Grade, Receipt
+from rescind.evidence import Conflict, Refused, Unproven, classify_error
+from rescind.tools.stripe import (
     CREATE_INVOICE,
     CreateInvoice,
     Invoice,
@@ -16,8 +18,6 @@ from activities.billing import (
     create_invoice,
     find_invoice,
 )
-from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from tests.activities.attempts import AttemptRunner
 from tests.activities.fake_providers import FakeProviders, make_call
 

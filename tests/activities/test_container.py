@@ -10,8 +10,11 @@ import docker
 import pytest
 import requests
 
-from activities._deployment import DeploymentBeforeImage
-from activities.container import (
+from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
+from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.evidence.docker import proves
+from rescind.tools._deployment import DeploymentBeforeImage
+from rescind.tools.docker import (
     DeployContainer,
     DeployedContainer,
     _engine,
@@ -19,9 +22,6 @@ from activities.container import (
     find_container,
     restore_container,
 )
-from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import Conflict, NothingHappened, Refused
-from rescind.evidence.docker import proves
 from tests.activities.attempts import AttemptRunner
 from tests.activities.docker_fixtures import IMAGE, snapshot
 

@@ -4,7 +4,7 @@ from typing import Any, ClassVar, cast
 
 import pytest
 
-from activities.container import _engine
+from rescind.tools.docker import _engine
 
 
 @pytest.mark.parametrize(

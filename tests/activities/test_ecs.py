@@ -12,19 +12,19 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from activities._aws import ecs_client
-from activities._deployment import DeploymentBeforeImage
-from activities.ecs import (
+from embedded.aws import Remembering as RememberingAws
+from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
+from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.tools._aws import ecs_client
+from rescind.tools._deployment import DeploymentBeforeImage
+from rescind.tools.ecs import (
     DeployedService,
     DeployService,
     deploy_service,
     find_service,
     restore_service,
 )
-from activities.ecs._read import StillRollingOut
-from embedded.aws import Remembering as RememberingAws
-from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
-from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.tools.ecs._read import StillRollingOut
 from tests.activities.attempts import AttemptRunner
 from tests.activities.aws_stubs import serve_fake_aws, stub_aws_response
 from tests.faults import servers

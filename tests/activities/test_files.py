@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from activities._safe_file import MAX_FILE_BYTES
-from activities.files import FileBefore, WriteFile, WrittenFile, find_file, put_file_back, write_file
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.tools.files import FileBefore, WriteFile, WrittenFile, find_file, put_file_back, write_file
+from rescind.tools.files._safe_file import MAX_FILE_BYTES
 from tests.activities.attempts import AttemptRunner
 from tests.activities.fake_providers import make_call
 

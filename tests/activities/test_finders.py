@@ -9,10 +9,10 @@ import httpx
 import pytest
 
 from activities.crm.find import FIND_ORDER, FindOrder, read_order
-from activities.git.find import FIND_BRANCH, FindBranch, read_branch
-from activities.s3.find import FIND_BUCKET, FindBucket, read_bucket
 from embedded.world import snapshot
 from rescind.evidence import NothingHappened, Refused
+from rescind.tools.git.find import FIND_BRANCH, FindBranch, read_branch
+from rescind.tools.s3.find import FIND_BUCKET, FindBucket, read_bucket
 from tests.activities.attempts import AttemptRunner
 from tests.activities.fake_providers import FakeProviders, make_call
 

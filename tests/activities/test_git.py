@@ -14,9 +14,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import JsonValue, ValidationError
 
-from activities.git import CREATE_BRANCH, Branch, CreateBranch, create_branch, delete_branch, find_branch
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import NOTHING, REFUSED, Conflict, Evidence, Refused, classify_error
+from rescind.tools.git import CREATE_BRANCH, Branch, CreateBranch, create_branch, delete_branch, find_branch
 from tests.activities.attempts import AttemptRunner
 from tests.faults import Fault
 from tests.faults.git import GitFaults
@@ -353,7 +353,7 @@ def pushing(bare: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subprocess.
     """A process that creates the branch, at the moment when the remote's hook holds its push."""
     hook(bare, "pre-receive", f"echo $$ > {bare}/held; sleep 4")
     program = (
-        "from activities.git import *; from rescind import Call; create_branch(Call[CreateBranch]("
+        "from rescind.tools.git import *; from rescind import Call; create_branch(Call[CreateBranch]("
         "request=CreateBranch(remote='app', branch='feature/x'), key='key-1', undo_key='undo'))"
     )
     process = subprocess.Popen(

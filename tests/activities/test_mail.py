@@ -5,8 +5,6 @@ import pytest
 from pydantic import ValidationError
 from temporalio.testing import ActivityEnvironment
 
-from activities._smtp import build_message_id
-from activities.mail import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from activities.settings import Settings
 from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
 from rescind.evidence import Refused, Unproven, classify_error
@@ -14,6 +12,8 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import install
 from rescind.protocol._payloads import StepRef
 from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
+from rescind.tools.smtp import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
+from rescind.tools.smtp._client import build_message_id
 from rescind.worker._settle import create_generic_settle_activity
 from tests.activities.fake_providers import FakeProviders, make_call, new_address
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from activities.money import format_amount
+from rescind.tools.money import format_amount
 
 
 @pytest.mark.parametrize(

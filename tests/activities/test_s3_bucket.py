@@ -13,9 +13,6 @@ import pytest
 from botocore.config import Config
 from pydantic import JsonValue, ValidationError
 
-from activities._aws import s3_client
-from activities.s3 import CREATE_BUCKET, Bucket, CreateBucket
-from activities.s3.bucket import create_bucket, delete_bucket, find_bucket
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import (
     NOTHING,
@@ -27,6 +24,9 @@ from rescind.evidence import (
     Refused,
     classify_error,
 )
+from rescind.tools._aws import s3_client
+from rescind.tools.s3 import CREATE_BUCKET, Bucket, CreateBucket
+from rescind.tools.s3.bucket import create_bucket, delete_bucket, find_bucket
 from tests.activities.attempts import AttemptRunner
 from tests.activities.aws_stubs import stub_aws_response
 from tests.activities.s3_snapshot import snapshot
@@ -143,7 +143,7 @@ def there(without_tags: str, monkeypatch: pytest.MonkeyPatch) -> "S3Client":
 
 KILLED = """
 import asyncio, json, pathlib, sys
-from activities.s3.bucket import *
+from rescind.tools.s3.bucket import *
 from tests.activities.attempts import AttemptRunner
 
 class OnDisk(AttemptRunner):

@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from pydantic import JsonValue, ValidationError
 
-from activities.s3 import PUT_OBJECT, PutObject, StoredObject
-from activities.s3.object import find_object, put_object, restore_object
 from rescind import NEW, Absent, Applied, Call, Grade, Receipt, Unknown
 from rescind.evidence import (
     NOTHING,
@@ -19,6 +17,8 @@ from rescind.evidence import (
     Refused,
     classify_error,
 )
+from rescind.tools.s3 import PUT_OBJECT, PutObject, StoredObject
+from rescind.tools.s3.object import find_object, put_object, restore_object
 from tests.activities.attempts import AttemptRunner
 from tests.activities.aws_stubs import stub_aws_response
 from tests.activities.s3_snapshot import snapshot

@@ -10,7 +10,9 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionClosedError
 
-from activities.vm import (
+from rescind import Absent, Applied, Call, Grade, Receipt
+from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
+from rescind.tools.ec2 import (
     LAUNCH_INSTANCE,
     Instance,
     LaunchInstance,
@@ -18,8 +20,6 @@ from activities.vm import (
     launch_instance,
     terminate_instance,
 )
-from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import REFUSED, UNKNOWN, Conflict, NothingHappened, classify_error
 from tests.activities.attempts import AttemptRunner
 from tests.activities.aws_stubs import stub_aws_response
 from tests.activities.fake_providers import make_call

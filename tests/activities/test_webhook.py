@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from activities.webhook import POST_EVENT, PostedEvent, PostEvent, post_event
 from rescind import Call, Repeat, Risk
 from rescind.evidence import NothingHappened, Refused, Unproven, classify_error
+from rescind.tools.webhook import POST_EVENT, PostedEvent, PostEvent, post_event
 from tests.activities.fake_providers import FakeProviders, make_call
 from tests.activities.test_chat import http
 from tests.activities.webhook import webhook

@@ -37,7 +37,7 @@ def test_each_import_form_works_on_first_use() -> None:
     run_python("""
 import sys, activities
 assert not [name for name in sys.modules if name.startswith("activities.")]
-assert activities.git_find is sys.modules["activities.git.find"]
+assert activities.git_find is sys.modules["rescind.tools.git.find"]
 from activities import crm_find
 assert crm_find is sys.modules["activities.crm.find"]
 from activities.postgres_migration import MIGRATE
@@ -84,7 +84,7 @@ class UseOldPaths:
 """
 
 
-@pytest.mark.parametrize("passthrough", [["activities"], ["activities.git", "activities.crm"]])
+@pytest.mark.parametrize("passthrough", [["activities"], ["activities.crm"]])
 async def test_aliases_in_the_workflow_sandbox(
     passthrough: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

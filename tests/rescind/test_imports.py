@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+import rescind
+
 ROOT = Path(__file__).parents[2]
 
 MAY_IMPORT = {
@@ -22,7 +24,7 @@ MAY_IMPORT = {
 """What each top-level package may import of the others; `--embedded` is wiring, so the two programs may start them."""
 
 OURS = {*MAY_IMPORT, "tests", "demo", "benchmarks"}
-LIBRARIES = {"temporalio", "pydantic", "pydantic_core", "psycopg", "stamina", "typer", "rich"}
+LIBRARIES = {"temporalio", "pydantic", "pydantic_core", "psycopg", "psycopg_pool", "stamina", "typer", "rich"}
 """What the wheel declares, by the names of the modules; `typing_extensions` comes with Pydantic."""
 
 EXTRAS = {
@@ -39,6 +41,16 @@ EXTRAS = {
     "rescind/agents/openai_agents.py": {"agents"},
     "rescind/agents/pydantic_ai.py": {"pydantic_ai"},
     "rescind/testing/plugin.py": {"pytest"},
+    "rescind/tools/_aws.py": {"boto3", "botocore", "mypy_boto3_ec2", "mypy_boto3_ecs", "mypy_boto3_s3"},
+    "rescind/tools/_http.py": {"httpx"},
+    "rescind/tools/docker": {"docker"},
+    "rescind/tools/ec2": {"botocore", "mypy_boto3_ec2"},
+    "rescind/tools/ecs": {"botocore", "mypy_boto3_ecs"},
+    "rescind/tools/money.py": {"iso4217"},
+    "rescind/tools/s3": {"botocore", "mypy_boto3_s3"},
+    "rescind/tools/smtp": {"aiosmtplib", "idna"},
+    "rescind/tools/stripe": {"httpx", "stripe"},
+    "rescind/tools/webhook": {"httpx"},
 }
 """A module for one kind of client may import that client, which an extra brings; YAML is read where it is installed."""
 
@@ -71,6 +83,7 @@ LAYERS = (
     "agents",
     "plugin",
     "planner",
+    "tools",
     "cli",
     "testing",
 )
@@ -103,6 +116,7 @@ def violations(path: str, source: str) -> list[str]:
             | sys.stdlib_module_names
             | {"rescind", "rescind_dev", "typing_extensions"}
             | EXTRAS.get(path, set())
+            | EXTRAS.get(path.rpartition("/")[0], set())
         )
         wrong |= {name for name in imported(source) if name not in allowed}
     return [f"{path} imports {name}" for name in sorted(wrong)]
@@ -155,7 +169,7 @@ def test_optional_layers_are_not_loaded_with_the_core() -> None:
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     loaded = {name.split(".")[1] for name in done.stdout.split() if name.startswith("rescind.")}
     assert "saga" in loaded
-    assert loaded & {"plans", "planner", "agents", "cli", "testing"} == set()
+    assert loaded & {"plans", "planner", "agents", "tools", "cli", "testing"} == set()
 
 
 def layers(source: str) -> set[str]:
@@ -172,6 +186,8 @@ def wrong_layers(path: str, source: str) -> list[str]:
     """What a file of rescind/ imports from layers that it may not know."""
     layer = "cli" if path.endswith("/__main__.py") else path.split("/")[1]  # entry points are commands
     allowed = {"_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(layer, set())
+    if layer == "tools":  # written like an application's tools, against the public names
+        allowed |= set(rescind.__all__)
     return [f"{path} imports from rescind.{each}" for each in sorted(layers(source) - allowed)]
 
 

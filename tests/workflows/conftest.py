@@ -11,15 +11,15 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from activities.billing import CREATE_INVOICE
 from activities.crm import SET_STATUS
 from activities.flights import BOOK_FLIGHT
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
-from activities.mail import SEND_EMAIL
 from activities.operations import NOTICES
 from rescind import RescindPlugin, SagaReport, Tool
 from rescind.ledger import install
 from rescind.plans import ExecutePlan
+from rescind.tools.smtp import SEND_EMAIL
+from rescind.tools.stripe import CREATE_INVOICE
 from tests.activities.fake_providers import FakeProviders, new_address, sandbox
 from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder

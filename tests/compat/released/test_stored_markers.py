@@ -10,19 +10,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from activities.container.service import DeployContainer, _hash_container_config
+from rescind.tools.docker.service import DeployContainer, _hash_container_config
 
 MARKERS = {
-    "activities._safe_file:_KEY_XATTR": "user.rescind.key",
-    "activities._stripe:KEY_METADATA_FIELD": "rescind_key",
-    "activities.container._engine:KEY_LABEL": "rescind.key",
-    "activities.container._engine:REVISION_LABEL": "rescind.revision",
-    "activities.container._engine:SERVICE_LABEL": "rescind.service",
-    "activities.ecs._read:KEY_TAG": "rescind:key",
+    "rescind.tools.files._safe_file:_KEY_XATTR": "user.rescind.key",
+    "rescind.tools.stripe._client:KEY_METADATA_FIELD": "rescind_key",
+    "rescind.tools.docker._engine:KEY_LABEL": "rescind.key",
+    "rescind.tools.docker._engine:REVISION_LABEL": "rescind.revision",
+    "rescind.tools.docker._engine:SERVICE_LABEL": "rescind.service",
+    "rescind.tools.ecs._read:KEY_TAG": "rescind:key",
     "activities.postgres._introspection:_QUALIFIED_DIGEST_PREFIX": "full:",
-    "activities.s3._object_snapshot:KEY_METADATA": "rescind-key",
-    "activities.s3.bucket:KEY_TAG": "rescind-key",
-    "activities.vm:KEY_TAG": "rescind-key",
+    "rescind.tools.s3._object_snapshot:KEY_METADATA": "rescind-key",
+    "rescind.tools.s3.bucket:KEY_TAG": "rescind-key",
+    "rescind.tools.ec2.instance:KEY_TAG": "rescind-key",
     "rescind.worker._heartbeats:_UNCOUNTED_ATTEMPTS_KEY": "rescind_idle",
 }
 QUERY_HASHES = {

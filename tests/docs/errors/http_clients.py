@@ -19,7 +19,7 @@ import pytest
 import stripe
 from botocore.config import Config
 
-from activities._stripe import stripe_client
+from rescind.tools.stripe._client import stripe_client
 from tests.docs.errors.sockets import HANG, answering, backlogged_port, http, refusing_port
 
 Produce = Callable[[], BaseException]

@@ -12,8 +12,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from activities._smtp import build_email, send_via_smtp
-from activities.git._remote import RefUpdate, open_git_remote
+from rescind.tools.git._remote import RefUpdate, open_git_remote
+from rescind.tools.smtp._client import build_email, send_via_smtp
 from tests.docs.errors.http_clients import Produce
 from tests.docs.errors.sockets import HANG, refusing_port, smtp_server
 

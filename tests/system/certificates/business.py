@@ -18,15 +18,15 @@ import psycopg
 from activities.crm_find import FindOrder
 from psycopg.conninfo import make_conninfo
 
-from activities.billing import CreateInvoice
 from activities.chat import Notify
 from activities.crm import SetStatus
 from activities.flights import BookFlight
 from activities.hotels import BookRoom
-from activities.mail import SendEmail
 from activities.payments import TransferMoney
 from activities.sms import SendSms
-from activities.webhook import PostEvent
+from rescind.tools.smtp import SendEmail
+from rescind.tools.stripe import CreateInvoice
+from rescind.tools.webhook import PostEvent
 from tests.activities.fake_providers import FakeProviders
 
 _numbers = count(1)

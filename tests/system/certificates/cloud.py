@@ -9,11 +9,11 @@ from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from activities._aws import get_consistency_delay
-from activities.ecs import DeployService
-from activities.s3 import CreateBucket, PutObject
-from activities.s3.find import FindBucket
-from activities.vm import LaunchInstance
+from rescind.tools._aws import get_consistency_delay
+from rescind.tools.ec2 import LaunchInstance
+from rescind.tools.ecs import DeployService
+from rescind.tools.s3 import CreateBucket, PutObject
+from rescind.tools.s3.find import FindBucket
 from tests.activities.s3_snapshot import snapshot as bucket_snapshot
 from tests.support.machines import an_image
 

@@ -14,15 +14,15 @@ from typing import Any
 import docker
 import psycopg
 
-from activities.container import DeployContainer
-from activities.files import WriteFile
-from activities.git import CreateBranch
-from activities.git.find import FindBranch
 from activities.postgres import AddColumn, RenameTable
 from activities.postgres.migration import Migrate
 from embedded.demo_image import IMAGE, SERVE
 from embedded.world._database import snapshot_database
 from rescind.evidence import Refused
+from rescind.tools.docker import DeployContainer
+from rescind.tools.files import WriteFile
+from rescind.tools.git import CreateBranch
+from rescind.tools.git.find import FindBranch
 
 _BEGINNING = """
 DROP SCHEMA IF EXISTS rescind_marks CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;

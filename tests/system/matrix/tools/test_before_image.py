@@ -10,10 +10,10 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
 
 from activities.crm import SET_STATUS, SetStatus
-from activities.s3.object import PUT_OBJECT, PutObject
 from embedded.environment import only
 from rescind import RecordState, RescindPlugin
 from rescind.ledger import EffectView, Ledger, install
+from rescind.tools.s3.object import PUT_OBJECT, PutObject
 from tests.activities.fake_providers import connect_fake_providers
 from tests.faults import Fault
 from tests.faults.http_proxy import HttpFaults

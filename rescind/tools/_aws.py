@@ -1,0 +1,188 @@
+"""AWS clients with retries disabled, timeouts that fit within an attempt, and no proxy for loopback hosts."""
+
+from __future__ import annotations
+
+import functools
+import ipaddress
+import os
+import threading
+import time
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from urllib.parse import urlsplit
+
+import boto3
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from rescind import time_left
+from rescind.evidence import NothingHappened, Refused
+from rescind.tools._settings import settings
+
+if TYPE_CHECKING:
+    from mypy_boto3_ec2.client import EC2Client
+    from mypy_boto3_ecs.client import ECSClient
+    from mypy_boto3_s3.client import S3Client
+
+CONNECT_TIMEOUT_SECONDS = 2.0
+READ_TIMEOUT_SECONDS = 4.0
+MAX_REQUEST_SECONDS = CONNECT_TIMEOUT_SECONDS + READ_TIMEOUT_SECONDS
+
+_DEFAULT_REGION = "us-east-1"
+_MAX_POOL_CONNECTIONS = 32
+"""Larger than a worker's default number of activity threads."""
+
+_SESSION_LOCK = threading.Lock()
+_POLL_SECONDS = 0.5
+
+AwsService: TypeAlias = Literal["s3", "ecs", "ec2"]
+
+_CONSISTENCY_DELAY_SECONDS: dict[AwsService, float] = {"s3": 120.0, "ecs": 60.0, "ec2": 300.0}
+"""Assumed upper bound on stale reads after a write. AWS does not guarantee one.
+
+ECS and EC2 are eventually consistent. So are S3 buckets and their configuration, but not objects (S3's "data
+consistency model"). Terraform's AWS provider waits two minutes for a new bucket.
+"""
+
+
+def s3_client() -> S3Client:
+    """Return a thread-safe client for the configured S3 endpoint."""
+    client: S3Client = _get_cached_client(
+        "s3", settings().s3_endpoint, get_consistency_delay("s3"), _snapshot_aws_environment()
+    )
+    return client
+
+
+def ecs_client() -> ECSClient:
+    """Return a thread-safe client for the configured ECS endpoint."""
+    client: ECSClient = _get_cached_client(
+        "ecs", settings().ecs_endpoint, get_consistency_delay("ecs"), _snapshot_aws_environment()
+    )
+    return client
+
+
+def ec2_client() -> EC2Client:
+    """Return a thread-safe client for the configured EC2 endpoint."""
+    client: EC2Client = _get_cached_client(
+        "ec2", settings().ec2_endpoint, get_consistency_delay("ec2"), _snapshot_aws_environment()
+    )
+    return client
+
+
+def get_consistency_delay(service: AwsService) -> float:
+    """Return how many seconds after a write the service may still return stale reads."""
+    config = settings()
+    if config.aws_shown_within is not None:
+        return config.aws_shown_within
+    return 0.0 if getattr(config, f"{service}_endpoint") else _CONSISTENCY_DELAY_SECONDS[service]
+
+
+def compute_visibility_deadline(
+    service: AwsService, queried_at: datetime, snapshot_at: datetime, attempt_timeout: timedelta
+) -> datetime:
+    """Return the time by which a write from a call's finished attempts should be visible.
+
+    The first attempt wrote within its timeout. A later attempt may have written just now, which cannot be detected
+    here, so the deadline also uses the time left in the current attempt.
+
+    Args:
+        service: The AWS service.
+        queried_at: Time of the first read that did not show the write.
+        snapshot_at: When the first attempt took its before-image.
+        attempt_timeout: Maximum duration of an attempt.
+    """
+    delay = timedelta(seconds=get_consistency_delay(service))
+    max_wait = min(delay, timedelta(seconds=max(0.0, time_left() - 2 * MAX_REQUEST_SECONDS)))
+    return max(min(queried_at, snapshot_at + attempt_timeout) + delay, queried_at + max_wait)
+
+
+def wait_before_next_poll(reason: str) -> None:
+    """Sleep for one poll interval. Raise `NothingHappened` if the attempt has no time for another request."""
+    if time_left() < MAX_REQUEST_SECONDS + _POLL_SECONDS:
+        raise NothingHappened(f"{reason}. Nothing was changed; the next attempt checks again", retry_after=5)
+    time.sleep(_POLL_SECONDS)
+
+
+@functools.lru_cache(maxsize=16)
+def _get_cached_client(
+    service: AwsService,
+    endpoint: str | None,
+    consistency_delay: float,
+    environment: frozenset[tuple[str, str]],
+) -> Any:
+    """Return a client, cached per endpoint and environment because creating one takes 0.1 s or more."""
+    with _SESSION_LOCK:  # sessions are not thread-safe, but their clients are
+        session = _get_cached_session(environment)
+        region = session.region_name or os.environ.get("AWS_REGION") or (endpoint and _DEFAULT_REGION)
+        if region is None:
+            raise Refused(
+                "no AWS region is configured on this worker. Nothing was sent. Set AWS_REGION and restart the worker"
+            )
+        return session.client(
+            service,
+            endpoint_url=endpoint,
+            region_name=region,
+            config=_build_client_config(endpoint, consistency_delay),
+        )
+
+
+@functools.lru_cache(maxsize=4)
+def _get_cached_session(_: frozenset[tuple[str, str]]) -> boto3.session.Session:
+    """Share one session between services, because each session reloads botocore's data files."""
+    return boto3.session.Session()
+
+
+def _build_client_config(endpoint: str | None, consistency_delay: float) -> Config:
+    options: dict[str, Any] = {}
+    if endpoint:
+        # Some S3-compatible servers do not support trailing checksums, which are the default for AWS.
+        options |= {
+            "request_checksum_calculation": "when_required",
+            "response_checksum_validation": "when_required",
+        }
+    if endpoint and _is_loopback(urlsplit(endpoint).hostname or ""):
+        options["proxies"] = {}
+    return Config(
+        connect_timeout=CONNECT_TIMEOUT_SECONDS,
+        read_timeout=READ_TIMEOUT_SECONDS,
+        retries={"total_max_attempts": 1},
+        s3={"addressing_style": "path"} if endpoint else {},
+        max_pool_connections=_MAX_POOL_CONNECTIONS,
+        user_agent_extra=f"rescind late/{consistency_delay:g}",  # the fake AWS service parses this to limit staleness
+        **options,
+    )
+
+
+def _snapshot_aws_environment() -> frozenset[tuple[str, str]]:
+    return frozenset((name, value) for name, value in os.environ.items() if name.startswith(("AWS_", "HOME")))
+
+
+def require_enough_time_left() -> None:
+    """Raise `NothingHappened` if a request sent now could outlast the attempt."""
+    if time_left() < MAX_REQUEST_SECONDS:
+        raise NothingHappened(
+            f"less than {MAX_REQUEST_SECONDS:g} s of the attempt remained, too little for an AWS request. Nothing was "
+            "sent"
+        )
+
+
+def get_response_headers(error: ClientError) -> dict[str, str]:
+    """Return the response headers, keyed by lowercase name."""
+    return error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+
+
+def is_not_implemented_error(error: ClientError) -> bool:
+    """Return True if the server does not implement the operation, as with some AWS-compatible servers."""
+    return error.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 501
+
+
+def get_error_code(error: ClientError) -> str:
+    """Return the AWS error code. For a HEAD request this is the HTTP status as a string."""
+    return str(error.response.get("Error", {}).get("Code", ""))
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,252 @@
+"""Tool that deploys a service as a Docker container."""
+
+import hashlib
+from contextlib import suppress
+from datetime import timedelta
+from typing import Annotated, Any
+
+import docker
+from docker.models.containers import Container
+from pydantic import Field
+from temporalio import activity
+
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Risk,
+    Tool,
+    Unknown,
+    remember_blocking,
+    remembered,
+    time_left,
+)
+from rescind.evidence.docker import proves
+from rescind.tools._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
+from rescind.tools.docker._engine import (
+    KEY_LABEL,
+    REVISION_LABEL,
+    SERVICE_LABEL,
+    connect_to_docker,
+    get_container,
+    get_container_id,
+    get_container_name,
+    get_image_id,
+    get_label,
+    get_replaceable_container,
+    has_nothing_to_restart,
+    list_active_containers,
+    require_deployment_unchanged,
+    wait_until_healthy,
+)
+
+RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
+_STOP_TIMEOUT_SECONDS = 5
+_CLEANUP_RESERVE_SECONDS = 12.0
+"""Time reserved after the health wait for stopping one container and removing another."""
+
+
+class DeployContainer(Request):
+    """Run a service from a local image. No ports are published, as they would clash with the previous revision.
+
+    Attributes:
+        service: Service name. At most one revision stays running.
+        image: An image already on the engine. It is never pulled.
+        command: Command to run. None uses the image's default.
+        environment: Environment variables. Do not include secrets, because requests are stored.
+        network: A Docker network name, `host` or `none`.
+        healthy_within: Seconds allowed for the new revision to become healthy.
+        stays_up: Seconds that an image without a HEALTHCHECK must run to count as healthy.
+    """
+
+    service: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9_.-]{0,60}$", examples=["shop"])]
+    image: str = Field(min_length=1)
+    command: list[str] | None = None
+    environment: dict[str, str] = Field(default_factory=dict)
+    network: str = "bridge"
+    healthy_within: float = Field(default=15.0, gt=0, le=20)
+    stays_up: float = Field(default=2.0, ge=0, le=10)
+
+
+class DeployedContainer(Result):
+    """The deployed container and the ID of the container it replaced."""
+
+    id: str
+    name: str
+    previous: str | None
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def deploy_container(call: Call[DeployContainer]) -> DeployedContainer:
+    """Start the new revision, wait until it is healthy, then stop the previous one. Roll back on failure."""
+    request = call.request
+    with connect_to_docker() as client:
+        revision = _hash_container_config(client, request)
+        if completed := _reuse_or_roll_back_deployment(client, call, remembered(DeploymentBeforeImage)):
+            return completed
+        previous = get_replaceable_container(client, request.service)
+        if previous and get_label(previous, REVISION_LABEL) == revision and previous.status == "running":
+            return DeployedContainer(
+                id=get_container_id(previous), name=get_container_name(previous), previous=None, changed=False
+            )
+        before = remember_blocking(
+            DeploymentBeforeImage(previous=get_container_id(previous) if previous else None)
+        )
+        return _replace_container(client, call, before, revision)
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> Restoration:
+    """Restart the previous revision and remove the new one, unless the service has been redeployed."""
+    call, result = receipt.call, receipt.result
+    if not result.changed:
+        return Restoration.nothing("the service was already running the requested revision")
+    with connect_to_docker() as client:
+        deployed = get_container(client, _build_container_name(call))
+        if deployed is not None:
+            require_deployment_unchanged(client, call.request.service, deployed, result.id, result.previous)
+        elif has_nothing_to_restart(client, call.request.service, result.id, result.previous):
+            return Restoration.nothing("the container no longer exists, and there is nothing to restart")
+        restarted = _roll_back_container(client, call, result.previous)
+    if deployed is None and not restarted:
+        return Restoration.nothing("the container no longer exists, and the previous one is running")
+    if result.previous is None:
+        return Restoration.exact()
+    return Restoration.equivalent("the previous container was restarted with its files intact")
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | Absent | Unknown:
+    """Look up the deployment by the call key in the container name.
+
+    A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
+    """
+    before = remembered(DeploymentBeforeImage)
+    with connect_to_docker() as client:
+        if get_container(client, _build_container_name(call)) is None and before and before.previous:
+            previous = get_container(client, before.previous)
+            if previous is None or previous.status != "running":
+                return Unknown(why="neither the new container nor the previous one is running")
+        completed = _reuse_or_roll_back_deployment(client, call, before)
+    return Absent() if completed is None else Applied[DeployedContainer](result=completed)
+
+
+DEPLOY_CONTAINER = Tool(
+    name="container.deploy",
+    description=(
+        "Replace a service's container with a new image or configuration once the new container is healthy. The undo "
+        "restarts the previous container and removes the new one."
+    ),
+    forward=deploy_container,
+    compensate=restore_container,
+    lookup=find_container,
+    is_reversible=True,
+    acts_on=("container/{service}",),
+    risk=Risk.MEDIUM,
+    timeout=timedelta(seconds=35),
+    undo_timeout=timedelta(seconds=35),
+    max_provider_delay=timedelta(seconds=_STOP_TIMEOUT_SECONDS + 1),
+    classify_error=proves,
+)
+
+
+def _replace_container(
+    client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage, revision: str
+) -> DeployedContainer:
+    request = call.request
+    try:
+        deployed = client.containers.create(
+            request.image,
+            request.command,
+            name=_build_container_name(call),
+            environment=request.environment,
+            labels={SERVICE_LABEL: request.service, REVISION_LABEL: revision, KEY_LABEL: call.key},
+            network_mode=request.network,
+            restart_policy=RESTART,
+            use_config_proxy=False,
+        )
+        deployed.start()
+        _wait_for_healthy_container(deployed, request)
+        if before.previous:
+            _stop_previous_container(client, before.previous)
+    except Exception as error:
+        subject = f"the deployment of {request.service!r} from {request.image!r}"
+        restored_message = "The new container was removed and the previous state was restored"
+        raise roll_back_failed_deployment(
+            subject,
+            error,
+            proves,
+            lambda: _roll_back_container(client, call, before.previous),
+            restored_message=restored_message,
+        ) from error
+    return DeployedContainer(
+        id=get_container_id(deployed), name=_build_container_name(call), previous=before.previous
+    )
+
+
+def _reuse_or_roll_back_deployment(
+    client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage | None
+) -> DeployedContainer | None:
+    """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None."""
+    deployed = get_container(client, _build_container_name(call))
+    if deployed is None:
+        return None
+    previous = before.previous if before else None
+    with suppress(Unhealthy):
+        _wait_for_healthy_container(deployed, call.request)
+        if [get_container_id(active) for active in list_active_containers(client, call.request.service)] == [
+            get_container_id(deployed)
+        ]:
+            return DeployedContainer(
+                id=get_container_id(deployed), name=_build_container_name(call), previous=previous
+            )
+    _roll_back_container(client, call, previous)
+    return None
+
+
+def _roll_back_container(
+    client: docker.DockerClient, call: Call[DeployContainer], previous: str | None
+) -> bool:
+    """Start the previous container and remove the call's container. Return True if a restart was needed."""
+    restarted = False
+    if previous:
+        previous_container = client.containers.get(previous)
+        if restarted := previous_container.status != "running":
+            previous_container.start()
+            _wait_for_healthy_container(previous_container, call.request)
+    deployed = get_container(client, _build_container_name(call))
+    if deployed is not None and get_label(deployed, KEY_LABEL) == call.key:
+        deployed.remove(force=True, v=True)
+    return restarted
+
+
+def _hash_container_config(client: docker.DockerClient, request: DeployContainer) -> str:
+    parts = (
+        get_image_id(client, request.image),
+        request.command,
+        sorted(request.environment.items()),
+        request.network,
+    )
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+
+
+def _wait_for_healthy_container(instance: Container, request: DeployContainer) -> None:
+    within = min(request.healthy_within, max(0.5, time_left() - _CLEANUP_RESERVE_SECONDS))
+    wait_until_healthy(instance, within=within, stays_up=request.stays_up)
+
+
+def _stop_previous_container(client: docker.DockerClient, previous: str) -> None:
+    if time_left() < _STOP_TIMEOUT_SECONDS:
+        raise Unhealthy(
+            "the new container became healthy too late to stop the previous one before the timeout"
+        )
+    client.containers.get(previous).stop(timeout=_STOP_TIMEOUT_SECONDS)
+
+
+def _build_container_name(call: Call[DeployContainer]) -> str:
+    """Include the call key in the name. Docker rejects duplicate names, so a call cannot be applied twice."""
+    return f"{call.request.service}-{call.key}"

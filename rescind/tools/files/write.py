@@ -1,0 +1,182 @@
+"""Tool that writes a file under a configured folder. The undo restores the previous state."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from datetime import timedelta
+from typing import Annotated
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+from temporalio import activity
+
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Risk,
+    Tool,
+    Unknown,
+    remember_blocking,
+    remembered,
+    time_left,
+)
+from rescind.evidence import Conflict, NothingHappened
+from rescind.tools.files._safe_file import FileLocation, FileSnapshot, open_file_location
+
+_MIN_WRITE_SECONDS = 1.0
+"""A write starts only if the attempt has this much time left."""
+
+
+def _validate_relative_path(path: str) -> str:
+    parts = path.split("/")
+    if "\0" in path or any(part in ("", ".", "..") or len(part.encode()) > 200 for part in parts):
+        raise ValueError(
+            f"{path!r} is not a valid path inside the folder. Use a relative path such as reports/2026.txt"
+        )
+    return path
+
+
+class WriteFile(Request):
+    """Write a text file. Parent directories are not created and symlinks are not followed.
+
+    Attributes:
+        folder: Alias of a folder configured on the worker.
+        path: Path relative to the folder, such as `reports/2026.txt`.
+        text: The complete content, written as UTF-8.
+    """
+
+    folder: str
+    path: Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_validate_relative_path)]
+    text: Annotated[str, Field(max_length=200_000)]
+
+
+class WrittenFile(Result):
+    """A file that was written, with the SHA-256 of its content."""
+
+    folder: str
+    path: str
+    sha256: str
+
+
+class FileBefore(BaseModel):
+    """Before-image: the previous file, or None if it did not exist."""
+
+    model_config = ConfigDict(frozen=True)
+
+    file: FileSnapshot | None
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def write_file(call: Call[WriteFile]) -> WrittenFile:
+    """Replace the file atomically and mark it with the call key, preserving its mode, group and attributes.
+
+    Raises:
+        Refused: The path crosses a symlink, or the target is not a regular file owned by the worker's user.
+    """
+    request, content = call.request, call.request.text.encode()
+    with open_file_location(request.folder, request.path) as location:
+        current = location.read_snapshot()
+        is_applied = current is not None and current.key == call.key
+        if current is not None and current.digest == _hash_text(request) and not is_applied:
+            return _build_result(request, changed=False)
+        before = remember_blocking(FileBefore(file=current)).file
+        if not is_applied:
+            if time_left() < _MIN_WRITE_SECONDS:
+                raise NothingHappened(
+                    "too little of the attempt's time remained after reading the file. Nothing was written"
+                )
+            location.write_atomically(content, before, call.key, call.key)
+    return _build_result(request)
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def put_file_back(receipt: Receipt[WriteFile, WrittenFile]) -> Restoration:
+    """Restore the previous file, or remove the file if the step created it.
+
+    The comparison and the replacement are not atomic: another program's write between the two is overwritten.
+
+    Raises:
+        Conflict: The file was modified, replaced or removed after the step. Nothing was changed.
+    """
+    call, request = receipt.call, receipt.call.request
+    before = receipt.before_as(FileBefore)
+    with open_file_location(request.folder, request.path) as location:
+        location.remove_temp_files(call.key)
+        current = location.read_snapshot()
+        if before is not None and _matches_before_image(current, before):
+            return Restoration.nothing(f"{location.display_name} is already in its previous state")
+        if (
+            before is None
+            or current is None
+            or (current.key, current.digest) != (call.key, _hash_text(request))
+        ):
+            raise Conflict(_format_file_conflict(location, current))
+        _restore_snapshot(location, before.file, call.undo_key)
+    return Restoration.exact()
+
+
+@activity.defn(no_thread_cancel_exception=True)
+def find_file(call: Call[WriteFile]) -> Applied[WrittenFile] | Absent | Unknown:
+    """Look up the outcome from the call key stored on the file and from its content."""
+    request, before = call.request, remembered(FileBefore)
+    if before is None:
+        return Absent()  # the before-image is recorded before any write
+    with open_file_location(request.folder, request.path) as location:
+        location.remove_temp_files(call.key)
+        current = location.read_snapshot()
+        if current is not None and current.key == call.key:
+            return Applied(result=_build_result(request))
+        if _matches_before_image(current, before):
+            return Absent()
+        return Unknown(
+            why=f"{_format_file_conflict(location, current)}. It is unknown whether this step wrote the file first"
+        )
+
+
+WRITE_FILE = Tool(
+    name="files.write",
+    description="Write a text file. The undo restores the previous state unless the file has changed again.",
+    forward=write_file,
+    compensate=put_file_back,
+    lookup=find_file,
+    is_reversible=True,
+    quick=True,
+    acts_on=("files/{folder}/{path}",),
+    risk=Risk.LOW,
+    timeout=timedelta(seconds=5),
+    undo_timeout=timedelta(seconds=5),
+)
+
+
+def _restore_snapshot(location: FileLocation, before: FileSnapshot | None, undo_key: str) -> None:
+    if before is None:
+        location.remove()
+        return
+    content = base64.b64decode(before.content)
+    location.write_atomically(content, before, before.key, undo_key, before.changed_at)
+
+
+def _matches_before_image(current: FileSnapshot | None, before: FileBefore) -> bool:
+    return before.file is None if current is None else current.is_as(before.file)
+
+
+def _format_file_conflict(location: FileLocation, current: FileSnapshot | None) -> str:
+    state = (
+        "has been deleted"
+        if current is None
+        else f"has been modified (SHA-256 {current.digest[:12]}, call key {current.key})"
+    )
+    return f"{location.display_name} {state}. Nothing was changed. Decide manually which version to keep"
+
+
+def _hash_text(request: WriteFile) -> str:
+    return hashlib.sha256(request.text.encode()).hexdigest()
+
+
+def _build_result(request: WriteFile, *, changed: bool = True) -> WrittenFile:
+    return WrittenFile(changed=changed, folder=request.folder, path=request.path, sha256=_hash_text(request))

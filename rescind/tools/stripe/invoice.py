@@ -1,0 +1,182 @@
+"""Tool that creates a Stripe invoice. The undo depends on the invoice's current status."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Literal
+
+import stripe
+from pydantic import BaseModel, ConfigDict
+from temporalio import activity
+
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Restoration,
+    Result,
+    Tool,
+    Unknown,
+    remember,
+    remembered,
+)
+from rescind.evidence import Conflict, Refused, Unproven, before_writing
+from rescind.evidence.stripe import proves
+from rescind.tools.stripe._client import stripe_client
+from rescind.tools.stripe._invoices import (
+    InvoiceSnapshot,
+    create_draft,
+    fetch_invoice,
+    fill_and_finalize_draft,
+    find_uncancelled_invoice,
+    list_invoices_by_key,
+    refund_invoice,
+    require_invoice_unchanged,
+)
+from rescind.tools.stripe._models import CreateInvoice
+
+
+class Invoice(Result):
+    """A Stripe invoice and its last observed status."""
+
+    invoice: str
+    number: str | None
+    status: Literal["draft", "open", "paid", "uncollectible", "void"]
+
+
+class Begun(BaseModel):
+    """Marker recorded before the first request. Once it exists, an invoice with this key may exist too."""
+
+    model_config = ConfigDict(frozen=True)
+
+    key: str
+
+
+class InvoiceUnfinished(Exception):
+    """The invoice was created but not finalized. The next attempt resumes from there."""
+
+
+@activity.defn
+async def create_invoice(call: Call[CreateInvoice]) -> Invoice:
+    """Create a draft, add the line item and finalize it, using a separate idempotency key for each request.
+
+    Stripe's keys expire after a day, so a retry first searches for the invoice.
+
+    Raises:
+        Refused: Stripe rejected the invoice.
+        Conflict: An earlier attempt created the invoice, and it has since been voided or deleted.
+        stripe.StripeError: The outcome is unknown, or the error is retryable.
+        InvoiceUnfinished: The draft was created and a later request failed.
+        Unproven: The draft was created and a later request was permanently rejected.
+    """
+    request = call.request
+    is_first = remembered(Begun) is None
+    if is_first:
+        await remember(Begun(key=call.key))
+    async with stripe_client() as client:
+        with before_writing(proves):
+            existing = [] if is_first else await list_invoices_by_key(client, request.customer, call.key)
+        invoice = existing[0] if existing else await _create_draft_or_reject(client, call)
+        if invoice.status == "void":
+            raise Conflict(
+                f"this step's invoice {invoice.invoice} has been voided. No replacement was created"
+            )
+        try:
+            return _build_result(await fill_and_finalize_draft(client, invoice, request, call.key))
+        except stripe.StripeError as error:
+            message = f"the invoice {invoice.invoice} was created but not finalized: {error.user_message}"
+            evidence = proves(error)
+            if evidence is not None and not evidence.try_again:
+                raise Unproven(message) from error
+            raise InvoiceUnfinished(message) from error
+
+
+@activity.defn
+async def cancel_invoice(receipt: Receipt[CreateInvoice, Invoice]) -> Restoration:
+    """Delete a draft, void an open invoice, or refund a paid invoice with a credit note.
+
+    Raises:
+        Conflict: The invoice was modified, partly paid or marked uncollectible, or cannot be credited.
+    """
+    call, invoice = receipt.call, receipt.result.invoice
+    async with stripe_client() as client:
+        snapshot = await fetch_invoice(client, invoice)
+        if snapshot is None:
+            return await _confirm_invoice_deleted(client, invoice)
+        require_invoice_unchanged(snapshot, call.request, call.key)
+        match snapshot.status:
+            case "draft":
+                await client.v1.invoices.delete_async(invoice)
+                return Restoration.exact()
+            case "open":
+                # No idempotency key: Stripe would replay a cached error to the next attempt.
+                await client.v1.invoices.void_invoice_async(invoice)
+                return Restoration.equivalent(f"the invoice {invoice} remains in Stripe as void")
+            case "void":
+                return Restoration.equivalent(f"the invoice {invoice} remains in Stripe as void")
+            case "paid":
+                note = await refund_invoice(client, snapshot, call.undo_key)
+                return Restoration.residue(
+                    f"the invoice {invoice} was paid and has been refunded with the credit note {note}"
+                )
+            case _:
+                raise Conflict(
+                    f"the invoice {invoice} has been marked {snapshot.status}. Nothing was changed. Void it manually"
+                )
+
+
+@activity.defn
+async def find_invoice(call: Call[CreateInvoice]) -> Applied[Invoice] | Absent | Unknown:
+    """Find the call's invoice by listing the customer's invoices, which is read-after-write consistent.
+
+    An invoice that is void or was refunded by this call's undo counts as absent.
+    """
+    async with stripe_client() as client:
+        snapshot = await find_uncancelled_invoice(
+            client, await list_invoices_by_key(client, call.request.customer, call.key), call.undo_key
+        )
+    return (
+        Applied(result=_build_result(snapshot), partial=snapshot.status == "draft") if snapshot else Absent()
+    )
+
+
+CREATE_INVOICE: Tool[CreateInvoice, Invoice] = Tool(
+    name="billing.create_invoice",
+    description="Create an invoice. The undo deletes, voids or refunds it, depending on its status.",
+    forward=create_invoice,
+    compensate=cancel_invoice,
+    lookup=find_invoice,
+    is_reversible=True,
+    timeout=timedelta(seconds=15),
+    undo_timeout=timedelta(seconds=15),
+    max_provider_delay=timedelta(seconds=3),
+    classify_error=proves,
+)
+
+
+async def _create_draft_or_reject(client: stripe.StripeClient, call: Call[CreateInvoice]) -> InvoiceSnapshot:
+    try:
+        return await create_draft(client, call.request, call.key)
+    except stripe.StripeError as error:
+        if (evidence := proves(error)) is None or evidence.try_again:
+            raise
+        raise Refused(
+            f"Stripe rejected the invoice for the customer {call.request.customer}: {error.user_message}. No invoice "
+            "was created"
+        ) from error
+
+
+async def _confirm_invoice_deleted(client: stripe.StripeClient, invoice: str) -> Restoration:
+    """Confirm with a delete request that the invoice is missing, because the read may have been stale."""
+    try:
+        await client.v1.invoices.delete_async(invoice)
+    except stripe.InvalidRequestError as error:
+        if error.http_status != 404:
+            raise  # the invoice exists and is not a draft; the next attempt reads its status
+        return Restoration.nothing(f"the draft invoice {invoice} no longer exists")
+    return Restoration.exact()
+
+
+def _build_result(snapshot: InvoiceSnapshot) -> Invoice:
+    return Invoice(invoice=snapshot.invoice, number=snapshot.number, status=snapshot.status)
