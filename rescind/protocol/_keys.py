@@ -1,8 +1,9 @@
-"""Effect keys, idempotency keys and digests. All are stored, so their formats must not change."""
+"""Saga IDs, effect keys, idempotency keys and digests. All are stored, so their formats must not change."""
 
 import hashlib
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from pydantic import JsonValue
 from pydantic_core import to_json
@@ -49,10 +50,63 @@ def get_foreign_namespace_id(saga: str) -> str | None:
     return None
 
 
+@dataclass(frozen=True, slots=True)
+class SagaId:
+    """The parts of `<workflow ID>/<first run ID>[@<execution>][~<key>]`. `str()` joins them.
+
+    Attributes:
+        workflow_id: The only part that may contain slashes.
+        first_run_id: The first run of the execution chain.
+        execution: Separates cron runs and workflow retries, which share `first_run_id`. It is the ID of the run before
+            the cron run or retry, and empty for the first. A reset or continue-as-new does not change it.
+        key: The result of `escape_saga_key`, or empty for a saga without a key.
+    """
+
+    workflow_id: str
+    first_run_id: str
+    execution: str = ""
+    key: str = ""
+
+    def __str__(self) -> str:
+        """Return the saga ID."""
+        execution, key = self.execution and f"@{self.execution}", self.key and f"~{self.key}"
+        return f"{self.workflow_id}/{self.first_run_id}{execution}{key}"
+
+    @property
+    def short_name(self) -> str:
+        """`<workflow ID>[~<key>]`, which the CLI accepts for the newest such saga."""
+        return f"{self.workflow_id}~{self.key}" if self.key else self.workflow_id
+
+
+def parse_saga_id(saga: str) -> SagaId:
+    """Split a saga ID into its parts."""
+    workflow_id, _, suffix = saga.rpartition("/")
+    run, _, key = suffix.partition("~")
+    first_run_id, _, execution = run.partition("@")
+    return SagaId(workflow_id, first_run_id, execution, key)
+
+
 def split_saga_id(saga: str) -> tuple[str, str]:
     """Return a saga ID's workflow ID, which may itself contain slashes, and its first run ID."""
-    workflow_id, _, run_id = saga.rpartition("/")
-    return workflow_id, run_id
+    parts = parse_saga_id(saga)
+    return parts.workflow_id, parts.first_run_id
+
+
+_MAX_SAGA_KEY_BYTES = 80
+_UNSAFE_KEY_BYTE_PATTERN = re.compile(rb"[^A-Za-z0-9_.:=-]")
+
+
+def escape_saga_key(key: str) -> str:
+    """Percent-encode a key for a saga ID, so that it needs no shell quoting. A long key ends in `+` and a hash."""
+    encoded = key.encode(errors="surrogatepass")
+    escaped = _UNSAFE_KEY_BYTE_PATTERN.sub(lambda match: b"%%%02X" % ord(match[0]), encoded).decode()
+    return shorten_id(escaped, _MAX_SAGA_KEY_BYTES).replace("~", "+")
+
+
+def prefix_with_saga_key(saga: str, text: str) -> str:
+    """Prefix an activity ID, step or summary with `<key>~` if the saga has a key, to make it unique in its workflow."""
+    key = parse_saga_id(saga).key
+    return f"{key}~{text}" if key else text
 
 
 def make_effect_key(saga: str, step: str) -> str:

@@ -385,3 +385,9 @@ def saga_of_this_workflow() -> Saga | None:
     """Return the saga that this workflow run has entered, or None. Works in any task or handler."""
     owner = getattr(cast("object", workflow.get_query_handler(QUERY)), "__self__", None)
     return owner if isinstance(owner, Saga) else None
+
+
+def get_current_saga() -> Saga | None:
+    """Return the saga that an activity, child workflow or Nexus call of the current task joins, or None."""
+    saga = saga_of_this_workflow()
+    return saga if saga and saga.takes_steps else None

@@ -11,7 +11,7 @@ from temporalio.worker import Replayer
 
 from rescind import RescindPlugin
 from tests.compat.discovery import find_patch_ids, find_product_patch_ids, is_product_class, iter_globals
-from tests.compat.patches import FOLDER
+from tests.compat.patches import FOLDER, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
 
 RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz"))
@@ -20,11 +20,14 @@ RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.
 async def replay(patch: str) -> None:
     history = json.loads(gzip.decompress((FOLDER / f"{patch}.json.gz").read_bytes()))
     started = history["events"][0]["workflowExecutionStartedEventAttributes"]
-    classes = [ReachPatch, *filter(is_product_class, iter_globals("rescind", "workflows"))]
+    module = find_scenario_module(patch)
+    scenario = module.SCENARIOS[patch] if module else ReachPatch
+    classes = [scenario, *filter(is_product_class, iter_globals("rescind", "workflows"))]
     by_name = {
         definition.name: cls for cls in classes if (definition := workflow._Definition.from_class(cls))
     }
-    plugin = RescindPlugin(TOOLS, ledger="dbname=never_opened")
+    tools = {tool.name: tool for tool in [*TOOLS, *getattr(module, "TOOLS", ())]}
+    plugin = RescindPlugin(list(tools.values()), ledger="dbname=never_opened")
     # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds. A replayer does not retry.
     replayer = Replayer(
         workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin], debug_mode=True
