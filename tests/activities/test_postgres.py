@@ -10,7 +10,10 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from activities.postgres import (
+from rescind import Absent, Applied, Call, Grade, Receipt
+from rescind.evidence import NOTHING, Conflict, NothingHappened, Refused, classify_error
+from rescind.evidence.postgres import proves
+from rescind.tools.postgres import (
     AddColumn,
     AddedColumn,
     RenamedTable,
@@ -22,10 +25,7 @@ from activities.postgres import (
     rename_table,
     rename_table_back,
 )
-from activities.postgres._transaction import AUTO_CREATED_COMMENT, Cursor, apply_once
-from rescind import Absent, Applied, Call, Grade, Receipt
-from rescind.evidence import NOTHING, Conflict, NothingHappened, Refused, classify_error
-from rescind.evidence.postgres import proves
+from rescind.tools.postgres._transaction import AUTO_CREATED_COMMENT, Cursor, apply_once
 from tests.activities.attempts import AttemptRunner
 from tests.activities.postgres_fixtures import ALIAS, run, snapshot
 from tests.faults import Fault
@@ -303,7 +303,7 @@ async def test_the_lookup_waits_for_an_open_transaction(database: str) -> None:
 
 async def test_a_table_that_is_in_use(database: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The call gives up within its time, and it is proven that nothing happened."""
-    monkeypatch.setattr("activities.postgres._transaction.time_left", lambda: 4.0)
+    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: 4.0)
     before = snapshot(database)
     async with await psycopg.AsyncConnection.connect(database) as reader:
         await reader.execute("SELECT * FROM orders")
@@ -333,7 +333,7 @@ async def test_a_worker_that_is_stopped_before_its_commit(
     database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server ends the transaction at the attempt's deadline, and the late commit proves that nothing happened."""
-    monkeypatch.setattr("activities.postgres._transaction.time_left", lambda: 0.5)
+    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: 0.5)
     before = snapshot(database)
 
     async def change(cursor: Cursor) -> RenamedTable:
@@ -370,7 +370,7 @@ async def test_an_error_before_the_commit(
     database: str, statement: LiteralString, evidence: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is proven that nothing happened, a lost connection included; whether to try again is by its code."""
-    monkeypatch.setattr("activities.postgres._transaction.time_left", lambda: 2.0)
+    monkeypatch.setattr("rescind.tools.postgres._transaction.time_left", lambda: 2.0)
     before = snapshot(database)
 
     async def change(cursor: Cursor) -> RenamedTable:

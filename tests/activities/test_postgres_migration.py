@@ -7,10 +7,10 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from activities.postgres._introspection import TableDefinition, read_table_definitions
-from activities.postgres.migration import Migrate, Migration, find_migration, migrate, migrate_back
 from rescind import Absent, Applied, Call, Grade, Receipt
 from rescind.evidence import Conflict, NothingHappened, Refused
+from rescind.tools.postgres._introspection import TableDefinition, read_table_definitions
+from rescind.tools.postgres.migration import Migrate, Migration, find_migration, migrate, migrate_back
 from tests.activities.attempts import AttemptRunner
 from tests.activities.postgres_fixtures import run, snapshot
 from tests.support.cases import one_quick

@@ -7,8 +7,8 @@ from typing import LiteralString
 
 from psycopg import sql
 
-from activities.postgres._introspection import read_created_or_altered_oids, use_qualified_names
-from activities.postgres._transaction import Cursor, fetch_one
+from rescind.tools.postgres._introspection import read_created_or_altered_oids, use_qualified_names
+from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 # pg_relation_size blocks on a table that another session has locked, so such a table is assumed to have rows.
 _TABLE_STATS_QUERY: LiteralString = """

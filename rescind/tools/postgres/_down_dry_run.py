@@ -6,19 +6,19 @@ from dataclasses import dataclass
 
 from psycopg import errors
 
-from activities.postgres._introspection import read_created_or_altered_oids
-from activities.postgres._later_writes import MigrationWrites, count_migration_writes
-from activities.postgres._schema_snapshot import (
+from rescind.tools.postgres._introspection import read_created_or_altered_oids
+from rescind.tools.postgres._later_writes import MigrationWrites, count_migration_writes
+from rescind.tools.postgres._schema_snapshot import (
     SchemaChange,
     SchemaObject,
     describe_unrestored_objects,
     diff_schema_objects,
     read_schema_objects,
 )
-from activities.postgres._sequences import SequenceValues, make_setval_transactional, read_sequence_values
-from activities.postgres._statement_parser import strip_timeout_settings
-from activities.postgres._transaction import Cursor
-from activities.postgres._write_stats import (
+from rescind.tools.postgres._sequences import SequenceValues, make_setval_transactional, read_sequence_values
+from rescind.tools.postgres._statement_parser import strip_timeout_settings
+from rescind.tools.postgres._transaction import Cursor
+from rescind.tools.postgres._write_stats import (
     WriteStats,
     describe_leftover_writes,
     describe_lost_data,

@@ -18,10 +18,10 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import TupleRow
 
-from activities.settings import settings
 from rescind import Absent, Applied, Restoration, Result, Retries, Unknown, time_left
 from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.evidence.postgres import proves_uncommitted
+from rescind.tools._settings import settings
 
 Cursor: TypeAlias = psycopg.AsyncCursor[TupleRow]
 Connection: TypeAlias = psycopg.AsyncConnection[TupleRow]

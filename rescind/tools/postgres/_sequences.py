@@ -8,8 +8,8 @@ from typing import LiteralString, TypeAlias
 
 from psycopg import sql
 
-from activities.postgres._introspection import find_relation
-from activities.postgres._transaction import Cursor, fetch_one
+from rescind.tools.postgres._introspection import find_relation
+from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 SequenceValues: TypeAlias = dict[tuple[str, str], tuple[int, bool]]
 """Maps (schema, name) to (last_value, is_called)."""

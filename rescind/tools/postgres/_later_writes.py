@@ -8,8 +8,8 @@ from typing import LiteralString
 from psycopg import sql
 from pydantic import BaseModel, ConfigDict, Field
 
-from activities.postgres._transaction import Cursor, fetch_one
-from activities.postgres._write_stats import TableWriteCounts, WriteStats, read_write_stats
+from rescind.tools.postgres._transaction import Cursor, fetch_one
+from rescind.tools.postgres._write_stats import TableWriteCounts, WriteStats, read_write_stats
 
 _CONSTANT_DEFAULT_PATTERN = re.compile(
     r"(?:'(?:[^']|'')*'|-?[0-9.]+|true|false|NULL)(?:::[\w .\"\[\]]+(?:\([0-9, ]+\))?)?"

@@ -10,8 +10,8 @@ from typing import LiteralString
 
 from pydantic import BaseModel, ConfigDict
 
-from activities.postgres._introspection import use_qualified_names
-from activities.postgres._transaction import Cursor
+from rescind.tools.postgres._introspection import use_qualified_names
+from rescind.tools.postgres._transaction import Cursor
 
 _SCHEMA_OBJECTS_QUERY: LiteralString = """
 WITH ours AS (

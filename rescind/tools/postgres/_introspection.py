@@ -6,7 +6,7 @@ from typing import LiteralString
 
 from pydantic import BaseModel, ConfigDict
 
-from activities.postgres._transaction import Cursor, fetch_one
+from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 _TABLE_DEFINITIONS_QUERY: LiteralString = """
 SELECT c.oid::bigint, n.nspname, c.relname, c.relkind IN ('v', 'm'), md5(concat_ws(E'\\n', c.relkind, c.relowner,
