@@ -6,7 +6,8 @@ from enum import StrEnum
 from typing import Generic, TypeVar
 
 from pydantic import BaseModel, ConfigDict, JsonValue
-from pydantic_core import to_json
+
+from rescind.contract._stored_models import parse_stored_model
 
 
 class FrozenModel(BaseModel):
@@ -71,7 +72,7 @@ class Receipt(FrozenModel, Generic[RequestT, ToolResultT], extra="forbid"):
         Raises:
             pydantic.ValidationError: The stored before-image does not match the model.
         """
-        return None if self.before is None else model.model_validate_json(to_json(self.before))
+        return None if self.before is None else parse_stored_model(model, self.before)
 
 
 class Applied(FrozenModel, Generic[ToolResultT], extra="forbid"):

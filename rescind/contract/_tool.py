@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import timedelta
@@ -144,9 +145,13 @@ class Tool(
         is_reversible: Must be set explicitly to True if, and only if, the tool has a compensation.
         read_only: The tool has no side effects, so its steps are not recorded in the saga or the ledger.
         risk: At least `HIGH` for a tool that is neither reversible nor read-only.
-        version: The schema version of the request and result. Increase it when old receipts become unreadable.
+        version: The schema version of the request and result. Increase it when stored steps would be misread.
+        upgrade: `(version, stored) -> stored`. Converts a step of an earlier `version`, given as a dict with the JSON
+            values `request`, `result` and `before`; the last two may be None. Without it, such a step is escalated.
         retriable: Retry this tool until it succeeds, as a step that follows an irreversible one should.
         repeat: When to retry after an unknown outcome. Defaults to `LOOKED_UP` with a lookup, otherwise `NEVER`.
+        retry_in_flight: After a heartbeat timeout, run the lookup and retry without waiting for the earlier attempt's
+            deadline. If that attempt is still running, the step can take effect twice. An undo removes both effects.
         late_for: How long the provider may still apply a request after the client has given up. The constructor also
             accepts it as `max_provider_delay`.
         timeout: The total time for one attempt's provider calls. Async activities are cancelled when it expires;
@@ -158,6 +163,7 @@ class Tool(
         proves: An error classifier from `rescind.evidence`. The constructor also accepts it as `classify_error`.
         acts_on: The resources that the tool changes, as path templates over request fields: `s3/{bucket}/{key}`. Plan
             validation uses them to find steps that touch the same resource. Leave empty if none can.
+        lock: Lock the resources in `acts_on` before the call, until the saga commits or has been undone.
         undo_if_unsure: If a call's outcome is unknown, run the compensation instead of alerting an operator. The
             compensation must be harmless if nothing happened, and accept a result with default field values.
         stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved
@@ -198,6 +204,9 @@ class Tool(
     loses_if: tuple[str, str] | None = None
     undo_if_unsure: bool = False
     quick: bool = False
+    lock: bool = False
+    retry_in_flight: bool = False
+    upgrade: Callable[[int, dict[str, Any]], dict[str, Any]] | None = None
 
     @overload
     def __init__(
@@ -307,6 +316,7 @@ def validate_tool(tool: Tool[Any, Any]) -> None:
         *_check_name_and_description(tool),
         *_check_reversibility(tool),
         *_check_timeouts(tool),
+        *_check_dependent_options(tool),
         *check_tool_activities(activities),
     ]
     problems += [] if problems else _check_options_against_models(tool)
@@ -332,6 +342,15 @@ def _check_reversibility(tool: Tool[Any, Any]) -> Iterator[str]:
         yield f"an irreversible tool cannot have {tool.risk.value} risk; set Risk.HIGH or Risk.CRITICAL"
     if tool.repeat is Repeat.LOOKED_UP and tool.lookup is None:
         yield "Repeat.LOOKED_UP needs a lookup; pass lookup=... or repeat=Repeat.NEVER"
+
+
+def _check_dependent_options(tool: Tool[Any, Any]) -> Iterator[str]:
+    if tool.lock and (tool.read_only or not tool.acts_on):
+        yield "lock needs a tool that changes resources; name them with acts_on=('crm/{order}',), or remove lock"
+    if tool.retry_in_flight and (tool.repeats is not Repeat.LOOKED_UP or tool.late_for):
+        yield "retry_in_flight needs a lookup, and excludes max_provider_delay and other values of repeat"
+    if tool.upgrade and (tool.version == 1 or inspect.iscoroutinefunction(tool.upgrade)):
+        yield "upgrade must be a synchronous function, and version must be greater than 1"
 
 
 def _check_timeouts(tool: Tool[Any, Any]) -> Iterator[str]:
@@ -409,5 +428,8 @@ class ToolOptions(ReadOnlyToolOptions, total=False):
     undo_retries: Retries
     undo_within: timedelta | None
     acts_on: tuple[str, ...]
+    lock: bool
+    retry_in_flight: bool
+    upgrade: Callable[[int, dict[str, Any]], dict[str, Any]] | None
     stands_if: tuple[str, str] | None
     loses_if: tuple[str, str] | None

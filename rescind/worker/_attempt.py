@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from pydantic import JsonValue
-from pydantic_core import to_json
 
 from rescind.contract._models import BeforeImageT
 from rescind.contract._serialization import dump_request
+from rescind.contract._stored_models import parse_stored_model
 
 
 @dataclass(slots=True)
@@ -84,7 +84,7 @@ def remembered(model: type[BeforeImageT]) -> BeforeImageT | None:
     attempt = _current_attempt.get()
     if attempt is None or attempt.before is None:
         return None
-    return model.model_validate_json(to_json(attempt.before))
+    return parse_stored_model(model, attempt.before)
 
 
 def time_left(default: float = 10.0) -> float:
@@ -102,7 +102,7 @@ async def _store_before_image(attempt: AttemptContext, image: JsonValue) -> Json
 
 
 def _parse_before_image(stored: JsonValue, template: BeforeImageT) -> BeforeImageT:
-    return type(template).model_validate_json(to_json(stored))
+    return parse_stored_model(type(template), stored)
 
 
 async def forbid_before_image(_: JsonValue) -> JsonValue:

@@ -38,7 +38,11 @@ def parse_json_as_model(model: type[ModelT], value: JsonValue) -> ModelT:
 
 def build_tool_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
     """Build the `Call` for a tool. Raise ValueError if the request does not match the tool's model."""
-    model = parse_json_as_model(tool.request_type, request)
+    return make_call(tool, key, parse_json_as_model(tool.request_type, request))
+
+
+def make_call(tool: AnyTool, key: str, model: BaseModel) -> Call[Any]:
+    """Build the `Call` for a validated request and its effect key."""
     call: Call[Any] = Call[tool.request_type].model_construct(  # type: ignore[name-defined]
         request=model, key=provider_key(key), undo_key=provider_undo_key(key)
     )
