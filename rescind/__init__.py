@@ -45,6 +45,7 @@ from rescind.saga._exit import FailureNotice
 from rescind.saga._saga import Saga
 from rescind.saga._savepoint import Savepoint
 from rescind.worker._attempt import remember, remember_blocking, remembered, time_left
+from rescind.worker._require_approval import require_approval
 
 # Names of earlier releases.
 Compensation = CompensationStatus
@@ -96,6 +97,7 @@ __all__ = [
     "remember",
     "remember_blocking",
     "remembered",
+    "require_approval",
     "saga_part",
     "time_left",
     "undoable",
