@@ -107,7 +107,8 @@ class ForwardInput(StepRef):
 
     Attributes:
         request: The tool's request.
-        approval: How an irreversible step was pre-approved, for the journal.
+        approval: How an irreversible step was pre-approved, for the journal. With `asked`, the reason that the tool
+            gave for requiring approval, if any.
         asked: Whether approval was requested. If so, starting the step consumes the approval in the ledger.
         tries: The call's own maximum attempts: 0 for unlimited, None for the tool's setting.
         beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.

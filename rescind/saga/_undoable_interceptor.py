@@ -34,7 +34,7 @@ from rescind.contract._errors import StepFailed
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.protocol._payloads import ForwardInput
 from rescind.saga._child import pending_child_header
-from rescind.saga._saga import Saga, saga_of_this_workflow
+from rescind.saga._saga import Saga, get_current_saga
 from rescind.saga._start_activity import make_activity_error
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
@@ -55,7 +55,7 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
         """See base class."""
         call = _intercepted_call.get()
         if call is not None and input.args and isinstance(input.args[0], ForwardInput):
-            queue, saga = getattr(call, "task_queue", None), saga_of_this_workflow()
+            queue, saga = getattr(call, "task_queue", None), get_current_saga()
             if queue and saga:
                 saga.is_done_at(queue, input.args[0].step)
             return super().start_activity(_apply_call_options(input, call))
@@ -73,9 +73,8 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
             call = dataclasses.replace(handle.call, ret_type=input.ret_type, static_summary=summary)
             handle.started.set_result(started := await super().start_child_workflow(call))
             return started
-        saga = saga_of_this_workflow()
         is_child_saga = pending_child_header.get() is not None
-        if saga is None or not saga.takes_steps or is_child_saga or _is_internal_call(input):
+        if is_child_saga or _is_internal_call(input) or (saga := get_current_saga()) is None:
             return await super().start_child_workflow(input)
         if input.workflow not in CHILD_SAGA_WORKFLOWS:
             saga.run_beside(input.workflow)
@@ -88,8 +87,7 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
 
     def _start_as_step(self, call: ActivityCallInput) -> Any:
         """Return a task that runs the call as a step, or None if the call should proceed unchanged."""
-        saga = saga_of_this_workflow()
-        if saga is None or not saga.takes_steps or _is_internal_call(call):
+        if _is_internal_call(call) or (saga := get_current_saga()) is None:
             return None
         activity = UNDOABLE_ACTIVITIES.get(call.activity)
         request = activity.build_request(call.args, workflow.payload_converter()) if activity else None
@@ -175,7 +173,8 @@ def _unwrap_child_cause(original: ChildWorkflowError) -> BaseException | None:
 
 def _is_internal_call(call: ActivityCallInput | StartChildWorkflowInput) -> bool:
     """Recognize Rescind's own calls by the module of their argument types."""
-    return any(type(arg).__module__.startswith("rescind.") for arg in call.args)
+    modules = (type(arg).__module__ for arg in call.args)
+    return any(name.startswith("rescind.") and not name.startswith("rescind.tools.") for name in modules)
 
 
 def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:

@@ -29,13 +29,16 @@ from rescind.ledger import (
     Replay,
     TakenOver,
 )
-from rescind.protocol._keys import approval_digest, request_digest
+from rescind.protocol._approval_reason import add_approval_reason
+from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
 from rescind.worker import _failures, _runtime
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import build_call_from_input, run_precondition_check
 from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted
+from rescind.worker._origin import build_origin
+from rescind.worker._require_approval import approved_reason
 from rescind.worker._result import SerializedResult, serialize_result
 
 _retry_ledger_call = stamina.AsyncRetryingCaller(attempts=5, timeout=ATTEMPT_OVERHEAD).on(LedgerUnavailable)
@@ -93,6 +96,11 @@ class _ForwardAttempt:
                 ttl=(self.timeout + ATTEMPT_OVERHEAD + self.tool.late_for).total_seconds(),
                 owner=activity.info().workflow_run_id or "",
                 approval=self._get_approval(),
+                origin=build_origin(self.tool).model_dump(mode="json"),
+                min_version=5
+                if parse_saga_id(params.saga).key or params.tool.startswith("remote.")
+                else None,
+                activity_attempt=activity.info().attempt,
             )
         except TakenOver as error:
             raise _failures.taken_over_error(error) from error
@@ -102,7 +110,8 @@ class _ForwardAttempt:
         params = self.params
         if not params.asked:
             return params.approval
-        return {"digest": approval_digest(self.tool.name, params.request, params.key)}
+        request = add_approval_reason(params.request, params.approval)
+        return {"digest": approval_digest(self.tool.name, request, params.key)}
 
     async def _execute_and_record(self, call: Call[Any], admission: Go) -> StepResult:
         self.attempt_number, self.counted_attempts = admission.attempt, admission.tries
@@ -119,6 +128,7 @@ class _ForwardAttempt:
         self, call: Call[Any], attempt: AttemptContext, admission: Go
     ) -> tuple[Any, bool]:
         """Return the result and whether the lookup recovered it from an earlier attempt."""
+        approved_reason.set(self.params.approval if self.params.asked else None)
         untouched, limit = admission.proven, self.timeout
         if admission.ask:
             lookup_result = await self._look_up_earlier_attempts(call, attempt)
