@@ -164,6 +164,9 @@ class Tool(
         acts_on: The resources that the tool changes, as path templates over request fields: `s3/{bucket}/{key}`. Plan
             validation uses them to find steps that touch the same resource. Leave empty if none can.
         lock: Lock the resources in `acts_on` before the call, until the saga commits or has been undone.
+        detect_conflicts: Whether the undo is a conflict if a later saga wrote or relied on an `acts_on` resource. Set
+            True if the compensation restores or deletes state, and False if it commutes, like a counter's. By default
+            it is on with `lock=True` or a `SetFields` before-image.
         undo_if_unsure: If a call's outcome is unknown, run the compensation instead of alerting an operator. The
             compensation must be harmless if nothing happened, and accept a result with default field values.
         stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved
@@ -205,6 +208,7 @@ class Tool(
     undo_if_unsure: bool = False
     quick: bool = False
     lock: bool = False
+    detect_conflicts: bool | None = None
     retry_in_flight: bool = False
     upgrade: Callable[[int, dict[str, Any]], dict[str, Any]] | None = None
 
@@ -345,8 +349,9 @@ def _check_reversibility(tool: Tool[Any, Any]) -> Iterator[str]:
 
 
 def _check_dependent_options(tool: Tool[Any, Any]) -> Iterator[str]:
-    if tool.lock and (tool.read_only or not tool.acts_on):
-        yield "lock needs a tool that changes resources; name them with acts_on=('crm/{order}',), or remove lock"
+    for option in ("lock", "detect_conflicts"):
+        if getattr(tool, option) and (tool.read_only or not tool.acts_on):
+            yield f"{option} needs a tool that changes resources; name them in acts_on, or remove {option}"
     if tool.retry_in_flight and (tool.repeats is not Repeat.LOOKED_UP or tool.late_for):
         yield "retry_in_flight needs a lookup, and excludes max_provider_delay and other values of repeat"
     if tool.upgrade and (tool.version == 1 or inspect.iscoroutinefunction(tool.upgrade)):
@@ -429,6 +434,7 @@ class ToolOptions(ReadOnlyToolOptions, total=False):
     undo_within: timedelta | None
     acts_on: tuple[str, ...]
     lock: bool
+    detect_conflicts: bool | None
     retry_in_flight: bool
     upgrade: Callable[[int, dict[str, Any]], dict[str, Any]] | None
     stands_if: tuple[str, str] | None
