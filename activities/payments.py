@@ -12,7 +12,7 @@ from activities.settings import settings
 from rescind import Absent, Applied, Call, Request, Result, Risk, Tool, Unknown, WhenNew
 from rescind.evidence import Refused
 from rescind.evidence.http import proves
-from rescind.tools.money import WHOLE, Currency, format_amount
+from rescind.tools.money import QUOTED, WHOLE, Currency, format_amount
 
 _PROVIDER_NAME = "the bank"
 
@@ -37,7 +37,7 @@ class TransferMoney(Request):
 
     source: _Iban
     target: _Iban
-    amount: Annotated[int, Field(ge=1, le=100_000_000), WHOLE]
+    amount: Annotated[int, Field(ge=1, le=100_000_000), WHOLE, QUOTED]
     currency: Currency = "eur"
     purpose: Annotated[str, Field(min_length=1, max_length=140)]
 

@@ -124,7 +124,8 @@ def test_two_currencies() -> None:
         ("order", {**ORDER, "email": "ada..b@example.com"}, "email: "),
         ("order", {**ORDER, "order": ""}, "order is empty"),
         ("order", {**ORDER, "order": 17}, 'order: expected a string, got 17 (line 1). Quote it: "17"'),
-        ("order", {**ORDER, "currency": "EUR"}, "Example: eur"),
+        ("order", {**ORDER, "currency": "EURO"}, "Example: eur"),
+        ("order", {**ORDER, "amount": None}, "amount: the value is missing"),
         ("order", {**ORDER, "currency": "eru"}, "eru is not an ISO 4217 currency code. Nearest: "),
         (
             "order",

@@ -34,14 +34,14 @@ class Placeholder(NamedTuple):
 
 def placeholders(value: JsonValue) -> Iterator[Placeholder]:
     """Yield every `{{name}}` and `${name}` in the strings of a JSON value."""
-    for path, text in _iter_strings(value, ()):
+    for path, text in iter_strings(value, ()):
         for match in _PLACEHOLDER.finditer(text) if "{" in text else ():
             yield Placeholder(path, match[0], match["double"] or match["dollar"])
 
 
 def reject_lone_surrogates(value: JsonValue) -> None:
     """Raise `Unreadable` if a string or key contains a lone surrogate, which external systems would reject."""
-    for path, text in _iter_strings(value, (), keys=True):
+    for path, text in iter_strings(value, (), keys=True):
         if not text.isascii() and (surrogate := _SURROGATE.search(text)):
             location, code = ".".join(map(str, path)) or "the text", ord(surrogate[0])
             if _SURROGATE_ESCAPE_OFFSET + 0x80 <= code <= _SURROGATE_ESCAPE_OFFSET + 0xFF:
@@ -54,16 +54,15 @@ def reject_lone_surrogates(value: JsonValue) -> None:
             )
 
 
-def _iter_strings(
-    value: JsonValue, path: ValuePath, *, keys: bool = False
-) -> Iterator[tuple[ValuePath, str]]:
+def iter_strings(value: JsonValue, path: ValuePath, *, keys: bool = False) -> Iterator[tuple[ValuePath, str]]:
+    """Yield each string in a JSON value with its path below `path`, and with `keys` each key too."""
     if isinstance(value, str):
         yield path, value
     elif isinstance(value, list):
         for index, item in enumerate(value):
-            yield from _iter_strings(item, (*path, index), keys=keys)
+            yield from iter_strings(item, (*path, index), keys=keys)
     elif isinstance(value, dict):
         for key, item in value.items():
             if keys:
                 yield (*path, "<key>"), key
-            yield from _iter_strings(item, (*path, key), keys=keys)
+            yield from iter_strings(item, (*path, key), keys=keys)

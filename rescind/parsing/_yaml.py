@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -29,6 +30,12 @@ _TAG_PREFIX = "tag:yaml.org,2002:"
 _SCALAR_TAGS = {f"{_TAG_PREFIX}{kind}" for kind in ("int", "float", "bool", "null")}
 
 _ACCIDENTAL_COMMENT = re.compile(r" ?#[^\s#]")
+
+_FALSE_SPACE = r"[\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000]"
+"""Spaces, usually pasted from a web page, that YAML reads as text."""
+
+_FALSE_SEPARATOR = re.compile(rf""" *+(?:- +)*+(?:-|["']?[\w$.-]++["']?:)?({_FALSE_SPACE})""")
+"""Such a space in a line's indentation, or after its dash or key."""
 
 
 def parse_yaml(text: str) -> JsonValue:
@@ -69,16 +76,46 @@ def tokenize_yaml(text: str) -> Iterator[Token]:
 
 
 def _iter_yaml_events(text: str) -> Iterator[yaml.Event]:
+    last_event = None
     try:
-        yield from yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        for event in yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
+            last_event = event
+            yield event
     except yaml.MarkedYAMLError as error:
-        raise Unreadable(_explain_yaml_error(error)) from None
+        raise Unreadable(
+            _find_false_separator(text, last_event, error) or _explain_yaml_error(error)
+        ) from None
     except yaml.YAMLError as error:
         raise Unreadable(f"invalid YAML: {' '.join(str(error).split())}") from None
 
 
 def _get_line_number(event: yaml.Event) -> int:
     return event.start_mark.line + 1 if event.start_mark else 0
+
+
+def _find_false_separator(
+    text: str, last_event: yaml.Event | None, error: yaml.MarkedYAMLError
+) -> str | None:
+    """Explain a syntax error by a special space since the last value. The parser notices it only lines later."""
+    if last_event is None or error.problem_mark is None:
+        return None
+    is_quoted = (
+        isinstance(last_event, yaml.ScalarEvent) and last_event.style
+    )  # or a block; any text is valid there
+    start = last_event.end_mark if is_quoted else last_event.start_mark
+    first = start.line if start else 0
+    for number, line in enumerate(text.splitlines()[first : error.problem_mark.line + 1], first + 1):
+        if match := _FALSE_SEPARATOR.match(line):
+            return _format_false_separator(match, number)
+    return None
+
+
+def _format_false_separator(match: re.Match[str], line: int) -> str:
+    space, previous = match[1], match[0][:-1].strip()[-1:]
+    position = f"follows {previous!r}" if previous else "is in the indentation"
+    name = unicodedata.name(space).lower()
+    article = "an" if name[0] in "aeiou" else "a"
+    return f"line {line}: {article} {name} {position} (U+{ord(space):04X}). Replace it with a regular space"
 
 
 def _explain_yaml_error(error: yaml.MarkedYAMLError) -> str:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-from rescind.parsing import Placeholder, placeholders
-from rescind.plans._plan import Arguments, Step, ValuePath
+from rescind.parsing._string_checks import iter_strings
+from rescind.plans._plan import Step, ValuePath
 
 
 def get_dependencies(step: Step) -> list[str]:
@@ -160,12 +160,11 @@ def unwrap_literals(value: JsonValue) -> JsonValue:
     )
 
 
-def find_unescaped_placeholders(arguments: Arguments) -> Iterator[Placeholder]:
-    """Yield template placeholders such as `{{name}}`, except those inside a `$literal`."""
-    without_literals = _map_expressions(
-        arguments, lambda expression, original: None if isinstance(expression, Literal) else original
-    )
-    return placeholders(without_literals)
+def find_unescaped_strings(value: JsonValue, path: ValuePath) -> Iterator[tuple[ValuePath, str]]:
+    """Yield each string with its path, except the targets of `$ref` and the content of `$literal`."""
+    for subpath, text in iter_strings(value, path):
+        if "$literal" not in subpath and subpath[-1] != "$ref":
+            yield subpath, text
 
 
 def apply_reference_defaults(value: JsonValue) -> JsonValue:

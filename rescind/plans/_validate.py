@@ -6,25 +6,27 @@ import functools
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from itertools import islice
 
 from pydantic import Field, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import FrozenModel
-from rescind.parsing import Nearest, explain_validation_error, validate_new_input
+from rescind.parsing import Nearest, explain_validation_error, placeholders, validate_new_input
 from rescind.plans._expressions import (
     LocatedExpression,
     Reference,
     apply_reference_defaults,
     find_expressions,
-    find_unescaped_placeholders,
+    find_unescaped_strings,
     get_dependencies,
     unwrap_literals,
 )
 from rescind.plans._graph import DependencyGraph, analyze_graph, build_graph
 from rescind.plans._parse import ParsedPlan, parse_plan
 from rescind.plans._plan import Arguments, Plan, Problem, ProblemCode, Step, ValuePath, make_problem
+from rescind.plans._reference_lookalikes import ReferenceDetector
 from rescind.plans._schema import (
     NoSuchField,
     SchemaUnion,
@@ -176,11 +178,11 @@ def check(
         cycles = _cycle_problems(parsed, dependencies)
         return Checked(plan=plan, problems=_drop_done_step_problems([*problems, *cycles]))
     analysis = analyze_graph(parsed, dependencies, by_name, pre_approved)
-    placeholders = list(_check_placeholders(parsed))
-    step_placeholders = (issue for issue, names_step in placeholders if names_step)
+    unfilled = list(_check_placeholders(parsed, by_name))
+    step_placeholders = (issue for issue, is_error in unfilled if is_error)
     problems = _drop_done_step_problems([*problems, *analysis.problems, *step_placeholders])
     new = ([steps[step].id for step in stage if step >= len(done)] for stage in analysis.stages)
-    warnings = [*analysis.warnings, *(issue for issue, names_step in placeholders if not names_step)]
+    warnings = [*analysis.warnings, *(issue for issue, is_error in unfilled if not is_error)]
     return Checked(
         plan=plan,
         problems=problems,
@@ -189,17 +191,37 @@ def check(
     )
 
 
-def _check_placeholders(parsed: ParsedPlan) -> Iterator[tuple[Problem, bool]]:
-    """Yield a problem for each `{{step.field}}` placeholder, and whether it names a step."""
-    ids = {step.id for step in parsed.steps.values()}
+def _check_placeholders(parsed: ParsedPlan, tools: Mapping[str, AnyTool]) -> Iterator[tuple[Problem, bool]]:
+    """Yield a problem for each text that looks like a reference, and whether it is an error or only a warning."""
+    fields_by_step = {
+        step.id: [
+            field
+            for _, name, _ in step.tries()
+            if name in tools
+            for field in tools[name].result_type.model_fields
+        ]
+        for step in parsed.steps.values()
+    }
+    detector = ReferenceDetector(fields_by_step)
     for index, step in parsed.steps.items():
         for subpath, _, arguments in step.tries():
-            for placeholder in find_unescaped_placeholders(arguments):
-                names_step = bool(ids.intersection(placeholder.name.lstrip("$").split(".")))
-                if names_step or placeholder.written.startswith("{{"):
-                    path = ("steps", index, *subpath, "arguments", *placeholder.place)
-                    message = f"{placeholder.written} is not substituted and would be sent literally"
-                    yield make_problem(ProblemCode.UNFILLED, path, message, _PLACEHOLDER_REMEDY), names_step
+            for path, text in find_unescaped_strings(arguments, ("steps", index, *subpath, "arguments")):
+                for written, is_error in _find_placeholders(text, fields_by_step.keys(), detector):
+                    message = f"{written} is not substituted and would be sent literally"
+                    yield make_problem(ProblemCode.UNFILLED, path, message, _PLACEHOLDER_REMEDY), is_error
+
+
+def _find_placeholders(
+    text: str, ids: AbstractSet[str], detector: ReferenceDetector
+) -> list[tuple[str, bool]]:
+    """Only `{{step.field}}` and `${step.field}` are errors. Other forms may be ordinary text."""
+    found = [
+        (placeholder.written, names_step)
+        for placeholder in placeholders(text)
+        if (names_step := not ids.isdisjoint(placeholder.name.lstrip("$").split(".")))
+        or placeholder.written.startswith("{{")
+    ]
+    return found or [(" ".join(written.split()), False) for written in islice(detector.find(text), 1)]
 
 
 _PLACEHOLDER_REMEDY = (

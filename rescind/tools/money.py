@@ -4,7 +4,7 @@ import re
 from typing import Annotated, Any, TypeAlias, cast
 
 import iso4217
-from pydantic import Field
+from pydantic import BeforeValidator, Field
 
 from rescind import WhenNew
 from rescind.parsing import nearest
@@ -41,6 +41,7 @@ def format_amount(amount: int, currency: str, *, at_stripe: bool = False) -> str
     return f"{sign}{whole}{suffix} {currency.upper()}"
 
 
+_INTEGER_PATTERN = re.compile(r"[1-9][0-9]{0,17}")
 _AMOUNT_WITH_CURRENCY_PATTERN = re.compile(r"([0-9]+)(?:\.([0-9]+))? ?([A-Za-z]{3})")
 
 
@@ -56,7 +57,7 @@ def with_currency(given: Any) -> Any:
     text = fields.get("amount")
     if not isinstance(text, str):
         return fields
-    if re.fullmatch(r"[1-9][0-9]*", text):
+    if _INTEGER_PATTERN.fullmatch(text):
         return {**fields, "amount": int(text)}
     if not (match := _AMOUNT_WITH_CURRENCY_PATTERN.fullmatch(text)):
         return fields
@@ -66,11 +67,15 @@ def with_currency(given: Any) -> Any:
         raise ValueError(
             f"amount: {text} has {len(fraction)} decimals, but {currency.upper()} has {digits or 'none'}"
         )
-    if fields.get("currency", currency) != currency:
+    if _lowercase_currency(fields.get("currency", currency)) != currency:
         raise ValueError(
             f"amount: {text} does not match the currency {fields['currency']}. Specify only one currency"
         )
     return {**fields, "amount": int(whole + fraction.ljust(digits, "0")), "currency": currency}
+
+
+def _lowercase_currency(value: Any) -> Any:
+    return value.lower() if isinstance(value, str) and value.isascii() else value
 
 
 def _validate_currency(currency: str) -> None:
@@ -79,23 +84,34 @@ def _validate_currency(currency: str) -> None:
 
 
 Currency: TypeAlias = Annotated[
-    str, Field(pattern=r"^[a-z]{3}$", examples=["eur"]), WhenNew(_validate_currency)
+    str,
+    Field(pattern=r"^[a-z]{3}$", examples=["eur"]),
+    WhenNew(_validate_currency),
+    BeforeValidator(_lowercase_currency),
 ]
-"""A lowercase ISO 4217 currency code, as used by Stripe."""
+"""An ISO 4217 currency code in either case. It is stored in lowercase, as used by Stripe."""
 
 
 def _validate_integer_amount(value: Any) -> None:
     """Reject non-integers, because 42.00 would be coerced to 42, which means 0.42 EUR."""
     if isinstance(value, bool) or not isinstance(value, int):
+        problem = "the value is missing" if value in (None, "") else f"{value} is ambiguous"
         raise ValueError(
-            f"{value} is ambiguous. Use an integer in the currency's smallest unit, such as 4200 for 42.00 EUR"
+            f"{problem}. Use an integer in the currency's smallest unit, such as 4200 for 42.00 EUR"
         )
+
+
+def _parse_quoted_integer(value: Any) -> Any:
+    return int(value) if isinstance(value, str) and _INTEGER_PATTERN.fullmatch(value) else value
 
 
 WHOLE = WhenNew(_validate_integer_amount, first=True)
 """Validator for a field that holds an amount in the currency's smallest unit."""
 
-Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), WHOLE]
+QUOTED = BeforeValidator(_parse_quoted_integer)
+"""Accepts "4200" as 4200. List it after `WHOLE`, so that it runs first."""
+
+Amount: TypeAlias = Annotated[int, Field(gt=0, le=99_999_999), WHOLE, QUOTED]
 """An amount within Stripe's limits, in the currency's smallest unit."""
 
 
