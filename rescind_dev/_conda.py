@@ -40,7 +40,16 @@ def ensure_package(name: str, major: int, minor: int = 0) -> Path:
 
     Safe to call from several processes. A cached package needs no network, write access or py-rattler.
     """
-    prefixes = [cache / f"{name}-{major}" for cache in list_cache_directories()]
+    return _ensure_prefix(f"{name}-{major}", f"{name} >={major}.{minor},<{major + 1}")
+
+
+def ensure_pinned_package(name: str, version: str) -> Path:
+    """Like `ensure_package`, for one version."""
+    return _ensure_prefix(f"{name}-{version.replace('.', '_')}", f"{name} {version}.*")
+
+
+def _ensure_prefix(directory_name: str, spec: str) -> Path:
+    prefixes = [cache / directory_name for cache in list_cache_directories()]
     if cached := next(filter(_is_installed, prefixes), None):
         return cached
     if find_spec("rattler") is None:
@@ -48,7 +57,7 @@ def ensure_package(name: str, major: int, minor: int = 0) -> Path:
     if not prefixes:
         raise DownloadError("neither HOME nor XDG_CACHE_HOME is set")
     try:
-        _install_package(f"{name} >={major}.{minor},<{major + 1}", prefixes[0])
+        _install_package(spec, prefixes[0])
     except OSError as error:
         raise DownloadError(f"the cache is not writable ({error}); XDG_CACHE_HOME selects another") from error
     return prefixes[0]

@@ -14,6 +14,7 @@ from rescind.cli._init import init
 from rescind.cli._ledger_admin import ledger_app
 from rescind.cli._operator_app import create_operator_app
 from rescind.cli._options import HelpPanel
+from rescind.cli._tools import list_packaged_tools
 from rescind.ledger._discovery import use_local_dev_servers
 
 
@@ -40,6 +41,7 @@ app = create_operator_app(
 )
 app.command(rich_help_panel=HelpPanel.DEVELOP)(init)
 app.command(rich_help_panel=HelpPanel.DEVELOP)(dev)
+app.command("tools", rich_help_panel=HelpPanel.DEVELOP)(list_packaged_tools)
 add_doctor_command(app, connect_to_server, get_ledger_dsn)
 app.add_typer(ledger_app, name="ledger", rich_help_panel=HelpPanel.MAINTAIN)
 

@@ -18,6 +18,7 @@ from rescind.contract._tool import Risk
 from rescind.parsing import nearest
 from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
 from rescind.plans._tool_export import anthropic_tools, mcp_tools, openai_tools
+from rescind.tools._packages import EXTRAS, load_packaged_tools
 
 ToolLoader = Callable[[], Iterable[AnyTool]]
 """Returns the application's tools. Called lazily because provider clients are slow to import."""
@@ -40,27 +41,54 @@ _EXPORTERS: dict[ExportFormat, Callable[[Iterable[CatalogueEntry]], list[dict[st
 }
 
 
+_NamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Tools to show.")]
+_JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, including schemas.")]
+_FormatOption = Annotated[
+    ExportFormat | None, typer.Option("--format", help="Export definitions for an API.")
+]
+
+
 def tools_command(app: typer.Typer, tools: ToolLoader, *, grade_of: GradeOf = unverified) -> None:
     """Add the `tools` command, which lists or exports the tools, to an application's command line."""
 
     @app.command(name="tools", rich_help_panel=HelpPanel.RUN)
     def show(
-        names: Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Tools to show.")] = None,
-        *,
-        as_json: Annotated[bool, typer.Option("--json", help="Print JSON, including schemas.")] = False,
-        form: Annotated[
-            ExportFormat | None, typer.Option("--format", help="Export definitions for an API.")
-        ] = None,
+        names: _NamesArgument = None, *, as_json: _JsonOption = False, form: _FormatOption = None
     ) -> None:
         """List the available tools, their undo and required approvals."""
         selected = select_tools(entries(tools(), grade_of), names or ())
-        if form:
-            typer.echo(json.dumps(_EXPORTERS[form](selected), indent=2))
-        elif as_json:
-            definitions = [entry.model_dump(mode="json", by_alias=True) for entry in selected]
-            typer.echo(json.dumps(definitions, indent=2))
+        if form or as_json:
+            _print_definitions(selected, form)
         else:
             Console().print(_render_catalogue(selected))
+
+
+def list_packaged_tools(
+    names: _NamesArgument = None, *, as_json: _JsonOption = False, form: _FormatOption = None
+) -> None:
+    """List the ready-made tools, how to import them, and the extras that add more."""
+    tools, missing = load_packaged_tools()
+    for package in missing:
+        typer.echo(f"Not installed: {package} needs the extra `{EXTRAS[package]}`.", err=True)
+    selected = select_tools(entries(tools.values()), names or ())
+    if form or as_json:
+        _print_definitions(selected, form)
+        return
+    imports = {tool.name: statement for statement, tool in tools.items()}
+    console = Console()
+    for entry in selected:
+        console.print(Text(f"{entry.name}  ({entry.tool_class.value}, {entry.risk.value} risk)", "bold"))
+        console.print(Padding(Text(entry.description, "dim"), (0, 0, 0, 4)))
+        console.print(Text(f"    {imports[entry.name]}"), soft_wrap=True)
+
+
+def _print_definitions(catalogue: Sequence[CatalogueEntry], form: ExportFormat | None) -> None:
+    definitions = (
+        _EXPORTERS[form](catalogue)
+        if form
+        else [entry.model_dump(mode="json", by_alias=True) for entry in catalogue]
+    )
+    typer.echo(json.dumps(definitions, indent=2))
 
 
 def select_tools(catalogue: Sequence[CatalogueEntry], names: Sequence[str]) -> list[CatalogueEntry]:

@@ -12,6 +12,7 @@ from typing import Any
 from botocore import exceptions
 
 from rescind.evidence._classification import NOTHING, REFUSED, UNKNOWN, Evidence
+from rescind.evidence._http_status import proves_status
 
 _THROTTLING_CODES = frozenset(
     {
@@ -84,17 +85,12 @@ def _classify_response(response: Any) -> Evidence:
     code = str(response.get("Error", {}).get("Code", ""))
     metadata = response.get("ResponseMetadata", {})
     status = int(metadata.get("HTTPStatusCode", 500))
-    wait = _parse_retry_after_seconds(metadata.get("HTTPHeaders", {}).get("retry-after"))
+    wait = proves_status(status, metadata.get("HTTPHeaders", {})).retry_after
     if status in (408, 409) or status >= 500 or status < 300 or code in _UNKNOWN_OUTCOME_CODES:
         return UNKNOWN.after(wait)
     if status in (425, 429) or code in _THROTTLING_CODES:
         return NOTHING.after(wait)
     return REFUSED
-
-
-def _parse_retry_after_seconds(retry_after: str | None) -> float | None:
-    """Return the delay in seconds. The date form is ignored because AWS does not send it."""
-    return float(retry_after) if retry_after and retry_after.isdecimal() else None
 
 
 def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:

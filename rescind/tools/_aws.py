@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import functools
-import ipaddress
 import os
+import re
 import threading
 import time
 from datetime import datetime, timedelta
@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import urlsplit
 
 import boto3
+from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from rescind import time_left
 from rescind.evidence import NothingHappened, Refused
 from rescind.tools._settings import settings
+from rescind.tools._urls import is_loopback
 
 if TYPE_CHECKING:
     from mypy_boto3_ec2.client import EC2Client
@@ -29,6 +31,7 @@ READ_TIMEOUT_SECONDS = 4.0
 MAX_REQUEST_SECONDS = CONNECT_TIMEOUT_SECONDS + READ_TIMEOUT_SECONDS
 
 _DEFAULT_REGION = "us-east-1"
+_AWS_HOST_PATTERN = re.compile(r"\.(amazonaws|amazonwebservices)\.|\.aws$")
 _MAX_POOL_CONNECTIONS = 32
 """Larger than a worker's default number of activity threads."""
 
@@ -47,25 +50,19 @@ consistency model"). Terraform's AWS provider waits two minutes for a new bucket
 
 def s3_client() -> S3Client:
     """Return a thread-safe client for the configured S3 endpoint."""
-    client: S3Client = _get_cached_client(
-        "s3", settings().s3_endpoint, get_consistency_delay("s3"), _snapshot_aws_environment()
-    )
+    client: S3Client = _get_client("s3")
     return client
 
 
 def ecs_client() -> ECSClient:
     """Return a thread-safe client for the configured ECS endpoint."""
-    client: ECSClient = _get_cached_client(
-        "ecs", settings().ecs_endpoint, get_consistency_delay("ecs"), _snapshot_aws_environment()
-    )
+    client: ECSClient = _get_client("ecs")
     return client
 
 
 def ec2_client() -> EC2Client:
     """Return a thread-safe client for the configured EC2 endpoint."""
-    client: EC2Client = _get_cached_client(
-        "ec2", settings().ec2_endpoint, get_consistency_delay("ec2"), _snapshot_aws_environment()
-    )
+    client: EC2Client = _get_client("ec2")
     return client
 
 
@@ -74,7 +71,8 @@ def get_consistency_delay(service: AwsService) -> float:
     config = settings()
     if config.aws_shown_within is not None:
         return config.aws_shown_within
-    return 0.0 if getattr(config, f"{service}_endpoint") else _CONSISTENCY_DELAY_SECONDS[service]
+    endpoint = _get_custom_endpoint(service)
+    return 0.0 if endpoint and not _is_aws_url(endpoint) else _CONSISTENCY_DELAY_SECONDS[service]
 
 
 def compute_visibility_deadline(
@@ -101,6 +99,32 @@ def wait_before_next_poll(reason: str) -> None:
     if time_left() < MAX_REQUEST_SECONDS + _POLL_SECONDS:
         raise NothingHappened(f"{reason}. Nothing was changed; the next attempt checks again", retry_after=5)
     time.sleep(_POLL_SECONDS)
+
+
+def _get_client(service: AwsService) -> Any:
+    return _get_cached_client(
+        service, _get_custom_endpoint(service), get_consistency_delay(service), _snapshot_aws_environment()
+    )
+
+
+def _get_custom_endpoint(service: AwsService) -> str | None:
+    endpoint: str | None = getattr(settings(), f"{service}_endpoint")
+    return endpoint or _find_boto3_endpoint(service, _snapshot_aws_environment())
+
+
+@functools.lru_cache(maxsize=16)
+def _find_boto3_endpoint(service: AwsService, environment: frozenset[tuple[str, str]]) -> str | None:
+    """Return the endpoint from AWS_ENDPOINT_URL, its per-service forms or the profile, unless it belongs to AWS."""
+    with _SESSION_LOCK:
+        # Only a client reveals the resolved endpoint. An unsigned one does not look for credentials.
+        probe = _get_cached_session(environment).client(
+            service, region_name=_DEFAULT_REGION, config=Config(signature_version=UNSIGNED)
+        )
+    return None if _is_aws_url(probe.meta.endpoint_url) else probe.meta.endpoint_url
+
+
+def _is_aws_url(url: str) -> bool:
+    return bool(_AWS_HOST_PATTERN.search(urlsplit(url).hostname or ""))
 
 
 @functools.lru_cache(maxsize=16)
@@ -140,7 +164,7 @@ def _build_client_config(endpoint: str | None, consistency_delay: float) -> Conf
             "request_checksum_calculation": "when_required",
             "response_checksum_validation": "when_required",
         }
-    if endpoint and _is_loopback(urlsplit(endpoint).hostname or ""):
+    if endpoint and is_loopback(endpoint):
         options["proxies"] = {}
     return Config(
         connect_timeout=CONNECT_TIMEOUT_SECONDS,
@@ -148,7 +172,8 @@ def _build_client_config(endpoint: str | None, consistency_delay: float) -> Conf
         retries={"total_max_attempts": 1},
         s3={"addressing_style": "path"} if endpoint else {},
         max_pool_connections=_MAX_POOL_CONNECTIONS,
-        user_agent_extra=f"rescind late/{consistency_delay:g}",  # the fake AWS service parses this to limit staleness
+        # A test server can read from this how stale its responses may be.
+        user_agent_extra=f"rescind late/{consistency_delay:g}" if endpoint else "rescind",
         **options,
     )
 
@@ -179,10 +204,3 @@ def is_not_implemented_error(error: ClientError) -> bool:
 def get_error_code(error: ClientError) -> str:
     """Return the AWS error code. For a HEAD request this is the HTTP status as a string."""
     return str(error.response.get("Error", {}).get("Code", ""))
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

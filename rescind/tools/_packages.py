@@ -1,9 +1,13 @@
 """The packages of ready-made tools and the extras that install their clients."""
 
+import importlib
 from collections.abc import Generator
 from contextlib import contextmanager
 
 from temporalio.workflow import unsafe
+
+from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import Tool
 
 EXTRAS = {
     "rescind.tools.docker": "docker",
@@ -30,3 +34,20 @@ def guard_imports(package: str) -> Generator[None]:
             f"extra: `pip install '.[{EXTRAS[package]}]'` in its clone.",
             name=error.name,
         ) from error
+
+
+def load_packaged_tools() -> tuple[dict[str, AnyTool], list[str]]:
+    """Return the usable tools by the statement that imports each, and the packages whose client is missing."""
+    tools: dict[str, AnyTool] = {}
+    missing: list[str] = []
+    for package in EXTRAS:
+        try:
+            module = importlib.import_module(package)
+        except ModuleNotFoundError:
+            missing.append(package)
+            continue
+        for name in module.__all__:
+            if isinstance(getattr(module, name), Tool):
+                tool: AnyTool = getattr(module, name)
+                tools[f"from {package} import {name}, {tool.request_type.__name__}"] = tool
+    return tools, missing

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import docker
-from docker.errors import APIError, ImageNotFound, NotFound
+from docker.errors import APIError, DockerException, ImageNotFound, NotFound
 from docker.models.containers import Container
 
 from rescind import time_left
@@ -34,23 +34,33 @@ _NO_HEALTH_CHECK_STATUSES = (None, "", "none")
 
 @contextmanager
 def connect_to_docker() -> Generator[docker.DockerClient]:
-    """Yield a client for the configured engine. It uses neither registries nor Docker contexts.
+    """Yield a client for the configured engine.
 
     Raises:
         NothingHappened: The engine's socket is unreachable.
     """
-    host = settings().docker_host
-    _require_socket_reachable(host)
-    client = docker.DockerClient(
-        base_url=host, timeout=max(1, int(min(_REQUEST_TIMEOUT_SECONDS, time_left())))
-    )
+    client = _create_client(max(1, int(min(_REQUEST_TIMEOUT_SECONDS, time_left()))))
     try:
         yield client
     finally:
         client.close()
 
 
-def _require_socket_reachable(host: str) -> None:
+def _create_client(timeout: int) -> docker.DockerClient:
+    config = settings()
+    if "docker_host" in config.model_fields_set:
+        _require_socket_reachable(config.docker_host, "RESCIND_DOCKER_HOST")
+        return docker.DockerClient(base_url=config.docker_host, timeout=timeout)
+    _require_socket_reachable(os.environ.get("DOCKER_HOST", ""), "DOCKER_HOST")
+    try:
+        return docker.from_env(timeout=timeout)
+    except DockerException as error:
+        raise NothingHappened(
+            f"cannot connect to a Docker engine: {error}. Nothing was changed. Start Docker or set DOCKER_HOST"
+        ) from error
+
+
+def _require_socket_reachable(host: str, variable: str) -> None:
     """Fail early with a clear message, because the SDK client leaks a socket if it cannot connect."""
     if not host.startswith("unix://"):
         return
@@ -58,7 +68,7 @@ def _require_socket_reachable(host: str) -> None:
         if error := probe.connect_ex(host.removeprefix("unix://")):
             raise NothingHappened(
                 f"cannot connect to a Docker engine at {host}: {os.strerror(error)}. Nothing was changed. Start Docker "
-                "or set RESCIND_DOCKER_HOST"
+                f"or set {variable}"
             )
 
 

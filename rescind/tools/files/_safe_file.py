@@ -21,6 +21,7 @@ from pydantic import BaseModel, ConfigDict
 
 from rescind.evidence import NothingHappened, Refused
 from rescind.tools._settings import settings
+from rescind.tools.files._xattrs import read_xattrs, write_xattr
 
 MAX_FILE_BYTES = 256 * 1024
 """Size limit for a file being replaced, because the ledger stores its entire content."""
@@ -157,10 +158,10 @@ class FileLocation:
             os.unlink(self.name, dir_fd=self.directory_fd)
         os.fsync(self.directory_fd)
 
-    def remove_temp_files(self, writer_key: str) -> None:
+    def remove_temp_files(self, *writer_keys: str) -> None:
         """Remove temporary files left by killed attempts. An attempt that is still running fails and is retried."""
         for name in os.listdir(self.directory_fd):  # noqa: PTH208  (pathlib does not accept directory descriptors)
-            if name.startswith(_temp_file_prefix(writer_key)):
+            if name.startswith(tuple(map(_temp_file_prefix, writer_keys))):
                 with suppress(FileNotFoundError):
                     os.unlink(name, dir_fd=self.directory_fd)
 
@@ -176,7 +177,7 @@ class FileLocation:
             existing = _read_xattrs_except_key(fd)
             for name, value in (template.attributes or {}).items():
                 if existing.get(name) != value:
-                    os.setxattr(fd, name, base64.b64decode(value))
+                    write_xattr(fd, name, base64.b64decode(value))
         except PermissionError as error:
             raise Refused(
                 f"{self.display_name} has a group or attributes that this worker cannot set, so other users could lose "
@@ -187,13 +188,13 @@ class FileLocation:
         if key is None:
             return
         try:
-            os.setxattr(fd, _KEY_XATTR, key.encode())
+            write_xattr(fd, _KEY_XATTR, key.encode())
         except OSError as error:
             if error.errno == errno.ENOTSUP:
                 raise Refused(
                     f"the file system of {self.display_name} does not support extended attributes, which are needed to "
                     "record which step wrote the file. Nothing was changed. Use a file system such as ext4, XFS or "
-                    "Btrfs"
+                    "APFS"
                 ) from error
             raise
 
@@ -237,23 +238,17 @@ def open_file_location(alias: str, path: str) -> Generator[FileLocation, None, N
 
 
 def _read_key_xattr(fd: int) -> str | None:
-    try:
-        return os.getxattr(fd, _KEY_XATTR).decode(errors="replace")
-    except OSError as error:
-        if error.errno in (errno.ENODATA, errno.ENOTSUP):
-            return None
-        raise
+    key = read_xattrs(fd).get(_KEY_XATTR)
+    return None if key is None else key.decode(errors="replace")
 
 
 def _read_xattrs_except_key(fd: int) -> dict[str, str]:
-    """Return all extended attributes except the call key."""
-    try:
-        names = [name for name in os.listxattr(fd) if name != _KEY_XATTR]
-        return {name: base64.b64encode(os.getxattr(fd, name)).decode() for name in names}
-    except OSError as error:
-        if error.errno == errno.ENOTSUP:
-            return {}
-        raise
+    """Return all extended attributes except the call key, in base64."""
+    return {
+        name: base64.b64encode(value).decode()
+        for name, value in read_xattrs(fd).items()
+        if name != _KEY_XATTR
+    }
 
 
 def _temp_file_prefix(writer_key: str) -> str:

@@ -106,7 +106,7 @@ def put_file_back(receipt: Receipt[WriteFile, WrittenFile]) -> Restoration:
     call, request = receipt.call, receipt.call.request
     before = receipt.before_as(FileBefore)
     with open_file_location(request.folder, request.path) as location:
-        location.remove_temp_files(call.key)
+        location.remove_temp_files(call.key, call.undo_key)
         current = location.read_snapshot()
         if before is not None and _matches_before_image(current, before):
             return Restoration.nothing(f"{location.display_name} is already in its previous state")

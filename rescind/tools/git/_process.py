@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -54,11 +54,13 @@ class GitRunner:
         directory: The bare repository. It need not exist for commands that only query the remote.
         url: The remote's URL or path.
         alias: The remote's name in error messages.
+        transport_config: The user's settings for reaching the remote, as keys and values. A key may repeat.
     """
 
     directory: Path
     url: str
     alias: str
+    transport_config: Sequence[tuple[str, str]] = ()
 
     def run(self, *args: str, seconds: float) -> str:
         """Run git and return its output. Git and its children are killed after `seconds` or if this process dies.
@@ -73,7 +75,7 @@ class GitRunner:
             "-S",
             str(_WATCHDOG_SCRIPT),
             f"{seconds:.3f}",
-            _find_git_executable(),
+            find_git_executable(),
             *args,
         ]
         read_fd, write_fd = os.pipe()
@@ -102,6 +104,7 @@ class GitRunner:
         ssh = (
             {}
             if inherited.keys() & {"GIT_SSH", "GIT_SSH_COMMAND"}
+            or "core.sshcommand" in dict(self.transport_config)
             else {"GIT_SSH_COMMAND": "ssh -oBatchMode=yes"}
         )
         return (
@@ -114,7 +117,7 @@ class GitRunner:
                 "GIT_TERMINAL_PROMPT": "0",
                 "LC_ALL": "C",
             }
-            | _git_config_to_env(settings)
+            | _git_config_to_env([*self.transport_config, *settings.items()])
         )
 
     def _redact_url(self, stderr: str) -> str:
@@ -130,10 +133,10 @@ def _should_inherit_env_var(name: str) -> bool:
     return name in _INHERITED_GIT_VARIABLES or not name.startswith(("GIT_", "SSH_ASKPASS", "LC_", "LANG"))
 
 
-def _git_config_to_env(settings: Mapping[str, str]) -> dict[str, str]:
+def _git_config_to_env(settings: Sequence[tuple[str, str]]) -> dict[str, str]:
     """Encode config as environment variables, which git does not pass on to the servers and hooks it starts."""
     variables = {"GIT_CONFIG_COUNT": str(len(settings))}
-    for number, (key, value) in enumerate(settings.items()):
+    for number, (key, value) in enumerate(settings):
         variables |= {f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value}
     return variables
 
@@ -147,7 +150,8 @@ def _communicate_or_kill(process: subprocess.Popen[str], seconds: float) -> tupl
         raise
 
 
-def _find_git_executable() -> str:
+def find_git_executable() -> str:
+    """Return the path of git. Raise `Refused` if it is missing or too old."""
     return _require_supported_git(shutil.which("git"))
 
 

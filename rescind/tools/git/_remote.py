@@ -10,7 +10,7 @@ from pathlib import Path
 
 from rescind import time_left
 from rescind.evidence import NothingHappened, Refused, Unproven
-from rescind.tools._settings import settings
+from rescind.tools.git._config import resolve_remote
 from rescind.tools.git._process import GitFailed, GitRunner
 
 _PERMANENT_ERROR_PATTERN = re.compile(
@@ -126,9 +126,9 @@ class GitRemote:
 @contextmanager
 def open_git_remote(alias: str) -> Generator[GitRemote, None, None]:
     """Open the remote configured as `alias`. Raise `Refused` if it is unknown or git is unusable."""
-    url = settings().git_remote(alias)
+    url, transport_config = resolve_remote(alias)
     with tempfile.TemporaryDirectory(prefix="rescind-git-") as directory:
-        yield GitRemote(GitRunner(Path(directory) / "bare", url, f"the remote {alias!r}"))
+        yield GitRemote(GitRunner(Path(directory) / "bare", url, f"the remote {alias!r}", transport_config))
 
 
 @contextmanager

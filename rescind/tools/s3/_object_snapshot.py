@@ -174,11 +174,12 @@ def _read_grants(s3: S3Client, bucket: str, key: str) -> dict[str, str]:
         if is_not_implemented_error(error):
             return {}
         raise
-    owner = acl.get("Owner", {}).get("ID")
+    # MinIO has no ACLs: it reports an owner with an empty ID and a grantee without one.
+    owner = acl.get("Owner", {}).get("ID", "")
     grants: dict[str, list[str]] = {}
     for grant in acl.get("Grants", []):
         grantee = grant.get("Grantee", {})
-        principal = f'uri="{grantee["URI"]}"' if "URI" in grantee else f'id="{grantee.get("ID")}"'
+        principal = f'uri="{grantee["URI"]}"' if "URI" in grantee else f'id="{grantee.get("ID", "")}"'
         grants.setdefault(_GRANT_ARGUMENTS[str(grant.get("Permission"))], []).append(principal)
     if grants == {"GrantFullControl": [f'id="{owner}"']}:
         return {}
