@@ -5,7 +5,6 @@ from activities.crm import FIND_ORDER, SET_STATUS
 from activities.flights import BOOK_FLIGHT
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
 from activities.payments import TRANSFER_MONEY
-from activities.postgres import ADD_COLUMN, MIGRATE, RENAME_TABLE
 from activities.sms import SEND_SMS
 from rescind import Catalogue
 from rescind.tools.docker import DEPLOY_CONTAINER
@@ -13,6 +12,7 @@ from rescind.tools.ec2 import LAUNCH_INSTANCE
 from rescind.tools.ecs import DEPLOY_SERVICE
 from rescind.tools.files import WRITE_FILE
 from rescind.tools.git import CREATE_BRANCH, FIND_BRANCH
+from rescind.tools.postgres import ADD_COLUMN, MIGRATE, RENAME_TABLE
 from rescind.tools.s3 import CREATE_BUCKET, FIND_BUCKET, PUT_OBJECT
 from rescind.tools.smtp import SEND_EMAIL
 from rescind.tools.stripe import CREATE_INVOICE

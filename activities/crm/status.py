@@ -151,6 +151,7 @@ SET_STATUS: Tool[SetStatus, OrderStatus] = Tool(
     is_reversible=True,
     quick=True,
     acts_on=("crm/{order}",),
+    detect_conflicts=True,
     risk=Risk.LOW,
     timeout=timedelta(seconds=12),
     undo_timeout=timedelta(seconds=12),

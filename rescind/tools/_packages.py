@@ -15,6 +15,7 @@ EXTRAS = {
     "rescind.tools.ecs": "aws",
     "rescind.tools.files": "files",
     "rescind.tools.git": "git",
+    "rescind.tools.postgres": "postgres",
     "rescind.tools.s3": "aws",
     "rescind.tools.smtp": "smtp",
     "rescind.tools.stripe": "stripe",

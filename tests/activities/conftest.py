@@ -1,13 +1,16 @@
 """An S3 server for the tests of the tools."""
 
+import os
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import boto3
 import pytest
 from botocore.config import Config
 
+from rescind_dev.isolated import isolated
 from tests.activities.docker_fixtures import client, docker_host
 from tests.activities.fake_providers import sandbox
 from tests.activities.postgres_fixtures import database, server
@@ -59,3 +62,14 @@ def outside(moto_url: str) -> "S3Client":
 def bucket_name() -> str:
     """A name that no other test uses."""
     return f"b-{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+def unconfigured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An empty current directory, and an environment without accounts or Rescind's variables."""
+    variables = isolated(os.environ, tmp_path)
+    for name in os.environ.keys() - variables.keys():
+        monkeypatch.delenv(name)
+    for name, value in variables.items() - os.environ.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.chdir(tmp_path)

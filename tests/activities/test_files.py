@@ -2,6 +2,9 @@
 
 import json
 import os
+import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -200,3 +203,38 @@ async def test_a_file_before_of_an_earlier_version(root: Path) -> None:
     grades = [(await attempts.run(put_file_back, receipt(call, made, attempts))).grade for _ in range(2)]
     assert grades == [Grade.EXACT, Grade.NOTHING]
     assert (root / "a/kept.txt").read_text() == "old\n"
+
+
+async def test_without_linux_only_calls(root: Path) -> None:
+    """The file is recognized and restored with its attributes if `os` has no xattr functions, as on macOS."""
+    os.setxattr(root / "a/kept.txt", "user.colour", b"red")
+    before, attempts, call = snapshot(root), AttemptRunner(), wanted()
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("getxattr", "listxattr", "removexattr", "setxattr"):
+            patch.delattr(os, name)
+        made = await attempts.run(write_file, call)
+        assert await attempts.run(find_file, call) == Applied(result=made)
+        assert (await attempts.run(put_file_back, receipt(call, made, attempts))).grade is Grade.EXACT
+    assert snapshot(root) == before
+
+
+UNDO_KILLED_BEFORE_RENAME = """
+import os, sys
+from rescind import Receipt
+from rescind.tools.files import *
+sys.addaudithook(lambda event, args: event == "os.rename" and args[1] == "kept.txt" and os.kill(os.getpid(), 9))
+put_file_back(Receipt[WriteFile, WrittenFile].model_validate_json(sys.argv[1]))
+"""
+
+
+@pytest.mark.slow
+async def test_a_killed_undo(root: Path) -> None:
+    """The next attempt removes the temporary file."""
+    before, attempts, call = snapshot(root), AttemptRunner(), wanted()
+    made = await attempts.run(write_file, call)
+    stored = Receipt[WriteFile, WrittenFile](call=call, before=attempts.image, result=made)
+    command = [sys.executable, "-c", UNDO_KILLED_BEFORE_RENAME, stored.model_dump_json()]
+    assert await attempts.run(subprocess.call, command) == -signal.SIGKILL
+    assert len(snapshot(root)) == len(before) + 1
+    await attempts.run(put_file_back, stored)
+    assert snapshot(root) == before

@@ -2,7 +2,9 @@
 
 import pytest
 
-from rescind.tools.money import format_amount
+from rescind.parsing import validate_new_input
+from rescind.tools.money import format_amount, with_currency
+from rescind.tools.stripe import CreateInvoice
 
 
 @pytest.mark.parametrize(
@@ -24,3 +26,11 @@ def test_an_amount_in_words(amount: int, currency: str, words: str, at_stripe: s
     """The point stands where ISO 4217 has it, or Stripe, and no digit is lost."""
     assert format_amount(amount, currency) == words
     assert format_amount(amount, currency, at_stripe=True) == at_stripe
+
+
+def test_quoted_amount_and_uppercase_currency() -> None:
+    """A plan's arguments accept both, and the request has the canonical values."""
+    fields = {"customer": "cus_1", "order": "o", "description": "x", "amount": "4200", "currency": "EUR"}
+    for given in (fields, with_currency(fields | {"amount": "42.00 EUR"})):
+        request = validate_new_input(CreateInvoice, given)
+        assert (request.amount, request.currency) == (4200, "eur")

@@ -41,7 +41,7 @@ assert activities.git_find is sys.modules["rescind.tools.git.find"]
 from activities import crm_find
 assert crm_find is sys.modules["activities.crm.find"]
 from activities.postgres_migration import MIGRATE
-assert MIGRATE is sys.modules["activities.postgres.migration"].MIGRATE
+assert MIGRATE is sys.modules["rescind.tools.postgres.migration"].MIGRATE
 import rescind.reading
 assert rescind.reading is sys.modules["rescind.parsing"]
 """)

@@ -1,5 +1,6 @@
 """The wheel works without extras, and each extra works without the others."""
 
+import json
 import tomllib
 from pathlib import Path
 
@@ -11,16 +12,20 @@ pytestmark = pytest.mark.slow
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 MODULES_BY_EXTRA = {
-    "aws": ["rescind.evidence.aws", "boto3"],
+    "aws": ["rescind.evidence.aws", "rescind.tools.ec2", "rescind.tools.ecs", "rescind.tools.s3"],
     "dev": ["rescind_dev.stack", "rescind_dev.keep", "rattler"],
-    "docker": ["rescind.evidence.docker"],
-    "http": ["rescind.evidence.http"],
+    "docker": ["rescind.evidence.docker", "rescind.tools.docker"],
+    "encryption": ["cryptography"],
+    "files": ["rescind.tools.files"],
+    "git": ["rescind.tools.git"],
+    "http": ["rescind.evidence.http", "rescind.tools.webhook"],
     "langgraph": ["rescind.agents.langgraph"],
     "openai-agents": ["rescind.agents.openai_agents"],
     "planner": ["rescind.planner", "pydantic_ai.models.openai"],
+    "postgres": ["rescind.tools.postgres"],
     "pydantic-ai": ["rescind.agents.pydantic_ai"],
-    "smtp": ["rescind.evidence.smtp"],
-    "stripe": ["rescind.evidence.stripe"],
+    "smtp": ["rescind.evidence.smtp", "rescind.tools.smtp"],
+    "stripe": ["rescind.evidence.stripe", "rescind.tools.money", "rescind.tools.stripe"],
     "testing": ["rescind.testing.plugin", "rescind_dev.stack", "pytest_asyncio", "rattler"],
     "yaml": ["rescind.parsing._yaml"],
 }
@@ -48,10 +53,15 @@ def test_core_works_without_extras(plain_install: VirtualEnv) -> None:
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         for path in (ROOT / "rescind").rglob("*.py")
     }
-    core = {module for module in modules if "._" not in module}.difference(*MODULES_BY_EXTRA.values())
+    optional = tuple(f"{module}." for names in MODULES_BY_EXTRA.values() for module in names)
+    core = {module for module in modules if "._" not in module and not f"{module}.".startswith(optional)}
     plain_install.run("python", "-c", f"import {', '.join(sorted(core))}")
     plain_install.run("rescind", "--help")
     plain_install.run("python", "-m", "rescind.ledger", "--help")
+    tools = json.loads(plain_install.run("rescind", "tools", "--json"))
+    assert {tool["name"].partition(".")[0] for tool in tools} == {"files", "git", "postgres"}
+    with pytest.raises(AssertionError, match=r"ModuleNotFoundError.*\[aws\]"):
+        plain_install.run("python", "-c", "import rescind.tools.s3")
 
 
 @pytest.mark.parametrize("extra", PROJECT["optional-dependencies"])

@@ -146,6 +146,7 @@ DEPLOY_CONTAINER = Tool(
     lookup=find_container,
     is_reversible=True,
     acts_on=("container/{service}",),
+    detect_conflicts=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=35),
     undo_timeout=timedelta(seconds=35),

@@ -158,6 +158,7 @@ DEPLOY_SERVICE = Tool(
     lookup=find_service,
     is_reversible=True,
     acts_on=("ecs/{cluster}/{service}",),
+    detect_conflicts=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=ATTEMPT_TIMEOUT_SECONDS),
     retries=Retries(maximum_attempts=30, maximum_interval=timedelta(seconds=5)),

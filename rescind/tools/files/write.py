@@ -147,6 +147,7 @@ WRITE_FILE = Tool(
     is_reversible=True,
     quick=True,
     acts_on=("files/{folder}/{path}",),
+    detect_conflicts=True,
     risk=Risk.LOW,
     timeout=timedelta(seconds=5),
     undo_timeout=timedelta(seconds=5),

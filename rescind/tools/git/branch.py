@@ -186,6 +186,7 @@ CREATE_BRANCH = Tool(
     lookup=find_branch,
     is_reversible=True,
     acts_on=("git/{remote}/{branch}",),
+    detect_conflicts=True,
     risk=Risk.LOW,
     timeout=timedelta(seconds=10),
     undo_timeout=timedelta(seconds=10),

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 from botocore.exceptions import ClientError
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, field_validator
 
 from rescind.evidence import Refused
 from rescind.tools._aws import get_error_code, is_not_implemented_error
@@ -69,6 +69,12 @@ class ContentAndMetadata(BaseModel):
     metadata: dict[str, str]
     tags: dict[str, str]
     grants: dict[str, str] | None = None
+
+    @field_validator("grants")
+    @classmethod
+    def _drop_unnamed_owner(cls, grants: dict[str, str] | None) -> dict[str, str] | None:
+        """Earlier versions recorded MinIO's default ACL as this grant."""
+        return {} if grants == {"GrantFullControl": 'id="None"'} else grants
 
     def to_put_arguments(self) -> dict[str, Any]:
         """Return the `put_object` arguments that recreate the object."""

@@ -211,6 +211,7 @@ CREATE_BUCKET = Tool(
     lookup=find_bucket,
     is_reversible=True,
     acts_on=("s3/{bucket}",),
+    detect_conflicts=True,
     risk=Risk.LOW,
     timeout=_CREATE_TIMEOUT,
     # Allows the lookup and the undo to wait for a new bucket to become visible.

@@ -179,6 +179,7 @@ PUT_OBJECT = Tool(
     lookup=find_object,
     is_reversible=True,
     acts_on=("s3/{bucket}/{key}",),
+    detect_conflicts=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=15),
     undo_timeout=timedelta(seconds=20),

@@ -19,16 +19,16 @@ MARKERS = {
     "rescind.tools.docker._engine:REVISION_LABEL": "rescind.revision",
     "rescind.tools.docker._engine:SERVICE_LABEL": "rescind.service",
     "rescind.tools.ecs._read:KEY_TAG": "rescind:key",
-    "activities.postgres._introspection:_QUALIFIED_DIGEST_PREFIX": "full:",
+    "rescind.tools.postgres._introspection:_QUALIFIED_DIGEST_PREFIX": "full:",
     "rescind.tools.s3._object_snapshot:KEY_METADATA": "rescind-key",
     "rescind.tools.s3.bucket:KEY_TAG": "rescind-key",
     "rescind.tools.ec2.instance:KEY_TAG": "rescind-key",
     "rescind.worker._heartbeats:_UNCOUNTED_ATTEMPTS_KEY": "rescind_idle",
 }
 QUERY_HASHES = {
-    "activities.postgres._introspection:_TABLE_DEFINITIONS_QUERY": "8796db6349382894",
-    "activities.postgres._introspection:_COLUMN_DIGEST_QUERY": "c29bbf2a06311ab1",
-    "activities.postgres._schema_snapshot:_SCHEMA_OBJECTS_QUERY": "606942780c0629f4",
+    "rescind.tools.postgres._introspection:_TABLE_DEFINITIONS_QUERY": "8796db6349382894",
+    "rescind.tools.postgres._introspection:_COLUMN_DIGEST_QUERY": "c29bbf2a06311ab1",
+    "rescind.tools.postgres._schema_snapshot:_SCHEMA_OBJECTS_QUERY": "606942780c0629f4",
 }
 
 

@@ -90,6 +90,7 @@ ANSWERS: list[tuple[int, str, str, Evidence]] = [
     (400, "Throttling", "", NOTHING),
     (425, "TooEarly", "", NOTHING),
     (429, "TooManyRequests", "Retry-After: 7\r\n", NOTHING.after(7)),
+    (429, "TooManyRequests", "Retry-After: 99999999999999\r\n", NOTHING.after(86_400)),
     (400, "RequestTimeout", "", UNKNOWN),
     (408, "RequestTimeout", "", UNKNOWN),
     (409, "OperationAborted", "", UNKNOWN),

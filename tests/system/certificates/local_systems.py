@@ -14,8 +14,6 @@ from typing import Any
 import docker
 import psycopg
 
-from activities.postgres import AddColumn, RenameTable
-from activities.postgres.migration import Migrate
 from embedded.demo_image import IMAGE, SERVE
 from embedded.world._database import snapshot_database
 from rescind.evidence import Refused
@@ -23,6 +21,8 @@ from rescind.tools.docker import DeployContainer
 from rescind.tools.files import WriteFile
 from rescind.tools.git import CreateBranch
 from rescind.tools.git.find import FindBranch
+from rescind.tools.postgres import AddColumn, RenameTable
+from rescind.tools.postgres.migration import Migrate
 
 _BEGINNING = """
 DROP SCHEMA IF EXISTS rescind_marks CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;
