@@ -1,13 +1,14 @@
 """Ledger calls of the sweeper and of an undo after completion."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from enum import StrEnum
 
-from rescind.ledger._connection import LedgerConnection, StoredJson, truncate_message
+from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._results import LedgerRefusal, OutstandingEffectRow
+from rescind.ledger._values import StoredJson, truncate_message
 from rescind.protocol._states import SagaState
 
 
@@ -40,6 +41,12 @@ class Unfinished:
         undoable: The number of effects that an undo can process. In a committed saga, only those in `part` count.
         needs_person: The number of effects that need an operator.
         part: The effect keys of a partial undo in progress.
+        min_version: The lowest ledger version of a worker that may process the saga, or 0.
+        since_progress: Seconds since the saga or one of its effects changed state.
+        in_flight: Seconds until the last in-flight deadline of an unreported attempt.
+        has_quick_step: Whether a step may have run as a local activity.
+        task_queues: The task queues on which steps ran, as far as they are stored.
+        is_stalled: Whether the sweeper has recorded a stall.
     """
 
     saga: str
@@ -51,6 +58,23 @@ class Unfinished:
     undoable: int
     needs_person: int
     part: tuple[str, ...] = ()
+    min_version: int = 0
+    since_progress: float = field(default=0, compare=False)
+    in_flight: float = field(default=0, compare=False)
+    has_quick_step: bool = False
+    task_queues: tuple[str, ...] = ()
+    is_stalled: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StalledSaga:
+    """A saga that makes no progress, as first seen by the sweeper at the time `since`."""
+
+    saga: str
+    since: datetime
+    kind: str
+    problem: str
+    action: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +100,7 @@ class SagaOutline:
         part: The effect keys of a partial undo in progress.
         since_seal: Seconds since the saga was sealed, or None if it never was.
         effects: The effects in saga order.
+        min_version: The lowest ledger version of a worker that may process the saga, or 0.
     """
 
     state: SagaState
@@ -84,9 +109,12 @@ class SagaOutline:
     part: tuple[str, ...]
     since_seal: float | None
     effects: tuple[EffectOutline, ...]
+    min_version: int = 0
 
 
 _DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
+_DECODE_COUNT: ResultDecoder[int] = single_value_decoder(int)
+_DECODE_STALLS: ResultDecoder[list[StalledSaga]] = single_value_decoder(list[StalledSaga])
 _DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal] = tagged_union_decoder(
     claimed=Claimed, refused=LedgerRefusal
 )
@@ -128,7 +156,7 @@ class RecoveryCalls(LedgerConnection):
             part: With `PART`, the keys of the effects to undo.
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
         """
-        args = (extent.value, truncate_message(why), list(part), agreed)
+        args = (extent.value, truncate_message(why), list(part), agreed, "{}")
         return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
@@ -137,15 +165,29 @@ class RecoveryCalls(LedgerConnection):
 
     async def outline(self, saga: str) -> SagaOutline | None:
         """Return a saga with its effects in order, or None if it does not exist."""
-        return await self._call_function(_DECODE_OUTLINE, "outline", saga)
+        return await self._call_function(_DECODE_OUTLINE, "outline", saga, "{}")
 
     async def sweep(self, namespace_id: str, limit: int = 1000, *, after: str = "") -> list[Unfinished]:
         """Return up to `limit` unfinished sagas of a namespace, ordered by ID and starting after the ID `after`.
 
         The ledger does not know whether their workflows are still running; query Temporal for that.
         """
-        return await self._call_function(_DECODE_UNFINISHED, "sweep", namespace_id, after, limit)
+        return await self._call_function(_DECODE_UNFINISHED, "sweep", namespace_id, after, limit, "{}")
 
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
         """Return current `sweep` rows for the given sagas, even if they have finished since."""
-        return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas))
+        return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas), "{}")
+
+    async def record_stall(self, saga: str, *, kind: str, problem: str, action: str) -> None:
+        """Record why a saga makes no progress, replacing an earlier reason."""
+        await self._call_function(
+            _DECODE_COUNT, "record_stall", saga, kind, truncate_message(problem), action
+        )
+
+    async def clear_stalls(self, sagas: Iterable[str]) -> None:
+        """Delete the stalls of the given sagas and of all sagas that have finished."""
+        await self._call_function(_DECODE_COUNT, "clear_stalls", list(sagas))
+
+    async def list_stalls(self, prefix: str = "", limit: int = 100) -> list[StalledSaga]:
+        """Return the stalled sagas whose ID starts with `prefix`, oldest first."""
+        return await self._call_function(_DECODE_STALLS, "list_stalls", prefix, limit)

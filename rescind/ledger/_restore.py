@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass
 
-from rescind.ledger._connection import LedgerConnection, truncate_message
+from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import LedgerBehind
 from rescind.ledger._results import EffectAddress
+from rescind.ledger._values import truncate_message
 from rescind.protocol._states import RecordState
 
 

@@ -5,11 +5,11 @@ from datetime import datetime
 from enum import StrEnum
 
 from pydantic import JsonValue
-from pydantic_core import to_json
 
-from rescind.ledger._connection import LedgerConnection, StoredJson, encode_optional_jsonb, truncate_message
+from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, single_value_decoder, tagged_union_decoder
-from rescind.ledger._results import EffectAddress, LedgerRefusal, SettleResult, Wait
+from rescind.ledger._results import EffectAddress, LedgerRefusal, SettleResult, StoredOrigin, Wait
+from rescind.ledger._values import JsonDocument, StoredJson, encode_optional_jsonb, truncate_message
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
 
 
@@ -46,6 +46,7 @@ class OpenEffect:
     error: str | None
     undo_try: int
     undo_tries: int = 0
+    origin: StoredOrigin = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,7 @@ class OpenSaga:
     failed_at: str | None
     total: int
     effects: tuple[OpenEffect, ...]
+    min_version: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +77,7 @@ class LookupFinding:
 
 _DECODE_UNRESOLVED_SAGA: ResultDecoder[OpenSaga | None] = single_value_decoder(OpenSaga | None)
 _DECODE_UNRESOLVED_SAGAS: ResultDecoder[list[OpenSaga]] = single_value_decoder(list[OpenSaga])
+_DECODE_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_union_decoder(
     resolved=SettleResult, wait=Wait, refused=LedgerRefusal
 )
@@ -85,7 +88,7 @@ class UnresolvedCalls(LedgerConnection):
 
     async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
         """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
-        return await self._call_function(_DECODE_UNRESOLVED_SAGA, "open_effects", saga, limit)
+        return await self._call_function(_DECODE_UNRESOLVED_SAGA, "open_effects", saga, limit, "{}")
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
         """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
@@ -113,18 +116,22 @@ class UnresolvedCalls(LedgerConnection):
             word: The decision ID. A decision that is resent with the same ID is applied only once.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
         """
-        lookup = (
-            None if seen is None else {"words": truncate_message(seen.words), "disagrees": seen.disagrees}
+        lookup: JsonValue = (
+            None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
         )
-        args = (
-            verdict.value,
-            truncate_message(who),
-            truncate_message(note),
-            encode_optional_jsonb(result),
-            word,
-        )
-        lookup_json = None if lookup is None else to_json(lookup).decode()
+        args = (verdict.value, who[:10_000], truncate_message(note), encode_optional_jsonb(result), word)
         response = await self._call_function(
-            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *args, lookup_json
+            _DECODE_RESOLVE,
+            "resolve",
+            at.saga,
+            at.epoch,
+            at.key,
+            *args,
+            JsonDocument(lookup, encrypt=["words"]),
         )
         return response.state if isinstance(response, SettleResult) else response
+
+    async def escalate_step(self, at: EffectAddress, why: str) -> RecordState:
+        """Mark a step that no worker will process as stuck, or as in doubt if it is unsettled. Return its state."""
+        args = (at.saga, at.epoch, at.key, list(at.seq), truncate_message(why))
+        return await self._call_function(_DECODE_STATE, "escalate_step", *args)

@@ -7,8 +7,10 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, JsonValue
 
 from rescind.contract._models import Repeat
-from rescind.ledger._connection import LedgerConnection, StoredJson
+from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
+from rescind.ledger._results import StoredOrigin
+from rescind.ledger._values import StoredJson
 from rescind.protocol._states import RecordState, SagaState
 
 
@@ -43,6 +45,7 @@ class EffectView:
     dirty: bool
     restoration: StoredJson
     error: str | None
+    origin: StoredOrigin = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,17 +8,17 @@ create or replace function open_saga(saga_id text, row_limit int) returns jsonb 
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
         group by body ->> 'key'
     ), found as (
-        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try,
+        select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, handed.since,
             case when e.state = 'in_doubt' then 'in_doubt'
                  when handed.outcome in ('conflict', 'final') then handed.outcome
-                 when e.undo_try > 0 then 'failed'
+                 when e.undo_try > 0 or handed.outcome = 'no_worker' then 'failed'
                  else 'untried' end as how
         from effect as e join handed using (key)
         where e.saga = saga_id and e.state in ('stuck', 'in_doubt')
     )
     select jsonb_build_object(
-        'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner,
+        'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'min_version', coalesce(s.min_version, 0),
         'error', s.report ->> 'error', 'failed_at', s.report ->> 'failed_at',
         'total', (select count(*) from found),
         'effects', (
@@ -29,9 +29,17 @@ create or replace function open_saga(saga_id text, row_limit int) returns jsonb 
     from saga as s where s.id = saga_id
 $$;
 
-create or replace function open_effects(saga_id text, row_limit int) returns jsonb language sql stable as $$
+create or replace function open_effects(saga_id text, row_limit int, options jsonb) returns jsonb
+language sql stable as $$
     select jsonb_build_object('saga', open_saga(saga_id, row_limit))
 $$;
+
+-- For version 3 and 4 workers, which call it before every operator decision.
+create or replace function open_effects(saga_id text, row_limit int) returns jsonb language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return open_effects(saga_id, row_limit, '{}');
+end $$;
 
 -- Sagas with unresolved effects, in one namespace or all, oldest first.
 create or replace function desk(prefix text, row_limit int) returns jsonb language sql stable as $$
@@ -100,3 +108,29 @@ begin
         jsonb_build_object('who', who, 'verdict', verdict, 'note', note, 'word', word, 'seen', seen));
     return jsonb_build_object('answer', 'resolved', 'state', become.state);
 end $$;
+
+-- Escalate a step whose settle or undo activity no worker has started. An unsettled step may have run.
+create or replace function escalate_step(saga_id text, caller_epoch int, effect_key text, place int[], why text)
+returns jsonb language plpgsql as $$
+declare
+    fenced_state text := fence(saga_id, caller_epoch, effect_key, place, '{}') ->> 'state';
+    entered saga := enter(saga_id, caller_epoch);
+    was effect := known_effect(saga_id, effect_key);
+    become effect := was;
+begin
+    if fenced_state in ('absent', 'undone', 'resolved') then
+        return jsonb_build_object('state', was.state);
+    elsif is_no_op(was) then
+        become := undone_no_op(was);
+    else
+        become.state := case when was.state in ('intended', 'in_doubt') then 'in_doubt' else 'stuck' end;
+        become.error := why;
+    end if;
+    if become is distinct from was then
+        perform store(case become.state when 'stuck' then 'give_up' when 'undone' then 'unwind' else 'settle' end,
+            entered, entered, was, become, '{"outcome": "no_worker"}');
+    end if;
+    return jsonb_build_object('state', become.state);
+end $$;
+
+select grant_to_workers('escalate_step');

@@ -2,6 +2,15 @@
 
 create index if not exists saga_in_part on saga (id) where part <> '{}';
 
+-- Sagas that the sweeper last found unable to make progress. The rows are derived, so they are not journaled.
+create table if not exists stall (
+    saga    text collate "C" primary key references saga on delete cascade,
+    since   timestamptz not null default clock_timestamp(),
+    kind    text not null,
+    problem text not null,
+    action  text not null
+);
+
 create or replace function promote(saga_id text) returns jsonb language plpgsql as $$
 declare
     entered saga;
@@ -28,7 +37,7 @@ end $$;
 -- Keys left by an earlier partial undo stay recorded, and the sweeper undoes them later. `agreed`, if given, is the
 -- digest of the approval that the claim consumes.
 create or replace function claim(
-    saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text
+    saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := known_saga(saga_id);
@@ -59,6 +68,15 @@ begin
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
 end $$;
 
+-- For version 3 and 4 workers.
+create or replace function claim(
+    saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text
+) returns jsonb language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return claim(saga_id, caller_epoch, who, extent, why, keys, agreed, '{}');
+end $$;
+
 -- Return the value, or null if it is larger than 64 kB.
 create or replace function if_small(value jsonb) returns jsonb language sql immutable as $$
     select case when pg_column_size(value) <= 65536 then value end
@@ -71,59 +89,123 @@ create or replace function since_seal(saga_id text) returns float8 language sql 
 $$;
 
 -- A saga and its effects, with the data for an undo after completion.
-create or replace function outline(saga_id text) returns jsonb language sql stable as $$
+create or replace function outline(saga_id text, options jsonb) returns jsonb language sql stable as $$
     select jsonb_build_object(
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part, 'since_seal', since_seal(s.id),
+        'min_version', coalesce(s.min_version, 0),
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
                 'no_op', is_no_op(e), 'request', if_small(request), 'before', if_small(before),
-                'result', if_small(result), 'restoration', restoration, 'error', left(error, 2000)) order by seq, key), '[]')
+                'result', if_small(result), 'restoration', restoration, 'error', error, 'origin', origin
+            ) order by seq, key), '[]')
             from effect as e where e.saga = s.id))
     from saga as s where s.id = saga_id
 $$;
 
+-- For version 3 and 4 workers. They retry after the error, whereas a hidden saga would fail the undo.
+create or replace function outline(saga_id text) returns jsonb language plpgsql as $$
+begin
+    perform reject_old_worker(saga_id);
+    return outline(saga_id, '{}');
+end $$;
+
 -- The IDs after `after` of the sagas to sweep in one namespace. Each branch of the union uses its own index.
-create or replace function unfinished_ids(namespace_id text, after text, row_limit int) returns setof text
-language sql stable as $$
+create or replace function unfinished_ids(namespace_id text, after text, row_limit int, worker_version int)
+returns setof text language sql stable as $$
     (select id from saga
      where id > greatest(after, namespace_id || '/') collate "C" and id < (namespace_id || '0') collate "C"
-       and state in ('open', 'sealed', 'unwinding')
+       and state in ('open', 'sealed', 'unwinding') and coalesce(min_version, 0) <= worker_version
      order by id limit row_limit)
     union
     (select id from saga
      where id > greatest(after, namespace_id || '/') collate "C" and id < (namespace_id || '0') collate "C"
-       and part <> '{}'
+       and part <> '{}' and coalesce(min_version, 0) <= worker_version
      order by id limit row_limit)
     union
-    (select distinct saga from effect
-     where saga > greatest(after, namespace_id || '/') collate "C" and saga < (namespace_id || '0') collate "C"
-       and state in ('stuck', 'in_doubt')
-     order by saga limit row_limit)
+    (select distinct e.saga from effect as e
+     where e.saga > greatest(after, namespace_id || '/') collate "C" and e.saga < (namespace_id || '0') collate "C"
+       and e.state in ('stuck', 'in_doubt')
+       and (select coalesce(s.min_version, 0) from saga as s where s.id = e.saga) <= worker_version
+     order by e.saga limit row_limit)
     order by 1 limit row_limit
 $$;
 
+drop function if exists unfinished_ids(text, text, int);
+
+-- When the saga or one of its effects last changed state. Retries and repeated claims are not progress.
+create or replace function last_progress(saga_id text) returns timestamptz language sql stable as $$
+    select at from journal
+    where saga = saga_id and (body -> 'effect' ? 'state' or body -> 'saga' ?| array['state', 'part'])
+    order by n desc limit 1
+$$;
+
 -- The state and effect counts that the sweeper needs for these sagas.
-create or replace function looked_at(ids text[]) returns jsonb language sql stable as $$
+create or replace function looked_at(ids text[], options jsonb) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.saga collate "C"), '[]'))
     from (
-        select s.id as saga, s.state, s.epoch, s.owner, s.part,
+        select s.id as saga, s.state, s.epoch, s.owner, s.part, coalesce(s.min_version, 0) as min_version,
             extract(epoch from clock_timestamp()
                 - greatest(s.started, (select at from journal where saga = s.id and n = s.n)))::float8 as quiet,
+            extract(epoch from clock_timestamp() - greatest(s.started, last_progress(s.id)))::float8 as since_progress,
             count(e.key) filter (where e.state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')) as standing,
             count(e.key) filter (where (s.state <> 'committed' or e.key = any (s.part))
                 and (e.state in ('intended', 'undoing') or (e.state = 'applied' and not is_no_op(e)))) as undoable,
-            count(e.key) filter (where e.state in ('stuck', 'in_doubt')) as needs_person
+            count(e.key) filter (where e.state in ('stuck', 'in_doubt')) as needs_person,
+            seconds_until(coalesce(max(greatest(e.landing, e.undo_landing)), '-infinity')) as in_flight,
+            coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,
+            array_remove(array_agg(distinct e.origin ->> 'task_queue'), null) as task_queues,
+            exists (select from stall where stall.saga = s.id) as is_stalled
         from saga as s left join effect as e on e.saga = s.id
         where s.id = any (ids)
         group by s.id
     ) as found
 $$;
 
+create or replace function sweep(namespace_id text, after text, row_limit int, options jsonb) returns jsonb
+language sql stable as $$
+    select looked_at(array(select unfinished_ids(namespace_id, after, row_limit, 5)), options)
+$$;
+
+-- For version 3 and 4 workers, which see only the sagas that they can recover.
+create or replace function looked_at(ids text[]) returns jsonb language sql stable as $$
+    select looked_at(array(select id from saga where id = any (ids) and coalesce(min_version, 0) <= 4), '{}')
+$$;
+
 create or replace function sweep(namespace_id text, after text, row_limit int) returns jsonb
 language sql stable as $$
-    select looked_at(array(select unfinished_ids(namespace_id, after, row_limit)))
+    select looked_at(array(select unfinished_ids(namespace_id, after, row_limit, 4)), '{}')
 $$;
+
+create or replace function record_stall(saga_id text, new_kind text, new_problem text, new_action text)
+returns jsonb language sql as $$
+    insert into stall (saga, kind, problem, action) values (saga_id, new_kind, new_problem, new_action)
+    on conflict (saga) do update set kind = new_kind, problem = new_problem, action = new_action
+    returning jsonb_build_object('rows', 1)
+$$;
+
+create or replace function is_unfinished(s saga) returns boolean language sql immutable as $$
+    select s.state in ('open', 'sealed', 'unwinding') or s.part <> '{}'
+$$;
+
+-- Delete the stalls of these sagas and of all finished ones.
+create or replace function clear_stalls(ids text[]) returns jsonb language sql as $$
+    with cleared as (
+        delete from stall
+        where stall.saga = any (ids) or not (select is_unfinished(s) from saga as s where s.id = stall.saga)
+        returning 1)
+    select jsonb_build_object('rows', count(*)) from cleared
+$$;
+
+create or replace function list_stalls(prefix text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('stalls', coalesce(jsonb_agg(found order by since), '[]'))
+    from (
+        select stall.* from stall join saga as s on s.id = stall.saga
+        where starts_with(stall.saga, prefix) and is_unfinished(s) order by since limit row_limit
+    ) as found
+$$;
+
+select grant_to_workers('record_stall', 'clear_stalls', 'list_stalls');
 
 -- The IDs of other namespaces that have unfinished sagas and were not swept in the last `seconds`. The index is read
 -- once per namespace.

@@ -8,6 +8,31 @@ create table if not exists watermark (
     said_at   timestamptz
 );
 select add_column('watermark', 'looked_at', 'timestamptz not null default clock_timestamp()');
+select add_column('watermark', 'timeline', 'text');  -- the PostgreSQL timeline on which the ledger is complete
+
+-- Every promotion of a standby starts a new timeline. Return null if the server does not expose it.
+create or replace function current_timeline() returns text language plpgsql as $$
+begin
+    return left(pg_walfile_name(pg_current_wal_lsn()), 8);
+exception when others then
+    return null;
+end $$;
+
+create or replace function needs_repair(namespace_id text) returns boolean language plpgsql as $$
+begin
+    return exists (select from watermark where namespace = namespace_id and timeline <> current_timeline());
+end $$;
+
+-- Reject a write between a failover and its repair, with an error that workers of every version retry. Return the epoch
+-- to check. The repair passes the epoch -1, which is exempt from both checks.
+create or replace function admit_writer(saga_id text, caller_epoch int) returns int language plpgsql as $$
+begin
+    if caller_epoch is distinct from -1 and needs_repair(split_part(saga_id, '/', 1)) then
+        raise 'the database has failed over; sagas are paused until a worker has checked the ledger for lost writes'
+            using errcode = '55000';
+    end if;
+    return nullif(caller_epoch, -1);
+end $$;
 
 -- Compare with Temporal's count (null if it has none). A sweep (`is_look`) increments the count unless it is behind.
 create or replace function compare_watermark(namespace_id text, remembered bigint, is_look boolean) returns jsonb

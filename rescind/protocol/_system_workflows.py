@@ -11,16 +11,29 @@ from rescind.contract._errors import truncate_text
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
-from rescind.protocol._keys import MAX_ID_BYTES, split_saga_id
+from rescind.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind.protocol._operator_input import OperatorName
 
 OPERATIONS_QUEUE = "rescind-operations"
 """The task queue of the system worker that runs alongside each application worker.
 
 Applications in one namespace share this queue, and not all of them have a given saga's tools. System workflows
-therefore schedule tool and ledger activities on the saga's original task queue, and on this one only if that is
-unknown.
+therefore schedule a tool's activities on the queue that ran the step. Ledger activities and alerts run on a queue of
+the saga's application, or on the system workflow's own queue if that is unknown or has no workers.
 """
+
+OPERATIONS_QUEUE_V5 = "rescind-operations-v5"
+"""Takes the system workflows of sagas that need ledger version 5. Earlier releases do not poll it."""
+
+OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
+
+SYSTEM_WORKFLOW_VERSION = 5
+"""The highest `min_version` of a saga that this release's system workflows can process."""
+
+
+def choose_operations_queue(min_version: int) -> str:
+    """Return the task queue for the system workflows of a saga with this minimum ledger version."""
+    return OPERATIONS_QUEUE_V5 if min_version >= SYSTEM_WORKFLOW_VERSION else OPERATIONS_QUEUE
 
 
 def make_system_workflow_id(kind: str, saga: str, longest: int = MAX_ID_BYTES) -> str:
@@ -104,7 +117,7 @@ def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
 
 def format_reconciliation_summary(params: ReconcileInput) -> str:
     """Return the static summary for the Web UI."""
-    reference = params.reference or split_saga_id(params.saga)[0]
+    reference = params.reference or parse_saga_id(params.saga).short_name
     return truncate_summary(escape_markdown(f"{reference} needs an operator"))
 
 
@@ -149,6 +162,8 @@ class UndoSagaInput(FrozenModel):
         below: The position in the step order from which a continued run resumes.
         page: The number of steps to undo per run, or None for the worker's setting.
         let_stand: Irreversible steps that the requester agrees to leave in place. They raise no alert.
+        min_version: The saga's minimum ledger version, which selects the undo workflow's task queue.
+        workflow_version: Set by the undo workflow for its claim activity. Workflow code of earlier releases drops it.
     """
 
     saga: str
@@ -161,3 +176,5 @@ class UndoSagaInput(FrozenModel):
     epoch: int | None = None
     below: tuple[int, ...] | None = None
     page: int | None = Field(default=None, ge=1)
+    min_version: int = 0
+    workflow_version: int = 0

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from temporalio.client import Client, WorkflowHandle
-from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.protocol import _system_workflows
 from rescind.protocol._keys import split_saga_id
+from rescind.worker._start_recovery import start_reconciliation
 
 
 async def ensure_reconciliation(
@@ -22,18 +22,7 @@ async def ensure_reconciliation(
     """
     task_queue = await get_saga_task_queue(client, saga)
     params = _system_workflows.ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
-    return await client.start_workflow(
-        _system_workflows.RECONCILE_WORKFLOW,
-        params,
-        id=_system_workflows.reconciliation_id(saga),
-        task_queue=_system_workflows.OPERATIONS_QUEUE,
-        result_type=_system_workflows.Reconciled,
-        id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
-        id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        start_signal=_system_workflows.REFRESH_SIGNAL,
-        static_summary=_system_workflows.format_reconciliation_summary(params),
-        static_details=_system_workflows.format_static_reconciliation_details(saga),
-    )
+    return await start_reconciliation(client, params, min_version=0)
 
 
 async def get_saga_task_queue(client: Client, saga: str) -> str | None:

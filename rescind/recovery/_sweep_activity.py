@@ -11,24 +11,23 @@ from datetime import timedelta
 from typing import TypeVar
 
 from temporalio import activity
-from temporalio.client import Client, WorkflowExecutionStatus
+from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.ledger import Claimed, LedgerBehind, LedgerUnavailable, TakenOver, Unfinished
+from rescind.ledger import LedgerBehind, LedgerUnavailable, Unfinished
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._states import SagaState
-from rescind.protocol._system_workflows import UndoSagaInput, reconciliation_id, undo_id
+from rescind.protocol._system_workflows import reconciliation_id, undo_id
 from rescind.reconciliation._alerts import AlertConfig, SweepFinding
-from rescind.reconciliation._client import ensure_reconciliation
 from rescind.recovery import _sweep_alerts
+from rescind.recovery._progress import ProgressCheck
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
-from rescind.recovery._undo_workflow import start_undo
 from rescind.worker._failures import truncated_message
+from rescind.worker._recovery_request import RecoveryOutcome, SagaRecovery
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._workflow_status import (
     OwnerWorkflowStatus,
     SagaWorkflowState,
-    describe_owner_workflow,
     describe_workflow_or_none,
 )
 
@@ -44,7 +43,8 @@ _UNSWEPT_NAMESPACE_AGE = timedelta(hours=1)
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
-_SWEEPER_ACTOR_NAME = "the sweeper"
+_OWN_RECONCILIATION_SECONDS = 30
+"""How long a running workflow has to start its own reconciliation, which carries the business reference."""
 
 _TRANSIENT_RPC_STATUSES = (
     RPCStatusCode.UNAVAILABLE,
@@ -71,6 +71,7 @@ class _SweepTally:
     undoing: list[str] = field(default_factory=list[str])
     reconciling: list[str] = field(default_factory=list[str])
     stalled: list[str] = field(default_factory=list[str])
+    resumed: list[str] = field(default_factory=list[str])
     findings: list[SweepFinding] = field(default_factory=list[SweepFinding])
 
 
@@ -89,6 +90,7 @@ class Sweeper:
         self.runtime, self.client, self.params, self.alerting = runtime, client, params, alerting
         self.tally = _SweepTally()
         self.sweep_count = 0
+        self._recovery = SagaRecovery(client, runtime.ledger, params.sweeping.grace)
         self._deadline = time.monotonic() + longest.total_seconds()
         self._rpc_slots = asyncio.Semaphore(_MAX_CONCURRENT_RPCS)
 
@@ -105,6 +107,7 @@ class Sweeper:
             self.tally.findings.append(_sweep_alerts.ledger_behind_finding(error))
             return self._add_alert_state(behind, round_over=False)
         next_after = await self._sweep_pages(params.after)
+        await self.runtime.ledger.clear_stalls(self.tally.resumed)
         if self.tally.too_many_gone:
             self.tally.findings.append(
                 _sweep_alerts.missing_workflows_finding(self.tally.gone, self.tally.scanned)
@@ -128,7 +131,7 @@ class Sweeper:
 
     async def _sweep_page(self, page: Sequence[Unfinished]) -> None:
         tally = self.tally
-        owners = await self._map_concurrently(self._describe_owner, page)
+        owners = await self._map_concurrently(self._recovery.describe_owner, page)
         gone = [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.GONE]
         tally.scanned += len(page)
         tally.gone += [strip_namespace(saga.saga) for saga in gone]
@@ -142,20 +145,19 @@ class Sweeper:
         self, owners: Mapping[Unfinished, OwnerWorkflowStatus], skipped: Sequence[Unfinished]
     ) -> None:
         """Reload and handle each saga, because its workflow may have advanced after the page was read."""
-        closed: dict[str, tuple[Unfinished, OwnerWorkflowStatus]] = {}
-        for saga, owner in owners.items():
-            if owner.state is SagaWorkflowState.RUNNING:
-                self._handle_running(saga, owner)
-            elif saga not in skipped:
-                closed[saga.saga] = saga, owner
+        by_id = {saga.saga: saga for saga in owners if saga not in skipped}
+        running = [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.RUNNING]
+        closed = by_id.keys() - {saga.saga for saga in running}
 
-        async def act(current: Unfinished) -> None:
-            saga, owner = closed[current.saga]
+        async def handle(current: Unfinished) -> None:
+            saga = by_id[current.saga]
             if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
-                await self._handle_closed(current, owner)
+                handler = self._handle_closed if saga.saga in closed else self._handle_running
+                await self._record_finding(current, await handler(current, owners[saga]))
 
+        await self._map_concurrently(handle, running)
         if closed:
-            await self._map_concurrently(act, await self.runtime.ledger.look_again(closed))
+            await self._map_concurrently(handle, await self.runtime.ledger.look_again(closed))
 
     async def _map_concurrently(
         self, work: Callable[[Unfinished], Awaitable[T]], sagas: Sequence[Unfinished]
@@ -185,94 +187,50 @@ class Sweeper:
         if not _is_transient(error):
             self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
 
-    async def _describe_owner(self, saga: Unfinished) -> OwnerWorkflowStatus:
-        """Describe the saga's own workflow or, once the saga has been claimed, its undo workflow."""
-        if not saga.epoch:
-            return await describe_owner_workflow(self.client, strip_namespace(saga.saga))
-        undo = await describe_workflow_or_none(self.client, undo_id(strip_namespace(saga.saga)))
-        running = undo is not None and undo.status is WorkflowExecutionStatus.RUNNING
-        if running:
-            return OwnerWorkflowStatus(SagaWorkflowState.RUNNING, "being undone")
-        previous = await describe_owner_workflow(self.client, strip_namespace(saga.saga))
-        status = "closed, and an earlier undo did not finish"
-        return OwnerWorkflowStatus(SagaWorkflowState.CLOSED, status, previous.task_queue)
-
-    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        match owner.state:
-            case SagaWorkflowState.COMPLETED:
-                await self._handle_completed(saga, owner)
-            case SagaWorkflowState.GONE:
-                await self._handle_gone(saga, owner)
-            case _:
-                await self._recover_saga(saga, owner)
-
-    def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        self.tally.running += 1
-        if owner.task_failures >= self.params.sweeping.stalled_after:
-            self.tally.stalled.append(strip_namespace(saga.saga))
-            finding = _sweep_alerts.stalled_workflow_finding(strip_namespace(saga.saga), owner.task_failures)
-            self.tally.findings.append(finding)
-        elif owner.blocked_reason:
-            finding = _sweep_alerts.blocked_activity_finding(strip_namespace(saga.saga), owner.blocked_reason)
-            self.tally.findings.append(finding)
-
-    async def _handle_completed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        if saga.state is SagaState.SEALED:
-            await self.runtime.ledger.promote(saga.saga)
-            self.tally.promoted += 1
-        elif saga.state is SagaState.OPEN and saga.undoable:
-            self.tally.findings.append(
-                _sweep_alerts.not_committed_finding(strip_namespace(saga.saga), saga.undoable)
-            )
-        else:
-            await self._recover_saga(saga, owner)
-
-    async def _handle_gone(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        if saga.quiet < self.params.sweeping.grace.total_seconds():
+    async def _record_finding(self, saga: Unfinished, finding: SweepFinding | None) -> None:
+        """Add a saga's finding to the alert and to the list of `rescind unresolved`, or withdraw an earlier one."""
+        if finding is None:
+            self.tally.resumed += [saga.saga] if saga.is_stalled else []
             return
-        if saga.state is SagaState.SEALED:
-            self.tally.findings.append(_sweep_alerts.sealed_orphan_finding(strip_namespace(saga.saga)))
-            return
-        await self._recover_saga(saga, owner)
-
-    async def _recover_saga(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        """Undo the saga, reconcile it if only unresolved steps remain, or close it if nothing is outstanding."""
-        if saga.undoable:
-            await self._start_undo(saga, owner)
-        elif saga.needs_person:
-            await self._ensure_reconciliation(saga)
-        else:
-            await self._close_saga(saga, owner)
-
-    async def _start_undo(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        name = strip_namespace(saga.saga)
-        reason = f"its workflow is {owner.status_text}"
-        step_ids = tuple(key.removeprefix(f"{name}/") for key in saga.part)
-        steps = step_ids if saga.state is SagaState.COMMITTED else None
-        params = UndoSagaInput(
-            saga=name, who=_SWEEPER_ACTOR_NAME, why=reason, steps=steps, task_queue=owner.task_queue
+        kind = finding.key.partition("/")[0]
+        self.tally.findings.append(finding)
+        self.tally.stalled += [strip_namespace(saga.saga)] if kind == "stalled" else []
+        await self.runtime.ledger.record_stall(
+            saga.saga, kind=kind, problem=finding.what, action=finding.to_do
         )
-        await start_undo(self.client, params, join=True)
-        self.tally.undoing.append(name)
-        activity.logger.warning("undoing saga %s: %s", name, reason)
 
-    async def _ensure_reconciliation(self, saga: Unfinished) -> None:
-        name = strip_namespace(saga.saga)
-        existing = await describe_workflow_or_none(self.client, reconciliation_id(name))
-        if existing is None or existing.status is not WorkflowExecutionStatus.RUNNING:
-            await ensure_reconciliation(self.client, name)
-            self.tally.reconciling.append(name)
+    async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        self.tally.running += 1
+        has_unwound = saga.state is SagaState.UNWINDING and not saga.epoch and not saga.undoable
+        if has_unwound and saga.needs_person and saga.quiet > _OWN_RECONCILIATION_SECONDS:
+            self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
+        return await ProgressCheck(self.client, self.params.sweeping, saga).find_stall(owner.run)
 
-    async def _close_saga(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> None:
-        try:
-            reason = f"{_SWEEPER_ACTOR_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
-            workflow_id = undo_id(strip_namespace(saga.saga))
-            claim = await self.runtime.ledger.claim(saga.saga, saga.epoch, workflow_id, why=reason)
-            if isinstance(claim, Claimed):
-                await self.runtime.ledger.unwind(saga.saga, claim.epoch)
-                self.tally.closed += 1
-        except TakenOver:
-            return  # claimed after the page was read
+    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        name, outcome = strip_namespace(saga.saga), await self._recovery.recover(saga, owner)
+        self._count_outcome(saga, outcome)
+        match outcome:
+            case RecoveryOutcome.SEAL_LOST:
+                return _sweep_alerts.lost_seal_finding(name, saga.undoable)
+            case RecoveryOutcome.SEALED_AND_GONE:
+                return _sweep_alerts.sealed_orphan_finding(name)
+            case RecoveryOutcome.UNDOING:
+                activity.logger.warning("undoing saga %s: its workflow is %s", name, owner.status_text)
+                workflow_id = undo_id(name)
+            case RecoveryOutcome.UNCHANGED if saga.needs_person:
+                workflow_id = reconciliation_id(name)
+            case _:
+                return None
+        run = await describe_workflow_or_none(self.client, workflow_id)
+        return await ProgressCheck(self.client, self.params.sweeping, saga).find_stall(run)
+
+    def _count_outcome(self, saga: Unfinished, outcome: RecoveryOutcome) -> None:
+        self.tally.promoted += outcome is RecoveryOutcome.PROMOTED
+        self.tally.closed += outcome is RecoveryOutcome.CLOSED
+        if outcome is RecoveryOutcome.UNDOING:
+            self.tally.undoing.append(strip_namespace(saga.saga))
+        elif outcome is RecoveryOutcome.RECONCILING:
+            self.tally.reconciling.append(strip_namespace(saga.saga))
 
     def _build_result(self, next_after: str) -> SweepResult:
         tally = self.tally

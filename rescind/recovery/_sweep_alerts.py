@@ -20,6 +20,7 @@ from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import provider_key
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
+from rescind.recovery._claim_activity import format_duration
 from rescind.saga._start_activity import start_internal_activity
 
 SWEEP_ALERT_WORKFLOW = "rescind.Ask"
@@ -159,16 +160,13 @@ def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFindin
     )
 
 
-def not_committed_finding(saga: str, outstanding: int) -> SweepFinding:
-    """Report a workflow that completed without sealing or undoing its saga."""
+def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
+    """Report a completed workflow whose history shows a seal that the ledger does not have."""
     return SweepFinding(
         key=f"not-committed/{saga}",
-        what=(
-            f"{saga} has completed without a commit: the workflow swallowed an exception from the saga's block, or "
-            "the seal was lost in a ledger restore"
-        ),
+        what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
         world=f"{outstanding} of its steps are still applied; nothing was undone",
-        to_do="fix the workflow, then run `rescind undo SAGA` or keep the effects",
+        to_do="stop the workers and run `rescind restored --force`",
     )
 
 
@@ -214,6 +212,50 @@ def blocked_activity_finding(saga: str, reason: str) -> SweepFinding:
         to_do=(
             "fix the error above (a tool may be missing from RescindPlugin), or cancel the workflow to undo the saga"
         ),
+    )
+
+
+def stalled_undo_finding(saga: str, seconds: float, last_error: str) -> SweepFinding:
+    """Report an undo that has not finished or escalated a step for a long time."""
+    cause = last_error and f"; the last error was: {last_error}"
+    return SweepFinding(
+        key=f"no-progress/{saga}",
+        what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{cause}",
+        world="its remaining steps are still applied; the undo keeps running",
+        to_do="run `rescind show SAGA`, then check the workers and the provider of the step that is being undone",
+    )
+
+
+def failing_recovery_finding(saga: str, workflow_id: str, failures: int) -> SweepFinding:
+    """Report an undo or reconciliation workflow whose workflow task keeps failing."""
+    return SweepFinding(
+        key=f"stalled/{saga}",
+        what=f"the recovery of {saga} is stalled: the workflow task of {workflow_id} has failed {failures} times",
+        world="its remaining steps are still applied, and that workflow sends no alerts",
+        to_do="fix the cause shown in that workflow's history, or terminate it; the sweeper starts a new one",
+    )
+
+
+def unserved_queue_finding(saga: str, task: str) -> SweepFinding:
+    """Report a task that no worker picks up."""
+    return SweepFinding(
+        key=f"no-worker/{saga}",
+        what=f"{saga} is blocked: no worker has started {task}",
+        world="its remaining steps are still applied; a step is never undone on another task queue",
+        to_do="start a worker on that task queue, or add workers if the existing ones are busy",
+    )
+
+
+def in_flight_finding(saga: str, activity_id: str, seconds: float) -> SweepFinding:
+    """Report a long wait for an attempt whose worker has not reported."""
+    return SweepFinding(
+        key=f"in-flight/{saga}",
+        what=(
+            f"{saga} waits at {activity_id}: an earlier attempt has not reported and can take effect for another "
+            f"{format_duration(seconds)}"
+        ),
+        world="the outcome of that attempt is unknown, and the saga keeps its locks",
+        to_do="check that attempt's worker; the saga continues automatically when it reports or the time has passed",
     )
 
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
-from pydantic import Field
+from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 
@@ -12,6 +13,9 @@ from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.recovery._sweep_alerts import SweepAlertInput, SweepAlertState, start_sweep_alert
 from rescind.saga._start_activity import start_internal_activity
+from rescind.worker._recovery_request import DEFAULT_GRACE
+
+_DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)
 
 
 class Sweeping(FrozenModel, extra="forbid"):
@@ -27,13 +31,24 @@ class Sweeping(FrozenModel, extra="forbid"):
             undone. That pattern suggests a wiped or wrong Temporal server.
         stalled_after: The number of workflow task failures after which a workflow is reported as stalled. Five failures
             take about 15 seconds.
+        no_progress_after: How long an undo may make no progress, or a saga may wait for a worker, a lock holder or an
+            unreported attempt, before it is reported. Workers of 0.2.0 and earlier reject any value but the default.
     """
 
     every: timedelta = Field(default=timedelta(minutes=1), ge=timedelta(seconds=1))
     limit: int = Field(default=500, ge=1, le=5000)
-    grace: timedelta = timedelta(minutes=10)
+    grace: timedelta = DEFAULT_GRACE
     many_gone: int = Field(default=10, ge=0)
     stalled_after: int = Field(default=5, ge=1)
+    no_progress_after: timedelta = Field(default=_DEFAULT_NO_PROGRESS_AFTER, gt=timedelta(0))
+
+    @model_serializer(mode="wrap")
+    def _omit_new_default(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Keep the default settings readable for earlier releases, which reject unknown fields."""
+        fields: dict[str, Any] = serialize(self)
+        if self.no_progress_after == _DEFAULT_NO_PROGRESS_AFTER:
+            fields.pop("no_progress_after", None)
+        return fields
 
 
 class IdleSweepRef(FrozenModel):

@@ -7,8 +7,6 @@ from datetime import timedelta
 
 from pydantic import JsonValue
 from temporalio import workflow
-from temporalio.client import Client, WorkflowHandle
-from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind.approvals._decisions import ApprovalDecision
@@ -23,9 +21,8 @@ from rescind.contract._errors import (
 from rescind.contract._models import Grade, Restoration
 from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
-from rescind.protocol._activity_spec import truncate_summary
-from rescind.protocol._formatting import escape_markdown, format_step_summary
-from rescind.protocol._keys import approval_digest, make_effect_key, split_saga_id
+from rescind.protocol._formatting import format_step_summary
+from rescind.protocol._keys import approval_digest, make_effect_key
 from rescind.protocol._operator_input import MAX_NOTE_CHARS
 from rescind.protocol._payloads import UndoInput
 from rescind.protocol._report import CompensationStatus, Outcome, SagaReport
@@ -34,11 +31,9 @@ from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import (
-    OPERATIONS_QUEUE,
     REQUESTED_UNDO_PREFIX,
     UNDO_SAGA_WORKFLOW,
     UndoSagaInput,
-    undo_id,
 )
 from rescind.reconciliation._payloads import Action, OperatorActionInput, OperatorInput
 from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
@@ -129,35 +124,6 @@ async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, cr
     except StepFailed as failed:
         context.set_headline(f"not undone: {record.error}")
         raise undo_rejected_error(str(record.error)) from failed
-
-
-async def start_undo(
-    client: Client, order: UndoSagaInput, *, join: bool
-) -> WorkflowHandle[object, SagaReport]:
-    """Start the workflow that undoes a saga. Only one runs per saga at a time.
-
-    Args:
-        client: A client for the saga's namespace.
-        order: The saga and steps to undo.
-        join: If an undo is already running, return its handle, even if it has different input.
-
-    Raises:
-        temporalio.exceptions.WorkflowAlreadyStartedError: An undo is running and `join` is False.
-        temporalio.service.RPCError: The server is unavailable.
-    """
-    scope = f", {len(order.steps)} of its steps" if order.steps is not None else ""
-    conflict = WorkflowIDConflictPolicy.USE_EXISTING if join else WorkflowIDConflictPolicy.FAIL
-    return await client.start_workflow(
-        UNDO_SAGA_WORKFLOW,
-        order,
-        id=undo_id(order.saga),
-        task_queue=OPERATIONS_QUEUE,
-        result_type=SagaReport,
-        id_conflict_policy=conflict,
-        id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
-        static_summary=truncate_summary(escape_markdown(f"undo {split_saga_id(order.saga)[0]}{scope}")),
-        static_details=escape_markdown(f"{order.who}: {order.why}"),
-    )
 
 
 @workflow.defn(name=UNDO_SAGA_WORKFLOW)

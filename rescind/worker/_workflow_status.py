@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import json
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum
 
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.contract._errors import truncate_and_escape
-from rescind.protocol._keys import split_saga_id
+from rescind.ledger import Unfinished
+from rescind.protocol._keys import parse_saga_id, split_saga_id
+from rescind.protocol._saga_activities import SEAL_ACTIVITY_NAME
+from rescind.protocol._states import SagaState
+from rescind.worker._forgotten_sagas import is_saga_forgotten
+
+LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
 _DESCRIBE_TIMEOUT = timedelta(seconds=5)
 
@@ -35,15 +41,13 @@ class OwnerWorkflowStatus:
         state: The simplified execution status.
         status_text: The status as shown in messages.
         task_queue: The workflow's task queue, or None if the workflow is gone.
-        task_failures: How often the current workflow task has failed. Such failures do not unwind the saga.
-        blocked_reason: Describes a pending activity that keeps failing or that no worker can run.
+        run: The description of the latest run, or None if the workflow is gone.
     """
 
     state: SagaWorkflowState
     status_text: str
     task_queue: str | None = None
-    task_failures: int = 0
-    blocked_reason: str | None = None
+    run: WorkflowExecutionDescription | None = None
 
 
 async def describe_owner_workflow(client: Client, saga: str) -> OwnerWorkflowStatus:
@@ -99,35 +103,56 @@ def _to_owner_workflow_status(run: WorkflowExecutionDescription) -> OwnerWorkflo
         WorkflowExecutionStatus.CONTINUED_AS_NEW: SagaWorkflowState.RUNNING,  # the next run is about to start
         WorkflowExecutionStatus.COMPLETED: SagaWorkflowState.COMPLETED,
     }.get(status, SagaWorkflowState.CLOSED)
-    failures = max(0, run.raw_description.pending_workflow_task.attempt - 1)
-    status_text = status.name.lower().replace("_", " ")
-    return OwnerWorkflowStatus(state, status_text, run.task_queue, failures, _describe_failing_activity(run))
+    return OwnerWorkflowStatus(state, status.name.lower().replace("_", " "), run.task_queue, run)
 
 
-_UNRUNNABLE_ALERT_ATTEMPTS = 5
-"""Fewer rejected attempts than this can be caused by a rolling upgrade."""
+async def describe_saga_owner(
+    client: Client, saga: str, row: Unfinished, *, grace: timedelta = timedelta(0)
+) -> OwnerWorkflowStatus:
+    """Like `describe_owner_workflow`, but CLOSED whenever the workflow will neither commit nor undo this saga.
 
-# Matched against the Temporal SDK's error messages.
-_UNRUNNABLE_ERROR_FRAGMENTS = ("is not registered on this worker", "Failed decoding arguments")
-
-_FAILURE_ALERT_ATTEMPTS = 100
-"""Failures of one activity before operators are alerted. About an hour with most retry policies."""
-
-
-def _describe_failing_activity(run: WorkflowExecutionDescription) -> str | None:
-    for pending in run.raw_description.pending_activities:
-        name, failure, failures = pending.activity_type.name, pending.last_failure, pending.attempt - 1
-        if failures >= _UNRUNNABLE_ALERT_ATTEMPTS and any(
-            fragment in failure.message for fragment in _UNRUNNABLE_ERROR_FRAGMENTS
-        ):
-            reason = failure.message.partition(", available")[0]
-            return f"no worker on its task queue can run the activity {name!r} ({reason})"
-        failure_type = failure.application_failure_info.type
-        if failures >= _FAILURE_ALERT_ATTEMPTS and failure_type not in _INFRASTRUCTURE_FAILURE_TYPES:
-            last_error = truncate_and_escape(failure.message)
-            return f"the activity {name!r} has failed {failures} times, the last with: {last_error}"
-    return None
+    A keyed saga is committed only by its own block, and a running workflow can have left or forgotten a saga. After a
+    reset, the workflow may enter the block again, so the saga must have been inactive for `grace`. Read the ledger
+    again before acting on the result.
+    """
+    owner, is_keyed = await describe_owner_workflow(client, saga), bool(parse_saga_id(saga).key)
+    if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
+        return replace(owner, state=SagaWorkflowState.CLOSED)
+    can_be_forgotten = is_keyed or (row.state is SagaState.OPEN and row.has_quick_step)
+    if owner.run is None or owner.state is not SagaWorkflowState.RUNNING or not can_be_forgotten:
+        return owner
+    if row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
+        if not await is_saga_forgotten(client, saga):
+            return owner
+        if row.quiet < grace.total_seconds() and await _was_reset(client, owner.run):
+            return owner
+    return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
 
 
-_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded"})
-"""Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""
+async def _was_reset(client: Client, run: WorkflowExecutionDescription) -> bool:
+    handle = client.get_workflow_handle(run.id, run_id=run.run_id)
+    first = await anext(handle.fetch_history_events(page_size=1, rpc_timeout=_DESCRIBE_TIMEOUT))
+    return first.workflow_execution_started_event_attributes.original_execution_run_id != run.run_id
+
+
+async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> bool:
+    """Return whether a run's history shows a successful seal of a saga without a key."""
+    scheduled: set[int] = set()
+    async for event in client.get_workflow_handle(run.id, run_id=run.run_id).fetch_history_events():
+        activity, marker = (
+            event.activity_task_scheduled_event_attributes,
+            event.marker_recorded_event_attributes,
+        )
+        if _is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
+            scheduled.add(event.event_id)
+        elif event.activity_task_completed_event_attributes.scheduled_event_id in scheduled:
+            return True
+        elif marker.marker_name == LOCAL_ACTIVITY_MARKER and "result" in marker.details:
+            data = json.loads(marker.details["data"].payloads[0].data)
+            if _is_unkeyed_seal(data["activity_type"], data["activity_id"]):
+                return True
+    return False
+
+
+def _is_unkeyed_seal(activity_type: str, activity_id: str) -> bool:
+    return activity_type == SEAL_ACTIVITY_NAME and "~" not in activity_id
