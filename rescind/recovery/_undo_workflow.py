@@ -46,6 +46,7 @@ from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._system_workflows import open_reconciliation
 from rescind.saga._unwind import finish_unwind, undo_steps
+from rescind.worker._start_recovery import start_undo as start_undo  # noqa: PLC0414  (re-export)
 
 _UNDO_APPROVAL_STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""
