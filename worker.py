@@ -13,6 +13,7 @@ from rich.text import Text
 
 from activities.catalogue import CATALOGUE
 from activities.operations import NOTICES, alerts
+from activities.settings import ignore_personal_accounts
 from embedded import AlreadyRunningError, Description, Stack, StandInError, running
 from embedded.found import use, use_running
 from rescind import RescindPlugin
@@ -70,6 +71,7 @@ def run_worker(
             raise Stopped(str(error), ExitCode.UNREACHABLE) from None
         for note in services.notes if services else ():
             console.print(Text(note), soft_wrap=True)
+        ignore_personal_accounts()
         code = asyncio.run(_connect_and_serve(console, task_queue, services, quick_steps=quick_steps))
     raise typer.Exit(code)
 
@@ -116,7 +118,12 @@ async def _connect_and_serve(
             ExitCode.UNREACHABLE,
         )
     plugin = RescindPlugin(
-        CATALOGUE, ledger=dsn, sweeping=_read_sweep_config(), alerts=alerts(), quick_steps=quick_steps
+        CATALOGUE,
+        ledger=dsn,
+        sweeping=_read_sweep_config(),
+        alerts=alerts(),
+        quick_steps=quick_steps,
+        strict_sandbox=True,
     )
     client = await connect(plugins=[plugin])
     address = format_server_address(profile()) + (

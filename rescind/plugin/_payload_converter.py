@@ -6,6 +6,7 @@ import copyreg
 import functools
 import inspect
 import typing
+import warnings
 from abc import ABCMeta
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
@@ -42,11 +43,12 @@ _PROBE = FinalStepTable(["a"])
 
 
 def supports_pydantic(converter: PayloadConverter) -> bool:
-    """Return whether the converter round-trips Pydantic models as plain JSON."""
-    with suppress(Exception):
+    """Return whether the converter round-trips Pydantic models as plain JSON, without a warning."""
+    with suppress(Exception), warnings.catch_warnings(record=True) as warned:
+        warnings.simplefilter("always")
         payloads = converter.to_payloads([_PROBE])
         models: list[Any] = converter.from_payloads(payloads, [FinalStepTable])
-        return models == [_PROBE] and converter.from_payloads(payloads) == [_PROBE.root]
+        return models == [_PROBE] and converter.from_payloads(payloads) == [_PROBE.root] and not warned
     return False
 
 

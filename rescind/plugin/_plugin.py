@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import timedelta
-from typing import Any
 
 from temporalio import activity
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
@@ -22,20 +21,18 @@ from rescind.contract._errors import RescindError
 from rescind.ledger._discovery import resolve_ledger_dsn
 from rescind.plugin import _payload_converter
 from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
+from rescind.plugin._routing import ActivityRouter
 from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
-from rescind.plugin._system_worker import SystemWorker, build_system_activities
+from rescind.plugin._system_worker import SystemWorker
+from rescind.plugin._worker_setup import WorkerSetup, get_worker_setup
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
-from rescind.worker._forward import create_forward_activity, create_read_only_activity
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
-from rescind.worker._saga_activities import create_saga_activities
-from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
-from rescind.worker._undo import create_undo_activity
 
 _LOG = logging.getLogger(__name__)
 
@@ -52,7 +49,8 @@ class RescindPlugin(SimplePlugin):
     The plugin registers the tools' activities and Rescind's own, intercepts every workflow, passes the tools' packages
     through the workflow sandbox, and adds Pydantic support to the payload converter. If a worker has no
     `graceful_shutdown_timeout`, the plugin sets it to the longest timeout of a tool. The application's codec,
-    interceptors and other plugins are kept.
+    interceptors and other plugins are kept. A worker without activities of its own still takes no activity tasks
+    from its task queue: Rescind's activities and the tools run on the companion queue `<task queue>.rescind`.
 
     Args:
         tools: The tools that this client's workers register. A client that only starts workflows needs none.
@@ -99,9 +97,11 @@ class RescindPlugin(SimplePlugin):
         _require_positive(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
         self._strict, self._quick_steps = strict_sandbox, quick_steps
         self._system_worker = SystemWorker(sweeping) if operations else None
-        self.catalogue = Catalogue(tools)
+        self.catalogue = self._shared_tools = Catalogue(tools)
+        self._queues_by_tool: dict[str, set[str]] = {}
+        self._router = ActivityRouter()
         self._runtime = WorkerRuntime(
-            _with_replan_tool(self.catalogue),
+            self.catalogue,
             ledger or resolve_ledger_dsn(),
             connections=ledger_connections,
             threads=threads,
@@ -112,8 +112,8 @@ class RescindPlugin(SimplePlugin):
         super().__init__(
             "rescind.RescindPlugin",
             data_converter=_payload_converter.with_pydantic_support,
-            interceptors=[SagaInterceptor(lambda: self.catalogue), StepHeartbeatInterceptor()],
-            activities=self._add_saga_activities,
+            # The first interceptor is the last to see a workflow's outbound calls.
+            interceptors=[self._router, SagaInterceptor(lambda: self.catalogue), StepHeartbeatInterceptor()],
         )
 
     def configure_client(self, config: ClientConfig) -> ClientConfig:
@@ -136,6 +136,8 @@ class RescindPlugin(SimplePlugin):
             self._validate_client(client)
         activity.logger.base_logger.addFilter(TOOL_TRACEBACK_FILTER)
         config = super().configure_worker(config)
+        tools = self._select_tools(config)
+        WorkerSetup(self._runtime, tools, self._alerting).configure(config)
         has_cache = config.get("max_cached_workflows", 1) > 0  # without one the SDK drops local activities
         if self._quick_steps and has_cache:
             config["interceptors"] = [*config.get("interceptors", ()), EnableQuickStepsInterceptor()]
@@ -144,7 +146,9 @@ class RescindPlugin(SimplePlugin):
             skip_serialization_context(runner, client.data_converter) if client else runner
         )
         if not config.get("graceful_shutdown_timeout"):
-            config["graceful_shutdown_timeout"] = self._longest_tool_timeout()
+            config["graceful_shutdown_timeout"] = max(
+                (max(tool.start_to_close, tool.undo_start_to_close) for tool in tools), default=timedelta()
+            )
         return config
 
     def configure_replayer(self, config: ReplayerConfig) -> ReplayerConfig:
@@ -169,13 +173,15 @@ class RescindPlugin(SimplePlugin):
             await next(worker)
 
         try:
-            await self._run_with_ledger(worker, run)
+            await self._run_with_ledger(
+                worker, lambda: get_worker_setup(worker).run(worker, run, self._router)
+            )
         except BaseException as error:
             if not has_run:
                 await _abort_worker_start(worker, error)
             raise
 
-    async def _run_with_ledger(self, worker: Worker, run: Callable[[Worker], Awaitable[None]]) -> None:
+    async def _run_with_ledger(self, worker: Worker, run: Callable[[], Awaitable[None]]) -> None:
         client = worker.client
         request = DescribeNamespaceRequest(namespace=client.namespace)
         # The server closes connections every few minutes, which fails calls in flight.
@@ -186,10 +192,10 @@ class RescindPlugin(SimplePlugin):
             if self._system_worker or worker.task_queue == OPERATIONS_QUEUE:
                 self._warn_if_no_alert_channel()
             if self._system_worker is None or worker.task_queue == OPERATIONS_QUEUE:
-                await run(worker)
+                await run()
                 return
             async with self._system_worker.keep_running(client):
-                await run(worker)
+                await run()
 
     def _warn_if_no_alert_channel(self) -> None:
         if self._alerting.channels or self._has_warned:
@@ -200,14 +206,17 @@ class RescindPlugin(SimplePlugin):
             "`rescind unresolved`. To notify operators, pass RescindPlugin(alerts=[...])."
         )
 
-    def _add_saga_activities(
-        self, user_activities: Sequence[Callable[..., Any]] | None
-    ) -> Sequence[Callable[..., Any]]:
-        """Register the worker's `undoable` activities as tools; return its activities plus Rescind's."""
-        adapted = {tool.name: tool for tool in build_undoable_tools(user_activities or ())}
-        self.catalogue = Catalogue(({tool.name: tool for tool in self.catalogue} | adapted).values())
-        self._runtime.catalogue = _with_replan_tool(self.catalogue)
-        return [*(user_activities or ()), *_build_activities(self._runtime, self._alerting)]
+    def _select_tools(self, config: WorkerConfig) -> list[AnyTool]:
+        """Return the plugin's tools and the worker's own `undoable` activities, bound to its instances."""
+        queue, adapted = config.get("task_queue", ""), build_undoable_tools(config.get("activities") or ())
+        self.catalogue = Catalogue(_merge_tools(self.catalogue, adapted))
+        for tool in adapted:
+            self._queues_by_tool.setdefault(tool.name, set()).add(queue)
+        if queue != OPERATIONS_QUEUE:
+            return _merge_tools(self._shared_tools, adapted)
+        # Steps whose queue is unknown are undone here. With several queues, the right instance is unknown too.
+        unique = (tool for tool in self.catalogue if len(self._queues_by_tool.get(tool.name, ())) == 1)
+        return _merge_tools(self._shared_tools, unique, adapted)
 
     def _validate_client(self, client: Client) -> None:
         if self not in client.config()["plugins"]:
@@ -221,12 +230,6 @@ class RescindPlugin(SimplePlugin):
                 "which cannot serialize Rescind's Pydantic models. No worker was started. "
                 "Put RescindPlugin last among the client's plugins."
             )
-
-    def _longest_tool_timeout(self) -> timedelta:
-        timeouts = [
-            timeout for tool in self.catalogue for timeout in (tool.start_to_close, tool.undo_start_to_close)
-        ]
-        return max(timeouts, default=timedelta(seconds=10))
 
     def _with_passthrough(self, runner: WorkflowRunner | None, workflows: Sequence[type]) -> WorkflowRunner:
         runner = runner or SandboxedWorkflowRunner()
@@ -246,10 +249,9 @@ def _require_positive(**numbers: int) -> None:
             raise ValueError(f"RescindPlugin({name}={number}): {name} must be at least 1")
 
 
-def _with_replan_tool(catalogue: Catalogue) -> Catalogue:
-    from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
-
-    return Catalogue([*catalogue, REPLAN_TOOL])
+def _merge_tools(*groups: Iterable[AnyTool]) -> list[AnyTool]:
+    """Return one tool for each name. Later groups take precedence."""
+    return list({tool.name: tool for group in groups for tool in group}.values())
 
 
 async def _abort_worker_start(worker: Worker, error: BaseException) -> None:
@@ -257,21 +259,3 @@ async def _abort_worker_start(worker: Worker, error: BaseException) -> None:
     if mark_worker_stopped(worker):  # the block is already exiting, so the SDK will not raise the error
         _LOG.error("The worker on task queue %r did not start: %s", worker.task_queue, error)
     await asyncio.sleep(0)  # an exiting block must resume first, or the error would cancel it
-
-
-def _build_activities(runtime: WorkerRuntime, alerting: AlertConfig) -> list[Callable[..., Any]]:
-    activities = [
-        *create_saga_activities(runtime),
-        create_generic_settle_activity(runtime),
-        *build_system_activities(runtime, alerting),
-    ]
-    for tool in runtime.catalogue:
-        if tool.read_only:
-            activities.append(create_read_only_activity(tool, runtime))
-            continue
-        activities.append(create_forward_activity(tool, runtime))
-        if tool.compensate:
-            activities.append(create_undo_activity(tool, runtime))
-        if tool.lookup:
-            activities.append(create_settle_activity(tool, runtime))
-    return activities

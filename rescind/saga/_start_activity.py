@@ -17,7 +17,8 @@ from rescind.protocol._activity_spec import (
     choose_heartbeat_timeout,
     truncate_summary,
 )
-from rescind.protocol._keys import shorten_activity_id
+from rescind.protocol._keys import prefix_with_saga_key, shorten_activity_id
+from rescind.protocol._payloads import SagaRef
 
 _LOCAL_RETRY_THRESHOLD = timedelta(seconds=1)
 """A longer retry backoff uses a timer, which ends the workflow task."""
@@ -46,6 +47,9 @@ def start_saga_activity(
     **regular_options: Any,
 ) -> ActivityHandle[ResultT]:
     """Start a regular or local activity. `regular_options` are ignored for a local one."""
+    if isinstance(params, SagaRef):  # concurrent keyed sagas share one workflow
+        activity_id = activity_id and prefix_with_saga_key(params.saga, activity_id)
+        summary = prefix_with_saga_key(params.saga, summary)
     wait = ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
     options: dict[str, Any] = {
         "result_type": result_type,

@@ -1,0 +1,108 @@
+"""Moves Rescind's waiting activities between a task queue and its companion queue.
+
+An activity waits on the wrong one if an earlier release scheduled it, if no worker was running at the time, or if the
+worker has since gained or lost activities of its own. Polling the application's queue instead would take its tasks too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import time
+from typing import NoReturn
+
+from temporalio.api.activity.v1 import ActivityOptions
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.enums.v1 import PendingActivityState
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest, UpdateActivityOptionsRequest
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import Worker
+
+from rescind.plugin._routing import ServedQueue, describe_activity_queue
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._task_queues import get_companion_queue
+
+_LOG = logging.getLogger(__name__)
+
+_MIN_INTERVAL_SECONDS = 1.0
+_MAX_INTERVAL_SECONDS = 15.0
+
+_FULL_SCAN_SECONDS = 60.0
+"""A worker without the plugin fails the activities instead of leaving a backlog, so companions also scan regularly."""
+
+_IDLE_FACTOR = 20
+"""After a scan that moved nothing, wait this many times its duration. This bounds the load on the server."""
+
+
+async def move_stranded_activities(worker: Worker, served: ServedQueue) -> NoReturn:
+    """Watch the queue that this worker does not poll, and fetch the activities that it can run."""
+    is_companion = served.polled_queue != served.task_queue
+    source = served.task_queue if is_companion else get_companion_queue(served.task_queue)
+    interval, scanned_at = _MIN_INTERVAL_SECONDS, time.monotonic()
+    while True:
+        await asyncio.sleep(interval)
+        interval, started = min(1.5 * interval, _MAX_INTERVAL_SECONDS), time.monotonic()
+        try:
+            stats = (await describe_activity_queue(worker.client, source, stats=True)).stats
+            if stats.approximate_backlog_count:
+                workflow_queues = [OPERATIONS_QUEUE, served.task_queue]
+            elif is_companion and started - scanned_at > _FULL_SCAN_SECONDS:
+                workflow_queues = [OPERATIONS_QUEUE]
+            else:
+                continue
+            moved = await _scan_workflows(worker.client, workflow_queues, source, served)
+        except RPCError as error:
+            _LOG.debug("Could not check task queue %r for waiting activities: %s", source, error.message)
+            continue
+        scanned_at = time.monotonic()
+        interval = _MIN_INTERVAL_SECONDS if moved else max(interval, _IDLE_FACTOR * (scanned_at - started))
+
+
+async def _scan_workflows(
+    client: Client, workflow_queues: list[str], source: str, served: ServedQueue
+) -> int:
+    names = ", ".join(json.dumps(name, ensure_ascii=False) for name in workflow_queues)
+    moved = 0
+    async for listed in client.list_workflows(f'ExecutionStatus = "Running" AND TaskQueue IN ({names})'):
+        execution = WorkflowExecution(workflow_id=listed.id, run_id=listed.run_id)
+        try:
+            moved += await _move_activities(client, execution, source, served)
+        except RPCError as error:
+            if error.status is RPCStatusCode.NOT_FOUND:  # finished since it was listed
+                continue
+            _LOG.error(
+                "Could not move the activities of workflow %r from task queue %r to this worker: %s. They keep "
+                "waiting. Allow this worker to update activity options, or run Worker(client, task_queue=%r) with the "
+                "plugin until they have finished.",
+                *(listed.id, source, error.message, source),
+            )
+            break
+    return moved
+
+
+async def _move_activities(
+    client: Client, execution: WorkflowExecution, source: str, served: ServedQueue
+) -> int:
+    service = client.workflow_service
+    describe = DescribeWorkflowExecutionRequest(namespace=client.namespace, execution=execution)
+    stranded = [
+        pending.activity_id
+        for pending in (await service.describe_workflow_execution(describe, retry=True)).pending_activities
+        if pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
+        and pending.activity_options.task_queue.name == source
+        and pending.activity_type.name in served.activities
+    ]
+    for activity_id in stranded:
+        update = UpdateActivityOptionsRequest(
+            namespace=client.namespace,
+            execution=execution,
+            identity=client.identity,
+            id=activity_id,
+            activity_options=ActivityOptions(task_queue=TaskQueue(name=served.polled_queue)),
+        )
+        update.update_mask.paths.append("task_queue.name")
+        await service.update_activity_options(update, retry=True)
+    return len(stranded)

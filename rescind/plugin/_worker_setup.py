@@ -1,0 +1,117 @@
+"""The tools and activities that the plugin adds to one worker, and the task queue on which they run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+from temporalio.worker import Interceptor, Worker, WorkerConfig
+
+from rescind._temporal_compat import get_activity_name
+from rescind.contract._catalogue import AnyTool, Catalogue
+from rescind.plugin._companion import create_companion, run_with_companion
+from rescind.plugin._routing import ActivityRouter, ServedQueue
+from rescind.plugin._stranded_activities import move_stranded_activities
+from rescind.plugin._system_worker import build_system_activities
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._task_queues import get_companion_queue
+from rescind.reconciliation._alerts import AlertConfig
+from rescind.worker._forward import create_forward_activity, create_read_only_activity
+from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._saga_activities import create_saga_activities
+from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind.worker._undo import create_undo_activity
+
+Activities = Sequence[Callable[..., Any]]
+
+
+class _QueueRuntime(WorkerRuntime):
+    """The plugin's ledger and threads with one worker's tools, which may be bound to that worker's instances."""
+
+    def __init__(self, shared: WorkerRuntime, tools: Iterable[AnyTool]) -> None:
+        from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
+
+        self._shared, self.catalogue = shared, Catalogue([*tools, REPLAN_TOOL])
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._shared, name)
+
+
+class WorkerSetup(Interceptor):
+    """One worker's share of the plugin. It is an interceptor so that the worker's configuration can carry it."""
+
+    def __init__(self, shared: WorkerRuntime, tools: Sequence[AnyTool], alerting: AlertConfig) -> None:
+        runtime = _QueueRuntime(shared, tools)
+        self._generic = [
+            *create_saga_activities(runtime),
+            create_generic_settle_activity(runtime),
+            *build_system_activities(runtime, alerting),
+        ]
+        self._by_tool = {tool.name: _build_tool_activities(tool, runtime) for tool in runtime.catalogue}
+        self._application_tools = [tool.name for tool in tools]
+        self._needs_companion = self._declines_activities = False
+
+    def configure(self, config: WorkerConfig) -> None:
+        """Register the activities without making the worker poll for tasks that it would otherwise leave alone."""
+        own, has_workflows = config.get("activities") or (), bool(config.get("workflows"))
+        has_other_work = has_workflows or bool(config.get("nexus_service_handlers"))
+        self._declines_activities = bool(config.get("no_remote_activities"))
+        self._needs_companion = self._declines_activities or (
+            has_other_work and not own and config.get("task_queue") != OPERATIONS_QUEUE
+        )
+        config["interceptors"] = [*config.get("interceptors", ()), self]
+        if has_workflows or not self._needs_companion:  # a workflow worker runs some as local activities
+            config["activities"] = [*own, *self._list_activities()]
+            config["no_remote_activities"] = self._needs_companion
+        if self._declines_activities:  # the activity workers run the tools
+            for name in self._application_tools:
+                del self._by_tool[name]
+
+    async def run(
+        self, worker: Worker, run: Callable[[Worker], Awaitable[None]], router: ActivityRouter
+    ) -> None:
+        """Run the worker, with a companion if it needs one."""
+        config, activities = worker.config(active_config=True), self._list_activities()
+        names = frozenset(str(get_activity_name(function)) for function in activities)
+        queue, registered = worker.task_queue, config.get("activities", ())
+        has_more = any(get_activity_name(function) not in names for function in registered)
+        if has_more and config.get("no_remote_activities") and not self._declines_activities:
+            activities = (
+                registered  # a later plugin added activities, so the worker would have polled its queue
+            )
+        elif self._needs_companion:
+            queue = get_companion_queue(queue)
+        served = ServedQueue(worker.task_queue, queue, frozenset(self._by_tool), names)
+        watcher = None
+        if config.get("workflows") and worker.task_queue != OPERATIONS_QUEUE:
+            watcher = asyncio.create_task(move_stranded_activities(worker, served))
+        try:
+            with router.register(served, worker):
+                if self._needs_companion:
+                    await run_with_companion(worker, create_companion(worker, served, activities), run)
+                else:
+                    await run(worker)
+        finally:
+            if watcher:
+                watcher.cancel()
+
+    def _list_activities(self) -> Activities:
+        return [*self._generic, *(function for functions in self._by_tool.values() for function in functions)]
+
+
+def get_worker_setup(worker: Worker) -> WorkerSetup:
+    """Return the setup that the plugin added to the worker's configuration."""
+    interceptors = worker.config(active_config=True).get("interceptors", ())
+    return next(item for item in reversed(interceptors) if isinstance(item, WorkerSetup))
+
+
+def _build_tool_activities(tool: AnyTool, runtime: WorkerRuntime) -> Activities:
+    if tool.read_only:
+        return [create_read_only_activity(tool, runtime)]
+    activities = [create_forward_activity(tool, runtime)]
+    if tool.compensate:
+        activities.append(create_undo_activity(tool, runtime))
+    if tool.lookup:
+        activities.append(create_settle_activity(tool, runtime))
+    return activities

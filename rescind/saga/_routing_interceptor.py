@@ -1,0 +1,60 @@
+"""Applies the worker's choice between a task queue and its companion queue."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+from temporalio import worker, workflow
+
+from rescind.approvals._payloads import (
+    POLL_APPROVAL_ACTIVITY,
+    RECORD_DECISION_ACTIVITY,
+    REQUEST_APPROVAL_ACTIVITY,
+)
+from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
+
+ROUTE_EXTERN_FUNCTION = "rescind_route"
+
+_LEDGER_ONLY_ACTIVITIES = frozenset(
+    spec.name
+    for spec in (
+        REQUEST_APPROVAL_ACTIVITY,
+        POLL_APPROVAL_ACTIVITY,
+        RECORD_DECISION_ACTIVITY,
+        MARK_STUCK_ACTIVITY,
+    )
+)
+"""These name a tool in their input but can run without it."""
+
+
+class RoutingInterceptor(worker.WorkflowInboundInterceptor):
+    """Lets the worker redirect activities. Temporal does not compare task queues on replay."""
+
+    def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
+        """See base class."""
+        super().init(_RoutingOutboundInterceptor(outbound))
+
+
+class _RoutingOutboundInterceptor(worker.WorkflowOutboundInterceptor):
+    def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
+        if workflow.unsafe.is_replaying():
+            return super().start_activity(input)
+        functions = cast("Mapping[str, Callable[..., str]]", workflow.extern_functions())
+        own_queue = workflow.info().task_queue
+        requested = input.task_queue or own_queue
+        with workflow.unsafe.sandbox_unrestricted(), workflow.unsafe.imports_passed_through():
+            chosen = functions[ROUTE_EXTERN_FUNCTION](
+                requested, input.activity, _get_needed_tool(input), own_queue
+            )
+        return super().start_activity(
+            input if chosen == requested else dataclasses.replace(input, task_queue=chosen)
+        )
+
+
+def _get_needed_tool(call: worker.StartActivityInput) -> str | None:
+    params: object = call.args[0] if call.args else None
+    if not type(params).__module__.startswith("rescind.") or call.activity in _LEDGER_ONLY_ACTIVITIES:
+        return None
+    return getattr(params, "tool", None)
