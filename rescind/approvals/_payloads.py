@@ -18,11 +18,12 @@ WAITS_FOR_APPROVAL = "approval"
 
 
 class RequestApprovalInput(StepRef):
-    """Requests approval of a step by `people` distinct approvers within `seconds`."""
+    """Requests approval of a step by `people` distinct approvers within `seconds`, masking `sensitive` fields."""
 
     request: JsonValue
     people: int
     seconds: float
+    sensitive: tuple[str, ...] = ()
 
 
 class RecordDecisionInput(StepRef):

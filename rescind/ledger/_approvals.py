@@ -1,5 +1,7 @@
 """The ledger client's methods for approval requests."""
 
+from dataclasses import replace
+
 from pydantic import JsonValue
 
 from rescind.ledger._connection import LedgerConnection
@@ -54,4 +56,11 @@ class ApprovalMethods(LedgerConnection):
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
         """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
-        return await self._call_function(_DECODE_PENDING_APPROVALS, "gates", prefix, limit)
+        pending = await self._call_function(_DECODE_PENDING_APPROVALS, "gates", prefix, limit)
+        return [_with_plain_digest(approval) for approval in pending]
+
+
+def _with_plain_digest(approval: OpenGate) -> OpenGate:
+    """Replace a keyed digest with the one that the workflow expects in a decision."""
+    digest = approval.shown.get("digest") if isinstance(approval.shown, dict) else None
+    return replace(approval, digest=digest) if isinstance(digest, str) else approval

@@ -1,10 +1,16 @@
-"""Statement execution, error mapping and jsonb encoding for the ledger client."""
+"""Calls the ledger's SQL functions and maps their errors."""
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from types import TracebackType
-from typing import LiteralString, Self, TypeVar, cast
+from typing import LiteralString, Self, TypeVar
 
+import psycopg
+from temporalio.converter import PayloadCodec
+
+from rescind.encryption._config import EncryptionConfig
+from rescind.ledger._cipher import decrypt_result, encode_parameter, encrypt_parameter, has_ciphertext
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import (
     EffectFenced,
@@ -15,25 +21,8 @@ from rescind.ledger._errors import (
     LedgerUnavailable,
     TakenOver,
 )
-from rescind.ledger._pool import ConnectionPool, StatementError
-from rescind.ledger._values import (
-    JsonDocument,
-    StoredJson,
-    decode_jsonb,
-    encode_jsonb,
-    encode_optional_jsonb,
-    truncate_message,
-)
+from rescind.ledger._pool import ConnectionPool, PasswordCallback, PooledConnection
 from rescind.ledger._version import VERSION
-
-__all__ = [
-    "LedgerConnection",
-    "StoredJson",
-    "decode_jsonb",
-    "encode_jsonb",
-    "encode_optional_jsonb",
-    "truncate_message",
-]
 
 T = TypeVar("T")
 
@@ -54,42 +43,64 @@ _DECODE_VERSION: ResultDecoder[int] = single_value_decoder(int)
 # object state, operator intervention, system and internal errors.
 _SERVER_ERROR_CLASSES = ("08", "25", "40", "53", "55", "57", "58", "XX")
 
-# Sent when the server closes a connection. The transaction was rolled back.
-_DISCONNECT_SQLSTATES = frozenset({"57P01", "57P02", "57P03", "57P05"})
+# These may come from a pooler that lost the server, or from a server that failed in the middle of a commit.
+_UNKNOWN_OUTCOME_SQLSTATES = ("08", "40003", "53", "57P02", "58", "XX")
 
-_READ_ONLY_SQLSTATE = "25006"
-"""Indicates a demoted primary. A new connection may reach the current primary."""
+# The server rolled back and closed the connection, or is a demoted primary. Another connection may succeed.
+_RECONNECT_SQLSTATES = frozenset({"57P01", "57P03", "57P05", "25006"})
+
+_ENCRYPTED_RESULT_SQLSTATE = "RSE01"
+
+_ATTEMPT_FUNCTIONS = frozenset({"begin", "undo_begin"})
+"""These count an attempt, so they commit only if this process can decrypt their result."""
+
+_CIPHERTEXT_FUNCTIONS = frozenset({"on_record"})
+"""These return rows as they were hashed, so their results are not decrypted."""
+
+_VERSION_FUNCTIONS = frozenset({"serves", "version"})
+"""These must also work on a ledger that has no `prepare_call`."""
 
 _INSTALL_HINT = "Install it as an administrator with: python -m rescind.ledger install --dsn ..."
 
-_STARTUP_TIMEOUT_SECONDS = 10.0
-
 
 class LedgerConnection:
-    """Pooled ledger connections that recover from a server restart."""
+    """Pooled ledger connections that recover from a server restart or failover."""
 
-    def __init__(self, dsn: str, *, connections: int = 8) -> None:
-        self._pool = ConnectionPool(dsn, connections)
+    def __init__(
+        self,
+        dsn: str,
+        *,
+        connections: int = 8,
+        password: PasswordCallback | None = None,
+        keys: str | EncryptionConfig | None = None,
+        codec: PayloadCodec | None = None,
+    ) -> None:
+        """Configure the client without connecting.
+
+        Args:
+            dsn: A libpq connection string. It may list several hosts.
+            connections: The maximum number of connections.
+            password: A function, synchronous or async, that returns the password for each new connection.
+            keys: Encryption keys, as for `RescindPlugin`. Defaults to `RESCIND_KEYS`.
+            codec: The application's payload codec, if it encrypts the ledger. Defaults to `RESCIND_CODEC`.
+        """
+        self._pool = ConnectionPool(dsn, connections, password)
+        self._encryption = keys if isinstance(keys, EncryptionConfig) else EncryptionConfig.load(keys)
+        self._codec = self._encryption.build_codec(codec)
 
     async def __aenter__(self) -> Self:
         try:
-            self._pool.release(await self._pool.acquire(wait_seconds=_STARTUP_TIMEOUT_SECONDS))
-        except LedgerUnavailable as error:
-            raise LedgerUnavailable(
-                "The ledger's database is unreachable. Nothing was started. Check the DSN and the server.",
-                ran=False,
-            ) from error
-        try:
+            await self._pool.open()
             await self._check_version()
         except BaseException:
-            self._pool.close()
+            await self._pool.close()
             raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._pool.close()
+        await self._pool.close()
 
     async def _check_version(self) -> None:
         try:
@@ -118,88 +129,92 @@ class LedgerConnection:
             return _SupportedVersions(version, version)
 
     async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
-        parameters = ", ".join(f"${number}" for number in range(1, len(values) + 1))
-        return decoder(await self._execute_with_retry(f"select rescind.{function}({parameters})", *values))
+        """Call a SQL function in its own transaction. Every ledger call goes through this method."""
+        if self._codec and self._encryption.is_enabled:
+            parameters = [await encrypt_parameter(self._codec, value) for value in values]
+        else:
+            parameters = [encode_parameter(value) for value in values]
+        call = f"rescind.{function}({', '.join(f'${number + 1}' for number in range(len(values)))})"
+        if any(map(has_ciphertext, parameters)):  # the first argument of every write is the saga's ID
+            parameters.append(parameters[0])
+            call = f"rescind.mark_encrypted({call}, ${len(parameters)})"
+        with _map_errors(function):
+            return decoder(await self._fetch_result(function, call, parameters))
+
+    async def _fetch_result(self, function: str, call: str, parameters: Sequence[str | None]) -> bytes:
+        select = "select {}" if function in _VERSION_FUNCTIONS else "select {} where rescind.prepare_call()"
+        if function not in _ATTEMPT_FUNCTIONS:
+            result = await self._execute(select.format(call), parameters)
+            return result if function in _CIPHERTEXT_FUNCTIONS else await decrypt_result(self._codec, result)
+        if (
+            function == "begin" or not self._encryption.is_enabled
+        ):  # expect no ciphertext and save two round trips
+            try:
+                result = await self._execute(select.format(f"rescind.require_plain({call})"), parameters)
+                return await decrypt_result(self._codec, result)
+            except psycopg.Error as error:
+                if error.sqlstate != _ENCRYPTED_RESULT_SQLSTATE:
+                    raise
+        return await self._execute(select.format(call), parameters, decrypt_before_commit=True)
 
     async def _execute_with_retry(self, statement: str, *values: object) -> bytes:
+        """Run a statement that returns one jsonb value, without encryption. For test harnesses."""
+        with _map_errors("a statement"):
+            return await self._execute(statement, [encode_parameter(value) for value in values])
+
+    async def _execute(
+        self, statement: str, parameters: Sequence[str | None], *, decrypt_before_commit: bool = False
+    ) -> bytes:
         """Run a statement, resending it once only if it provably did not run."""
-        encoded = [_encode_parameter(value) for value in values]
+
+        async def fetch(connection: PooledConnection) -> bytes:
+            can_autocommit = connection.is_read_committed and not decrypt_before_commit
+            async with nullcontext() if can_autocommit else connection.transaction():
+                [(value,)] = await (await connection.execute(statement.encode(), parameters)).fetchall()
+                result: bytes = value or b"null"
+                return await decrypt_result(self._codec, result) if decrypt_before_commit else result
+
         try:
-            return await self._execute_once(statement, encoded)
-        except LedgerUnavailable as error:
-            if error.ran is not False or not isinstance(error.__cause__, StatementError):
+            return await self._pool.run(fetch)
+        except psycopg.Error as error:
+            if error.sqlstate not in _RECONNECT_SQLSTATES:
                 raise
-        self._pool.close_idle()
-        return await self._execute_once(statement, encoded)
-
-    async def _execute_once(self, statement: str, values: Sequence[bytes | None]) -> bytes:
-        session = await self._pool.acquire()
-        try:
-            return await session.execute(statement, values) or b"null"
-        except StatementError as error:
-            if error.sqlstate == _READ_ONLY_SQLSTATE:
-                session.close()
-            raise _to_ledger_error(error, statement) from error
-        finally:
-            self._pool.release(session)
+        return await self._pool.run(fetch)
 
 
-def _encode_parameter(value: object) -> bytes | None:
-    """Encode a parameter in PostgreSQL's text format."""
-    match value:
-        case None:
-            return None
-        case JsonDocument():
-            return _encode_parameter(encode_optional_jsonb(value.value))
-        case str():
-            # PostgreSQL text cannot hold NUL. Messages must be stored regardless, and IDs never contain one.
-            return value.replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="backslashreplace")
-        case bool():
-            return b"true" if value else b"false"
-        case list():
-            return b"{" + b",".join(map(_encode_array_element, cast("list[object]", value))) + b"}"
-        case _:
-            return str(value).encode()
+@contextmanager
+def _map_errors(name: str) -> Generator[None]:
+    try:
+        yield
+    except psycopg.Error as error:
+        raise _to_ledger_error(error, name) from None  # the server's context lines can quote a parameter
 
 
-def _encode_array_element(value: object) -> bytes:
-    """Encode an array element. Workflow IDs can contain commas, braces, quotes and backslashes."""
-    text = _encode_parameter(value) or b"null"
-    quoted = text.replace(b"\\", b"\\\\").replace(b'"', b'\\"')
-    return b'"' + quoted + b'"' if isinstance(value, str) else text
-
-
-def _to_ledger_error(error: StatementError, statement: str) -> LedgerError:
+def _to_ledger_error(error: psycopg.Error, name: str) -> LedgerError:
+    text = error.diag.message_primary or " ".join(str(error).split())
     match error.sqlstate:
         case "RS001":
-            epoch, owner, saga = (error.detail or "0||").split("|", 2)
+            epoch, owner, saga = (error.diag.message_detail or "0||").split("|", 2)
             return TakenOver(saga, owner or None, int(epoch))
         case "RS002":
-            return EffectFenced(error.text)
+            return EffectFenced(text)
         case "RS003":
-            return IllegalTransition(error.text)
+            return IllegalTransition(text)
         case "RS004":
             return LedgerBehind()
         case "3F000" | "42883":
-            return LedgerNotInstalled(f"The database has no ledger: {error.text}. Nothing was changed.")
+            return LedgerNotInstalled(f"The database has no ledger: {text}. Nothing was changed.")
         case _:
-            return _to_generic_ledger_error(error, statement)
+            return _to_generic_ledger_error(error.sqlstate, text, name)
 
 
-def _to_generic_ledger_error(error: StatementError, statement: str) -> LedgerError:
-    name = statement.partition("rescind.")[2].partition("(")[0]
-    if error.sqlstate is not None and not error.sqlstate.startswith(_SERVER_ERROR_CLASSES):
-        return LedgerError(
-            f"The ledger rejected {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed."
-        )
-    # A SQLSTATE means that the transaction was rolled back. Without one, the outcome is unknown.
-    if error.sqlstate is not None:
-        retry = error.sqlstate in _DISCONNECT_SQLSTATES
-        return LedgerUnavailable(
-            f"The ledger could not run {name}: {error.text} (SQLSTATE {error.sqlstate}). Nothing was changed.",
-            ran=False if retry else None,
-        )
+def _to_generic_ledger_error(sqlstate: str | None, text: str, name: str) -> LedgerError:
+    if sqlstate and not sqlstate.startswith(_SERVER_ERROR_CLASSES):
+        return LedgerError(f"The ledger rejected {name}: {text} (SQLSTATE {sqlstate}). Nothing was changed.")
+    if sqlstate and not sqlstate.startswith(_UNKNOWN_OUTCOME_SQLSTATES):
+        message = f"The ledger could not run {name}: {text} (SQLSTATE {sqlstate}). Nothing was changed."
+        return LedgerUnavailable(message, ran=False)
     return LedgerUnavailable(
-        f"The connection to the ledger was lost during {name}: {error.text}. The statement may or may not have been "
+        f"The ledger failed during {name}: {text}. The statement may or may not have been "
         "committed. It started no effect, and an unreported attempt counts as outcome unknown. Retry the operation."
     )

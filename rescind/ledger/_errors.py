@@ -50,3 +50,7 @@ class LedgerUnavailable(LedgerError):
 
 class LedgerNotInstalled(LedgerError):
     """The database has no ledger of a version that this program supports. Nothing was changed."""
+
+
+class LedgerKeyUnavailable(LedgerUnavailable):
+    """This process lacks the key or codec for a ledger value. No attempt was started; retry once it has the key."""

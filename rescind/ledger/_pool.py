@@ -1,244 +1,238 @@
-"""A connection pool that runs prepared statements directly on libpq."""
+"""Pooled psycopg connections that keep no session state and put a deadline on every statement."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
+import logging
+import math
 import select
-from collections.abc import Sequence
-from typing import Any, Self
+import socket
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, TypeAlias, TypeVar
 
 import psycopg
-from psycopg.pq import DiagnosticField, ExecStatus
-from psycopg.pq.abc import PGresult
+from psycopg.adapt import Loader
+from psycopg_pool import AsyncConnectionPool, PoolClosed, PoolTimeout
 
+from rescind.ledger._dsn import build_connect_options, count_hosts, format_address
 from rescind.ledger._errors import LedgerUnavailable
 
-AsyncPgConnection = psycopg.AsyncConnection[tuple[object, ...]]
+T = TypeVar("T")
 
-_CONNECT_OPTIONS: dict[str, Any] = {"connect_timeout": 5, "keepalives_idle": 15, "tcp_user_timeout": 15_000}
+PasswordCallback: TypeAlias = Callable[[], str | Awaitable[str]]
+"""Returns the password for a new connection, such as a short-lived IAM token."""
 
-_SESSION_SETTINGS_SQL = (
-    "set statement_timeout = '10s'; set lock_timeout = '8s'; set idle_in_transaction_session_timeout = '30s';"
-    "set default_transaction_isolation = 'read committed'; set timezone = 'UTC'; set client_encoding = 'UTF8'"
+_ACQUIRE_TIMEOUT_SECONDS = 5.0
+_STARTUP_TIMEOUT_SECONDS = 10.0
+_STATEMENT_TIMEOUT_SECONDS = 10.0
+_RECONNECT_DELAY_SECONDS = 0.5
+
+_POOL_NAME = "rescind-ledger"
+
+_READ_SETTINGS_SQL = (
+    "select current_setting('default_transaction_isolation'),"
+    " extract(epoch from current_setting('statement_timeout')::interval)::float8,"
+    " extract(epoch from current_setting('lock_timeout')::interval)::float8"
 )
 
 
-class StatementError(Exception):
-    """A statement failed.
+class PooledConnection(psycopg.AsyncConnection[tuple[Any, ...]]):
+    """A connection with a client-side timeout, which exceeds any timeout that the user set on the server."""
 
-    Attributes:
-        text: The message from the server or the client library.
-        sqlstate: The server's error code, which implies a rollback. None if the connection was lost, in which case the
-            statement may or may not have run.
-        detail: The server's detail message.
-    """
+    timeout_seconds = _STATEMENT_TIMEOUT_SECONDS
+    is_read_committed = True
 
-    def __init__(self, text: str, sqlstate: str | None = None, detail: str = "") -> None:
-        super().__init__(text)
-        self.text, self.sqlstate, self.detail = text, sqlstate, detail
+    async def read_settings(self) -> None:
+        """Adapt to the settings of the role and the database, without changing them."""
+        [(isolation, statement_timeout, lock_timeout)] = await (
+            await self.execute(_READ_SETTINGS_SQL)
+        ).fetchall()
+        self.is_read_committed = isolation == "read committed"
+        self.timeout_seconds = (
+            statement_timeout + 1 if statement_timeout else max(lock_timeout + 1, _STATEMENT_TIMEOUT_SECONDS)
+        )
+        await self.set_isolation_level(psycopg.IsolationLevel.READ_COMMITTED)
+        self.adapters.register_loader("jsonb", _RawLoader)
 
+    def is_stale(self) -> bool:
+        """Return whether an idle connection has input, which means that the server is closing it."""
+        poll = select.poll()
+        poll.register(self.fileno(), select.POLLIN)
+        return bool(poll.poll(0))
 
-class PooledConnection:
-    """A connection whose socket stays registered with the event loop.
+    async def run_with_deadline(self, work: Coroutine[Any, Any, T]) -> T:
+        """Await statements on this connection, and disconnect on a timeout or a cancellation.
 
-    It uses psycopg's libpq wrapper instead of cursors. A ledger statement returns a single text value, and a cursor's
-    conversions and per-wait event loop registration cost more than all the other work of the client.
-    """
-
-    def __init__(self, connection: AsyncPgConnection) -> None:
-        self._connection, self._pg = connection, connection.pgconn
-        self._loop = asyncio.get_running_loop()
-        self._socket = self._pg.socket
-        self._prepared_names: dict[str, bytes] = {}
-        self._results: list[PGresult] = []
-        self._response: asyncio.Future[list[PGresult]] | None = None
-        self._writing = self._closed = False
-        self._poll = select.poll()
-        self._poll.register(self._socket, select.POLLIN)
-        self._loop.add_reader(self._socket, self._on_readable)
-
-    @classmethod
-    async def connect(cls, dsn: str) -> Self:
-        """Open a connection or raise psycopg.OperationalError. Nothing leaks on failure or cancellation."""
-        connection = await AsyncPgConnection.connect(dsn, autocommit=True, **_CONNECT_OPTIONS)
-        try:
-            await connection.execute(_SESSION_SETTINGS_SQL, prepare=False)
-        except BaseException:
-            await connection.close()
-            raise
-        return cls(connection)
-
-    @property
-    def is_usable(self) -> bool:
-        """Whether the connection is open and has no unsolicited input, which means that the server is closing it."""
-        return not self._closed and not self._poll.poll(0)
-
-    async def execute(self, statement: str, values: Sequence[bytes | None]) -> bytes | None:
-        """Run a statement with text parameters in its own transaction and return its single value.
-
-        Cancellation closes the connection and leaves the outcome unknown. Raises `StatementError` on failure.
+        A cancelled psycopg call would ask the server to cancel too. That blocks if the host is silent, and it makes a
+        commit that waits for a synchronous standby visible before it is replicated.
         """
-        name = self._prepared_names.get(statement)
+        task = asyncio.ensure_future(work)
         try:
-            if name is None:
-                name = b"rescind-%d" % len(self._prepared_names)
-                self._pg.send_prepare(name, statement.encode())
-                await self._await_result()
-                self._prepared_names[statement] = name
-            self._pg.send_query_prepared(name, values)
-        except psycopg.Error as error:
-            self.close()
-            raise StatementError(str(error)) from error
-        return (await self._await_result()).get_value(0, 0)
-
-    def close(self) -> None:
-        """Close the connection. The server still completes a running statement."""
-        if not self._closed:
-            self._closed = True
-            self._loop.remove_reader(self._socket)
-            self._loop.remove_writer(self._socket)
-            self._pg.finish()
-
-    async def _await_result(self) -> PGresult:
-        self._results = []
-        self._response = self._loop.create_future()
-        self._flush_output()
-        try:
-            results = await self._response
-        except asyncio.CancelledError:
-            self.close()
-            raise
+            await asyncio.wait([task], timeout=self.timeout_seconds)
+            if task.done():
+                return task.result()
+            raise psycopg.OperationalError(f"no response within {self.timeout_seconds:g} seconds")
         finally:
-            self._response = None
-        # The commit comes after the statement's own result, and may fail too.
-        if results[-1].status == ExecStatus.FATAL_ERROR:
-            raise _to_statement_error(results[-1])
-        return results[0]
+            if not task.done():
+                await self._disconnect(task)
 
-    def _flush_output(self) -> None:
-        try:
-            waiting = bool(self._pg.flush())
-        except psycopg.Error as error:
-            self._on_connection_lost(error)
-            return
-        if waiting and not self._writing:
-            self._loop.add_writer(self._socket, self._flush_output)
-        elif self._writing and not waiting:
-            self._loop.remove_writer(self._socket)
-        self._writing = waiting
-
-    def _on_readable(self) -> None:
-        if self._response is None:
-            self.close()
-            return
-        try:
-            self._pg.consume_input()
-            while not self._pg.is_busy():
-                result = self._pg.get_result()
-                if result is None:
-                    self._deliver_results()
-                    return
-                self._results.append(result)
-        except psycopg.Error as error:
-            self._on_connection_lost(error)
-
-    def _deliver_results(self) -> None:
-        if self._response and not self._response.done():
-            self._response.set_result(self._results)
-
-    def _on_connection_lost(self, error: psycopg.Error) -> None:
-        """Close a broken connection, preferring an error that the server sent before it broke."""
-        self.close()
-        if self._results and self._results[-1].status == ExecStatus.FATAL_ERROR:
-            self._deliver_results()
-        elif self._response and not self._response.done():
-            self._response.set_exception(StatementError(str(error)))
+    async def _disconnect(self, task: asyncio.Task[Any]) -> None:
+        with suppress(OSError, psycopg.Error), socket.socket(fileno=socket.dup(self.fileno())) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
+        with suppress(Exception):  # the task fails at once, unless it is waiting for a codec
+            await asyncio.wait_for(task, 1)
+        await self.close()
 
 
-def _to_statement_error(result: PGresult) -> StatementError:
-    def field(code: DiagnosticField) -> str:
-        return (result.error_field(code) or b"").decode(errors="replace")
+class _RawLoader(Loader):
+    """Leaves JSON as bytes, which Pydantic parses faster."""
 
-    text = field(DiagnosticField.MESSAGE_PRIMARY) or result.get_error_message()
-    sqlstate = field(DiagnosticField.SQLSTATE) or None
-    return StatementError(text, sqlstate, field(DiagnosticField.MESSAGE_DETAIL))
-
-
-ACQUIRE_TIMEOUT_SECONDS = 5.0
-
-_RECONNECT_DELAY_SECONDS = 0.2
+    def load(self, data: Any) -> bytes:
+        return bytes(data)
 
 
 class ConnectionPool:
-    """A pool of up to `max_size` connections, opened on demand and reused in LIFO order."""
+    """Up to `max_size` connections, opened on demand. While the pool is not open, each call makes its own.
 
-    def __init__(self, dsn: str, max_size: int) -> None:
-        self._dsn = dsn
-        self._slots = asyncio.Semaphore(max_size)
-        self._idle: list[PooledConnection] = []
-        self._closed = False
+    Attributes:
+        last_outage: The `time.monotonic()` at which a connection was last lost, or restored after a loss.
+    """
 
-    async def acquire(self, *, wait_seconds: float = ACQUIRE_TIMEOUT_SECONDS) -> PooledConnection:
-        """Return a connection for one statement. The caller must release it.
+    def __init__(self, dsn: str, max_size: int, password: PasswordCallback | None = None) -> None:
+        self.last_outage = -math.inf
+        self._dsn, self._max_size, self._password = dsn, max_size, password
+        self._pool: AsyncConnectionPool[PooledConnection] | None = None
+        self._connecting: set[asyncio.Task[PooledConnection]] = set()
+        self._has_demand = asyncio.Event()
+        self._waiter_count = 0
+        self._connect_error: str | None = None
 
-        Raises:
-            LedgerUnavailable: No connection became available in time. Nothing was sent.
-        """
-        if not self._slots.locked():
-            await self._slots.acquire()
-            if session := self._pop_usable():
-                return session
-            self._slots.release()
-        last_error: list[str] = []
+    async def open(self) -> None:
+        """Wait for the first connection, long enough to try every host, or raise `LedgerUnavailable`."""
+        options = build_connect_options(self._dsn)
+        if self._pool is None:
+            logging.getLogger("psycopg.pool").addFilter(_is_about_other_pool)
+            self._has_demand = asyncio.Event()
+            factory: Any = self  # psycopg_pool only calls `connect` on its connection class
+            self._pool = AsyncConnectionPool(
+                connection_class=factory, min_size=1, max_size=self._max_size, name=_POOL_NAME, open=False
+            )
+            await self._pool.open()
+        seconds = max(_STARTUP_TIMEOUT_SECONDS, options["connect_timeout"] * count_hosts(options) + 1)
         try:
-            async with asyncio.timeout(wait_seconds):
-                return await self._wait_for_connection(last_error)
-        except TimeoutError:
+            await self._pool.putconn(await self._acquire(self._pool, seconds))
+        except LedgerUnavailable:
             raise LedgerUnavailable(
-                f"No connection to the ledger was available within {wait_seconds:g} "
-                f"seconds{''.join(f' ({reason})' for reason in last_error)}. The statement was not sent and is safe "
-                "to retry.",
+                f"The ledger is unreachable at {format_address(options)}: {self._connect_error or 'no response'}. "
+                "Nothing was started. Check the DSN and the server.",
                 ran=False,
             ) from None
 
-    def release(self, session: PooledConnection) -> None:
-        """Return a connection to the pool, or close it if the pool is closed."""
-        if self._closed:
-            session.close()
-        else:
-            self._idle.append(session)
-        self._slots.release()
+    async def close(self) -> None:
+        """Close idle connections now and the others when their statements end."""
+        pool, self._pool = self._pool, None
+        for task in self._connecting:
+            task.cancel()
+        if pool:
+            await pool.close()
 
-    def close(self) -> None:
-        """Close idle connections now and the others when they are released."""
-        self._closed = True
-        self.close_idle()
+    async def run(self, work: Callable[[PooledConnection], Coroutine[Any, Any, T]]) -> T:
+        """Run `work` on a connection, within its deadline.
 
-    def close_idle(self) -> None:
-        """Close idle connections. If the server dropped one connection, the others are probably stale too."""
-        while self._idle:
-            self._idle.pop().close()
-
-    def _pop_usable(self) -> PooledConnection | None:
-        while self._idle:
-            session = self._idle.pop()
-            if session.is_usable:
-                return session
-            session.close()
-        return None
-
-    async def _wait_for_connection(self, last_error: list[str]) -> PooledConnection:
-        await self._slots.acquire()
+        Raises:
+            LedgerUnavailable: No connection became available in time. Nothing was sent.
+            psycopg.Error: A statement failed or timed out.
+        """
+        pool = self._pool
+        connection = await self._acquire(pool, _ACQUIRE_TIMEOUT_SECONDS)
         try:
-            return self._pop_usable() or await self._connect_with_retries(last_error)
-        except BaseException:
-            self._slots.release()
+            return await connection.run_with_deadline(work(connection))
+        except psycopg.errors.ReadOnlySqlTransaction:
+            await connection.close()  # a demoted primary; a new connection may reach the current one
             raise
+        finally:
+            if connection.closed:
+                self.last_outage = time.monotonic()
+            await (pool.putconn(connection) if pool else connection.close())
 
-    async def _connect_with_retries(self, last_error: list[str]) -> PooledConnection:
+    async def _acquire(
+        self, pool: AsyncConnectionPool[PooledConnection] | None, seconds: float
+    ) -> PooledConnection:
+        deadline = time.monotonic() + seconds
+        self._waiter_count += 1
+        self._has_demand.set()
+        try:
+            if pool is None:
+                return await asyncio.wait_for(self._connect_with_retries(), seconds)
+            # The pool's own `check` would back off for seconds after each stale connection.
+            while (connection := await pool.getconn(deadline - time.monotonic())).is_stale():
+                self.last_outage = time.monotonic()
+                await connection.close()
+                await pool.putconn(connection)
+        except (PoolTimeout, PoolClosed, TimeoutError):
+            raise LedgerUnavailable(
+                f"No connection to the ledger was available within {seconds:g} seconds "
+                f"({self._connect_error or 'all are busy or still connecting'}). The statement was not sent and is "
+                "safe to retry.",
+                ran=False,
+            ) from None
+        finally:
+            self._waiter_count -= 1
+            if not self._waiter_count:
+                self._has_demand.clear()
+        return connection
+
+    async def connect(self, _conninfo: str) -> PooledConnection:
+        """Open a connection for psycopg_pool, whose own retries hide the cause and back off for minutes."""
+        if self._pool is not None:
+            task = asyncio.ensure_future(self._connect_with_retries())
+            self._connecting.add(task)
+            task.add_done_callback(self._connecting.discard)
+            await asyncio.wait([task])
+            if not task.cancelled():
+                return task.result()
+        raise PoolClosed("the ledger client is closed")
+
+    async def _connect_with_retries(self) -> PooledConnection:
+        options = build_connect_options(self._dsn)
         while True:
             try:
-                return await PooledConnection.connect(self._dsn)
-            except psycopg.OperationalError as error:
-                last_error[:] = [str(error).strip()]
+                connection = await self._connect_once(options)
+            except psycopg.Error as error:
+                self._connect_error = " ".join(str(error).split())
                 await asyncio.sleep(_RECONNECT_DELAY_SECONDS)
+                await self._has_demand.wait()
+            else:
+                if self._connect_error:
+                    self._connect_error, self.last_outage = None, time.monotonic()
+                return connection
+
+    async def _connect_once(self, options: dict[str, Any]) -> PooledConnection:
+        if self._password:
+            options = options | {"password": await _fetch_password(self._password)}
+        connection = await PooledConnection.connect(
+            autocommit=True, cursor_factory=psycopg.AsyncRawCursor, **options
+        )
+        try:
+            await connection.run_with_deadline(connection.read_settings())
+        except BaseException:
+            await connection.close()
+            raise
+        return connection
+
+
+async def _fetch_password(callback: PasswordCallback) -> str:
+    try:
+        async with asyncio.timeout(_STATEMENT_TIMEOUT_SECONDS):
+            password = await asyncio.to_thread(callback)
+            return await password if inspect.isawaitable(password) else password
+    except Exception as error:
+        raise psycopg.OperationalError(f"the password callback failed: {error!r}") from error
+
+
+def _is_about_other_pool(record: logging.LogRecord) -> bool:
+    """Drop psycopg_pool's three INFO records per statement. Ledger errors already report connection failures."""
+    return not any(isinstance(arg, PooledConnection) or arg is _POOL_NAME for arg in record.args or ())

@@ -2,11 +2,13 @@
 
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from typing import cast
 
 from pydantic import BaseModel, JsonValue
 
 from rescind.contract._errors import truncate_text
+from rescind.contract._sensitive import find_sensitive_names, mask_fields
 
 _CELL_PADDING = "\u00a0\u00a0\u00a0"
 """Web UI tables have no space between columns, and Markdown drops ordinary trailing spaces."""
@@ -52,12 +54,20 @@ def table_row(cells: Iterable[str]) -> str:
 _MAX_SUMMARY_FIELD_CHARS = 40
 
 
-def format_step_summary(tool: str, request: BaseModel | JsonValue) -> str:
-    """Return the tool name followed by the request's short fields. Long ones are visible in the activity input."""
+def format_step_summary(tool: str, request: BaseModel | JsonValue, sensitive: Collection[str] = ()) -> str:
+    """Return the tool name followed by the request's short fields. Long ones are visible in the activity input.
+
+    The fields named in `sensitive` are masked, and so are those that a model marks as sensitive.
+    """
     if not isinstance(request, BaseModel | dict):
         return tool
     fields = request.items() if isinstance(request, dict) else request
-    pairs = (f"{name}={value}" for name, value in fields if fits_in_summary(value))
+    short: JsonValue = {name: f"{value}" for name, value in fields if fits_in_summary(value)}
+    if isinstance(request, BaseModel):
+        sensitive = (*sensitive, *find_sensitive_names(type(request)))
+    pairs = (
+        f"{name}={value}" for name, value in cast("dict[str, str]", mask_fields(short, sensitive)).items()
+    )
     return " ".join((tool, *pairs))
 
 

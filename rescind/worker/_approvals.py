@@ -17,6 +17,7 @@ from rescind.approvals._payloads import (
     RecordDecisionInput,
     RequestApprovalInput,
 )
+from rescind.contract._sensitive import mask_fields
 from rescind.ledger import ApproverVote, GateAnswer, Refused, TakenOver
 from rescind.protocol._keys import approval_digest
 from rescind.protocol._states import GateState
@@ -35,7 +36,7 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
             "step": params.step,
             "workflow": info.workflow_id,
             "tool": params.tool,
-            "request": params.request,
+            "request": mask_fields(params.request, params.sensitive),
         }
         ledger_call = runtime.ledger.ask(
             runtime.effect_address(params),

@@ -63,23 +63,3 @@ async def test_connection_that_is_ended_during_a_statement(own_server: Server, a
         view = await ledger.show(at.saga)
         assert view is not None
         assert [line.event for line in view.journal] == ["begin", "finish"]
-
-
-async def test_only_the_report_need_not_wait_for_the_disk(own_server: Server, address: At) -> None:
-    """A lost report of a call in flight is an unproven attempt; every other statement waits for the disk."""
-    at = address()
-    with psycopg.connect(own_server.dsn("ledger", "worker")) as connection:
-
-        def commit_mode_after(statement: str) -> str:
-            connection.execute(statement.encode(), {"saga": at.saga, "key": at.key})
-            row = connection.execute("show synchronous_commit").fetchone()
-            connection.commit()
-            assert row is not None
-            return str(row[0])
-
-        begun = "select rescind.begin(%(saga)s, 0, %(key)s, '{1}', 't', 1, 'never', 'd', '{}', 0, 'r', null)"
-        report = "select rescind.finish(%(saga)s, %(key)s, '{1}', 1, '%s', null, true, false, 0, null)"
-        assert commit_mode_after(begun) == "on"
-        assert commit_mode_after(report.replace("'%s'", "'unknown'")) == "on"
-        assert commit_mode_after(report.replace("'%s'", "'applied'")) == "off"
-        assert commit_mode_after("select rescind.seal(%(saga)s, 0, %(key)s)") == "on"

@@ -9,7 +9,6 @@ import pytest
 
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerUnavailable
-from rescind.ledger._pool import PooledConnection
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
@@ -128,7 +127,7 @@ async def test_connection_that_is_given_up_while_it_is_set_up(
     assert admin_dsn
     async with await troubled_way(server, b"statement_timeout", ends=ends) as way:
         port = way.sockets[0].getsockname()[1]
-        with pytest.raises(psycopg.OperationalError if ends else TimeoutError):
+        with pytest.raises(TimeoutError):
             async with asyncio.timeout(1):
-                await PooledConnection.connect(f"postgresql://worker@127.0.0.1:{port}/ledger")
+                await Ledger(f"postgresql://worker@127.0.0.1:{port}/ledger").__aenter__()
         gc.collect()

@@ -1,0 +1,145 @@
+"""Marks fields as sensitive, and masks their values in text and data meant for display."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import json
+import re
+import typing
+from collections.abc import Collection, Iterator
+from contextvars import ContextVar
+from typing import Annotated, Any, TypeAlias, TypeVar
+from urllib.parse import quote, quote_plus
+
+from pydantic import BaseModel, JsonValue, RootModel
+
+T = TypeVar("T")
+
+MASK = "•••"
+
+_MIN_MASKED_CHARS = 3
+"""A shorter value is not searched for in text, where it would mostly match something else."""
+
+_MIN_SUBSTRING_CHARS = 6
+"""A shorter value is masked in text only as a whole word."""
+
+_QUOTED_INPUT = re.compile(r"(?<=input_value=).*(?=, input_type=)")
+"""Pydantic abbreviates the input in its errors, so that a search for the whole value would miss it."""
+
+
+class SensitiveMark:
+    """The annotation that `Sensitive` adds."""
+
+
+Sensitive: TypeAlias = Annotated[T, SensitiveMark]
+"""Marks a field, as in `iban: Sensitive[str]`, to be masked in summaries, logs, alerts and model prompts.
+
+The value is validated, stored and passed to the tool as usual.
+"""
+
+activity_secrets: ContextVar[set[str] | None] = ContextVar("rescind_activity_secrets", default=None)
+"""The sensitive values that the current activity has seen. Its tasks and threads share the set."""
+
+
+@functools.lru_cache(maxsize=1024)
+def find_sensitive_names(*types: Any) -> tuple[str, ...]:
+    """Return the names and aliases of the sensitive fields in these types, at any depth."""
+    seen: set[object] = set()
+    return tuple(sorted({name for hint in types for name in _iter_names(hint, (), seen)}))
+
+
+def _iter_names(hint: Any, field_names: tuple[str, ...], seen: set[object]) -> Iterator[str]:
+    if hint is SensitiveMark:
+        yield from field_names
+        return
+    for argument in typing.get_args(hint):
+        yield from _iter_names(argument, field_names, seen)
+    origin: Any = typing.get_origin(hint) or hint
+    if inspect.isclass(origin):
+        members = _iter_fields(origin, field_names)
+    else:  # a type alias, a NewType, or the annotation of an `undoable` activity's parameter
+        wrapped = [
+            getattr(origin, name) for name in ("__value__", "__supertype__", "hint") if hasattr(origin, name)
+        ]
+        members = iter([(field_names, member) for member in wrapped])
+    for names, member in members:
+        visit = (id(origin), names, repr(member))
+        if visit not in seen:
+            seen.add(visit)
+            yield from _iter_names(member, names, seen)
+
+
+def _iter_fields(cls: type[Any], outer_names: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield each field's JSON names with its annotations. A field without a name in JSON takes `outer_names`."""
+    if issubclass(cls, BaseModel):
+        is_root = RootModel in cls.__mro__
+        for name, field in cls.model_fields.items():
+            aliases = (name, field.alias, field.serialization_alias, field.validation_alias)
+            names = outer_names if is_root else tuple(alias for alias in aliases if isinstance(alias, str))
+            yield from ((names, hint) for hint in (field.annotation, *field.metadata))
+        yield from (((name,), field.return_type) for name, field in cls.model_computed_fields.items())
+    elif (is_tuple := tuple in cls.__mro__) or dict in cls.__mro__ or dataclasses.is_dataclass(cls):
+        for name, hint in _read_type_hints(cls).items():
+            yield outer_names if is_tuple else (name,), hint
+
+
+def _read_type_hints(cls: type[Any]) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(cls, include_extras=True)
+    except NameError:  # an annotation names a local class, or one that is imported only for type checkers
+        annotations = inspect.get_annotations(cls)
+        return {name: SensitiveMark for name, hint in annotations.items() if "Sensitive" in str(hint)}
+
+
+def mask_fields(data: JsonValue, names: Collection[str], secrets: Collection[str] = ()) -> JsonValue:
+    """Mask the named fields at any depth, and copies of their values or of `secrets` in other strings."""
+    if not names and not secrets:
+        return data
+    return _mask_json(data, names, {*secrets, *find_secrets(data, names)})
+
+
+def _mask_json(data: JsonValue, names: Collection[str], secrets: Collection[str]) -> JsonValue:
+    if isinstance(data, dict):
+        return {
+            name: MASK if name in names and value is not None else _mask_json(value, names, secrets)
+            for name, value in data.items()
+        }
+    if isinstance(data, list):
+        return [_mask_json(item, names, secrets) for item in data]
+    return mask_text(data, secrets) if isinstance(data, str) else data
+
+
+def find_secrets(data: JsonValue, names: Collection[str], *, is_sensitive: bool = False) -> Iterator[str]:
+    """Yield the values of the named fields as a message may quote them: verbatim, escaped or URL-encoded."""
+    if isinstance(data, dict):
+        for name, value in data.items():
+            yield from find_secrets(value, names, is_sensitive=is_sensitive or name in names)
+    elif isinstance(data, list):
+        for item in data:
+            yield from find_secrets(item, names, is_sensitive=is_sensitive)
+    elif is_sensitive and not isinstance(data, bool | None) and len(text := str(data)) >= _MIN_MASKED_CHARS:
+        raw = text.encode(errors="replace")
+        yield from (text, repr(text)[1:-1], repr(raw)[2:-1], quote(raw), quote(raw, safe=""), quote_plus(raw))
+        yield from (json.dumps(text, ensure_ascii=is_ascii)[1:-1] for is_ascii in (True, False))
+
+
+def mask_text(text: str, secrets: Collection[str] | None = None) -> str:
+    """Mask each secret in a message. The default is the values that the current activity has seen."""
+    secrets = tuple(activity_secrets.get() or ()) if secrets is None else secrets
+    if not secrets:
+        return text
+    for secret in sorted((item for item in secrets if item in text), key=lambda item: (-len(item), item)):
+        if len(secret) >= _MIN_SUBSTRING_CHARS:
+            text = text.replace(secret, MASK)
+        else:
+            text = re.sub(rf"(?<![^\W_]){re.escape(secret)}(?![^\W_])", MASK, text)
+    return _QUOTED_INPUT.sub(MASK, text)
+
+
+def track_secrets(model_type: type[BaseModel], data: JsonValue) -> None:
+    """Mask the sensitive values of this serialized model in the current activity's messages from now on."""
+    secrets = activity_secrets.get()
+    if secrets is not None and (names := find_sensitive_names(model_type)):
+        secrets.update(find_secrets(data, names))

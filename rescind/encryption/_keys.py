@@ -1,0 +1,126 @@
+"""Named AES-256-GCM keys as a Temporal payload codec."""
+
+from __future__ import annotations
+
+import base64
+import functools
+import hmac
+import os
+import re
+from collections.abc import Sequence
+
+from temporalio.api.common.v1 import Payload
+from temporalio.converter import PayloadCodec
+
+DIGEST_KEY_ID = "digest"
+ENCRYPTED_ENCODING = b"binary/rescind-encrypted"
+
+_KEY_ENTRY = re.compile(r"([A-Za-z0-9._-]{1,32}):([A-Za-z0-9+/_-]{43})=?")
+_SALT_BYTES, _NONCE_BYTES = 16, 12
+
+_MESSAGES_PER_SALT = 2**24
+"""Random nonces are safe for 2**32 messages per key, so payloads are encrypted under short-lived derived keys."""
+
+
+class EncryptionError(ValueError):
+    """A key is missing, wrong or malformed. No data was changed."""
+
+
+def parse_keys(keys: str) -> dict[str, bytes]:
+    """Parse `ID:BASE64` entries that are separated by spaces or commas. Errors never quote a key."""
+    parsed: dict[str, bytes] = {}
+    for position, entry in enumerate(keys.replace(",", " ").split(), 1):
+        match = _KEY_ENTRY.fullmatch(entry)
+        if match is None or match[1] in parsed:
+            raise EncryptionError(
+                f"Entry {position} of the encryption keys {'repeats an ID' if match else 'is malformed'}. Nothing was "
+                "started. Write each key as ID:BASE64, with a unique ID of up to 32 letters, digits, '.', '_' or "
+                "'-', and the output of `openssl rand -base64 32`."
+            )
+        parsed[match[1]] = base64.urlsafe_b64decode(f"{match[2]}=")
+    return parsed
+
+
+class KeyRing(PayloadCodec):
+    """The codec behind `RescindPlugin(keys=...)`, for codec servers and for clients without the plugin.
+
+    Payloads that it did not encrypt are decoded unchanged.
+
+    Args:
+        keys: `ID:BASE64` entries, as in `RESCIND_KEYS`. The first key other than `digest` encrypts, and all decrypt.
+
+    Raises:
+        EncryptionError: The keys are malformed, or the `encryption` extra is not installed.
+    """
+
+    def __init__(self, keys: str) -> None:
+        try:
+            from cryptography.exceptions import InvalidTag  # noqa: PLC0415  (needs the extra)
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # noqa: PLC0415  (needs the extra)
+        except ImportError:
+            raise EncryptionError(
+                "Encryption keys need the cryptography package. Nothing was started. Install 'rescind[encryption]'."
+            ) from None
+        self._keys = {name: key for name, key in parse_keys(keys).items() if name != DIGEST_KEY_ID}
+        if not self._keys:
+            raise EncryptionError("No encryption key was given. Nothing was started. Add an ID:BASE64 entry.")
+
+        @functools.lru_cache(maxsize=1024)
+        def derive_cipher(key_id: str, salt: bytes) -> AESGCM:
+            return AESGCM(hmac.digest(self._keys[key_id], b"rescind/payload" + salt, "sha256"))
+
+        self._derive_cipher, self._invalid_tag = derive_cipher, InvalidTag
+        self._current_id = next(iter(self._keys))
+        self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
+
+    async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        """Encrypt each payload, with its metadata, under the first key."""
+        return [self._encrypt(payload) for payload in payloads]
+
+    async def decode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        """Decrypt the payloads, or raise `EncryptionError` with the ID of the key that is missing or wrong."""
+        return [self._decrypt(payload) if is_encrypted(payload) else payload for payload in payloads]
+
+    def _encrypt(self, payload: Payload) -> Payload:
+        self._message_count += 1
+        if self._message_count >= _MESSAGES_PER_SALT:
+            self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
+        key_id, salt, nonce = self._current_id.encode(), self._salt, os.urandom(_NONCE_BYTES)
+        data = self._derive_cipher(self._current_id, salt).encrypt(nonce, payload.SerializeToString(), key_id)
+        metadata = {"encoding": ENCRYPTED_ENCODING, "encryption-key-id": key_id}
+        return Payload(metadata=metadata, data=salt + nonce + data)
+
+    def _decrypt(self, payload: Payload) -> Payload:
+        key_id, data, start = _get_key_id(payload), payload.data, _SALT_BYTES + _NONCE_BYTES
+        if key_id not in self._keys:
+            raise make_missing_key_error(payload)
+        cipher = self._derive_cipher(key_id, data[:_SALT_BYTES])
+        try:
+            return Payload.FromString(cipher.decrypt(data[_SALT_BYTES:start], data[start:], key_id.encode()))
+        except (self._invalid_tag, ValueError):
+            raise EncryptionError(
+                f"The key {key_id!r} does not decrypt a value that carries its ID: the key differs or the value is "
+                "damaged. Nothing was changed. Restore the original key in RESCIND_KEYS or RescindPlugin(keys=...)."
+            ) from None
+
+
+def is_encrypted(payload: Payload) -> bool:
+    """Return whether a `KeyRing` encrypted the payload."""
+    return payload.metadata.get("encoding") == ENCRYPTED_ENCODING
+
+
+def make_missing_key_error(payload: Payload) -> EncryptionError:
+    """Build the error for a payload that this process cannot decrypt."""
+    if is_encrypted(payload):
+        return EncryptionError(
+            f"A value is encrypted with the key {_get_key_id(payload)!r}, which this process does not have. Nothing "
+            "was lost. Add the key to RESCIND_KEYS or RescindPlugin(keys=...)."
+        )
+    return EncryptionError(
+        "A value is encrypted with the application's payload codec, which this process does not have. Nothing was "
+        "lost. Give the client that codec, or set RESCIND_CODEC=module:name."
+    )
+
+
+def _get_key_id(payload: Payload) -> str:
+    return payload.metadata.get("encryption-key-id", b"").decode(errors="replace")

@@ -1,0 +1,66 @@
+-- Functions that the client combines with its calls, in the same statement, and lookups that protect those calls.
+
+-- Apply settings for this transaction only, because a pooler may give the session to another client afterwards.
+create or replace function prepare_call() returns boolean language plpgsql as $$
+begin
+    if current_setting('synchronous_commit') in ('off', 'local') then
+        perform set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('lock_timeout') = '0' then
+        perform set_config('lock_timeout', '8s', true);
+    end if;
+    if current_setting('idle_in_transaction_session_timeout') = '0' then
+        perform set_config('idle_in_transaction_session_timeout', '10s', true);
+    end if;
+    return true;
+end $$;
+
+-- Roll back a call whose result is encrypted. The client repeats it and commits only after it has decrypted the result.
+create or replace function require_plain(result jsonb) returns jsonb language plpgsql as $$
+begin
+    if result::text ~ '<rescind-encrypted:(json|text):' then
+        raise 'The result is encrypted; the client repeats the call in a transaction.' using errcode = 'RSE01';
+    end if;
+    return result;
+end $$;
+
+-- Keep workers that cannot decrypt away from a saga. Passes on the result of the call that stored a ciphertext.
+create or replace function mark_encrypted(result jsonb, saga_id text) returns jsonb language plpgsql as $$
+declare
+    entered saga;
+    this saga;
+begin
+    select * into entered from saga where id = saga_id and coalesce(min_version, 0) < 5 and n > 0 for no key update;
+    if found then
+        this := entered;
+        this.min_version := 5;
+        perform store('encrypt', entered, this, null, null);
+    end if;
+    return result;
+end $$;
+
+-- The digests of a step's request and of its approval request.
+create or replace function stored_digests(effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object(
+        'request', (select digest from effect where key = effect_key),
+        'approval', (select digest from gate where key = effect_key))
+$$;
+
+-- Record that an attempt made no call, because the response of its `begin` or `undo_begin` never arrived.
+create or replace function withdraw_attempt(saga_id text, effect_key text, call_id text) returns jsonb
+language plpgsql as $$
+declare
+    entry journal;
+begin
+    perform enter(saga_id, null);  -- waits for that call, if it is still committing
+    select * into entry from journal where saga = saga_id and body ->> 'call_id' = call_id order by n desc limit 1;
+    if entry.event = 'begin' and entry.body -> 'effect' ? 'attempt' then
+        perform finish(saga_id, effect_key, (known_effect(saga_id, effect_key)).seq,
+            (entry.body -> 'effect' ->> 'attempt')::int, 'unmade', null, true, false, 0, null);
+    elsif entry.event = 'undo_begin' and (entry.body -> 'effect' ->> 'undo_try')::int > 0 then
+        perform undo_finish(saga_id, effect_key, (entry.body -> 'effect' ->> 'undo_try')::int, 'unmade', null, null);
+    end if;
+    return '{}';
+end $$;
+
+select grant_to_workers('prepare_call', 'require_plain', 'mark_encrypted', 'stored_digests', 'withdraw_attempt');

@@ -1,0 +1,175 @@
+"""The ledger client of a worker: it keys digests, and completes the writes that a database outage interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import time
+import uuid
+from dataclasses import replace
+from typing import Any, LiteralString, TypeVar, cast
+
+from pydantic import JsonValue
+from temporalio import activity
+
+from rescind.ledger import EffectAddress, GateAnswer, Ledger, LedgerError, LedgerUnavailable, Refusal, Refused
+from rescind.ledger._decoders import ResultDecoder, object_decoder
+from rescind.ledger._errors import LedgerKeyUnavailable
+from rescind.ledger._values import JsonDocument
+from rescind.worker._failures import TooLate
+
+T = TypeVar("T")
+
+_LOG = logging.getLogger(__name__)
+
+_DECODE_DIGESTS: ResultDecoder[dict[str, str | None]] = object_decoder(dict[str, str | None])
+
+_RESEND_DELAY_SECONDS = 0.2
+
+_OUTAGE_GRACE_SECONDS = 2.0
+"""How long after an outage retries wait, so that all workers can first record the outcomes that they hold."""
+
+_KEY_ID_SEPARATOR = "~"
+
+
+class WorkerLedger(Ledger):
+    """Ensures that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives."""
+
+    def __init__(self, dsn: str, **options: Any) -> None:
+        super().__init__(dsn, **options)
+        self._resends: dict[str, tuple[object, asyncio.Task[None]]] = {}
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        if tasks := [task for _, task in self._resends.values()]:
+            await asyncio.wait(tasks, timeout=_OUTAGE_GRACE_SECONDS)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        await super().__aexit__(*exc_info)
+
+    async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
+        if function in ("begin", "undo_begin"):
+            return await self._start_attempt(decoder, function, *values)
+        if function == "fence":
+            await self._wait_for_resends(values[2])
+        try:
+            return await super()._call_function(decoder, function, *values)
+        except LedgerUnavailable as error:
+            if function in ("finish", "undo_finish"):
+                self._resend_in_background(function, *values)
+            elif function == "remember":  # a tool stores its before-image before it acts
+                raise TooLate(
+                    f"the before-image was not stored, so the call was not made: {error}"
+                ) from error
+            raise
+
+    async def _start_attempt(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
+        """Record an attempt under a unique ID, by which it is withdrawn if the response is lost."""
+        saga, _, key, *_ = values
+        document, call_id = cast("JsonDocument", values[-1]), uuid.uuid4().hex
+        options = replace(
+            document, value={**cast("dict[str, JsonValue]", document.value), "call_id": call_id}
+        )
+        await self._wait_for_resends(key)
+        try:
+            return await super()._call_function(decoder, function, *values[:-1], options)
+        except LedgerUnavailable as error:
+            if error.ran is not False and not isinstance(error, LedgerKeyUnavailable):
+                self._resend_in_background("withdraw_attempt", saga, key, call_id)
+            raise
+
+    async def _wait_for_resends(self, key: object) -> None:
+        """Hold back a call that would find an attempt unreported only because its report is still on the way."""
+        if activity.in_activity() and activity.info().attempt > 1:
+            await self._read_digests(str(key))  # returns only when the database is back
+            await asyncio.sleep(max(0, self._pool.last_outage + _OUTAGE_GRACE_SECONDS - time.monotonic()))
+        tasks = [task for effect_key, task in self._resends.values() if effect_key == key]
+        if tasks and (await asyncio.wait(tasks, timeout=_OUTAGE_GRACE_SECONDS))[1]:
+            raise LedgerUnavailable(
+                "The ledger has not accepted the outcome of an earlier attempt yet. The statement was not sent and is "
+                "safe to retry.",
+                ran=False,
+            )
+
+    def _resend_in_background(self, function: LiteralString, *values: object) -> None:
+        """Repeat an idempotent write until it succeeds. Its values start with the saga, the key and the attempt."""
+        name = repr((function, values[:4]))
+        if name not in self._resends:
+            task = asyncio.ensure_future(self._resend(function, *values))
+            task.add_done_callback(lambda _: self._resends.pop(name))
+            self._resends[name] = values[1], task
+
+    async def _resend(self, function: LiteralString, *values: object) -> None:
+        while True:
+            await asyncio.sleep(_RESEND_DELAY_SECONDS)
+            try:
+                await super()._call_function(bytes, function, *values)
+            except LedgerUnavailable:
+                continue
+            except LedgerError as error:
+                _LOG.warning("The outcome of an attempt of %s stays unknown: %s", values[1], error)
+            return
+
+    # Workflows compute plain digests, against which a reader of the ledger could test guessed requests.
+
+    async def begin(
+        self, at: EffectAddress, *, digest: str, approval: JsonValue = None, **options: Any
+    ) -> Any:
+        """Record an attempt. A step that was begun with a plain digest still matches."""
+        if isinstance(approval, dict):
+            approval = {"digest": await self._match_approval_digest(at.key, str(approval["digest"]))}
+        if self._encryption.digest_key:
+            options["other_digests"] = (digest, self._key_digest(digest))
+        if self._encryption.is_enabled:
+            digest, options["min_version"] = self._key_digest(digest), 5
+        admission = await super().begin(at, digest=digest, approval=approval, **options)
+        if isinstance(admission, Refused) and admission.why is Refusal.KEY_REUSED:
+            self._require_digest_key((await self._read_digests(at.key))["request"])
+        return admission
+
+    async def ask(
+        self, at: EffectAddress, *, digest: str, shown: JsonValue, **options: Any
+    ) -> GateAnswer | Refused:
+        """Record an approval request. Approvers get the plain digest from its encrypted details."""
+        stored = await self._match_approval_digest(at.key, digest)
+        if stored != digest and isinstance(shown, dict):
+            shown = {**shown, "digest": digest}
+        return await super().ask(at, digest=stored, shown=shown, **options)
+
+    async def decide(self, at: EffectAddress, *, digest: str, **options: Any) -> GateAnswer | Refused:
+        """Record an approver's decision."""
+        return await super().decide(at, digest=await self._match_approval_digest(at.key, digest), **options)
+
+    async def claim(self, saga: str, *args: Any, agreed: str | None = None, **options: Any) -> Any:
+        """Claim a saga for an undo."""
+        agreed = agreed and await self._match_approval_digest(f"{saga.partition('/')[2]}/undo", agreed)
+        return await super().claim(saga, *args, agreed=agreed, **options)
+
+    async def _match_approval_digest(self, key: str, digest: str) -> str:
+        """Return the form of the digest that the stored approval request has, or that a new one gets."""
+        stored, keyed = (await self._read_digests(key))["approval"], self._key_digest(digest)
+        self._require_digest_key(stored)
+        return keyed if stored == keyed or (self._encryption.is_enabled and stored != digest) else digest
+
+    async def _read_digests(self, key: str) -> dict[str, str | None]:
+        return await super()._call_function(_DECODE_DIGESTS, "stored_digests", key)
+
+    def _key_digest(self, digest: str) -> str:
+        """Return the digest's HMAC followed by a fingerprint of the key, or the digest itself if there is no key."""
+        key = self._encryption.digest_key
+        if key is None:
+            return digest
+        keyed, fingerprint = (
+            hmac.digest(key, text.encode(), "sha256").hex() for text in (digest, "fingerprint")
+        )
+        return f"{keyed}{_KEY_ID_SEPARATOR}{fingerprint[:8]}"
+
+    def _require_digest_key(self, stored: str | None) -> None:
+        fingerprint = (stored or "").partition(_KEY_ID_SEPARATOR)[2]
+        if fingerprint and not self._key_digest("").endswith(fingerprint):
+            raise LedgerKeyUnavailable(
+                "The step was recorded under a digest key that this worker does not have. No attempt was started. "
+                "Restore the original `digest` entry in RESCIND_KEYS or RescindPlugin(keys=...).",
+                ran=False,
+            )
