@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
 from datetime import timedelta
 
 from temporalio import activity
@@ -25,7 +26,7 @@ from rescind.plugin._routing import ActivityRouter
 from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
 from rescind.plugin._system_worker import SystemWorker
 from rescind.plugin._worker_setup import WorkerSetup, get_worker_setup
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._sweep_schedule import fetch_sweep_count
@@ -96,7 +97,10 @@ class RescindPlugin(SimplePlugin):
     ) -> None:
         _require_positive(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
         self._strict, self._quick_steps = strict_sandbox, quick_steps
-        self._system_worker = SystemWorker(sweeping) if operations else None
+        self._system_worker = SystemWorker(OPERATIONS_QUEUE, sweeping) if operations else None
+        self._newer_system_workers = [
+            SystemWorker(queue, None) for queue in OPERATIONS_QUEUES if queue != OPERATIONS_QUEUE
+        ]
         self.catalogue = self._shared_tools = Catalogue(tools)
         self._queues_by_tool: dict[str, set[str]] = {}
         self._router = ActivityRouter()
@@ -191,11 +195,16 @@ class RescindPlugin(SimplePlugin):
             await runtime.ledger.compare(runtime.namespace_id, await fetch_sweep_count(client), is_look=False)
             if self._system_worker or worker.task_queue == OPERATIONS_QUEUE:
                 self._warn_if_no_alert_channel()
-            if self._system_worker is None or worker.task_queue == OPERATIONS_QUEUE:
+            async with AsyncExitStack() as stack:
+                for system_worker in self._list_system_workers(worker.task_queue):
+                    await stack.enter_async_context(system_worker.keep_running(client))
                 await run()
-                return
-            async with self._system_worker.keep_running(client):
-                await run()
+
+    def _list_system_workers(self, task_queue: str) -> list[SystemWorker]:
+        """Return the system workers that a worker starts. The first operations queue's worker starts the others."""
+        if task_queue == OPERATIONS_QUEUE:
+            return self._newer_system_workers
+        return [self._system_worker] if self._system_worker and task_queue not in OPERATIONS_QUEUES else []
 
     def _warn_if_no_alert_channel(self) -> None:
         if self._alerting.channels or self._has_warned:
@@ -212,7 +221,7 @@ class RescindPlugin(SimplePlugin):
         self.catalogue = Catalogue(_merge_tools(self.catalogue, adapted))
         for tool in adapted:
             self._queues_by_tool.setdefault(tool.name, set()).add(queue)
-        if queue != OPERATIONS_QUEUE:
+        if queue not in OPERATIONS_QUEUES:
             return _merge_tools(self._shared_tools, adapted)
         # Steps whose queue is unknown are undone here. With several queues, the right instance is unknown too.
         unique = (tool for tool in self.catalogue if len(self._queues_by_tool.get(tool.name, ())) == 1)

@@ -21,7 +21,7 @@ from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest, Describe
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.saga._routing_interceptor import ROUTE_EXTERN_FUNCTION, RoutingInterceptor
 
@@ -124,7 +124,7 @@ class ActivityRouter(worker.Interceptor):
         return RoutingInterceptor
 
     def _choose_queue(self, task_queue: str, activity: str, tool: str | None, caller_queue: str) -> str:
-        is_recovery = caller_queue == OPERATIONS_QUEUE != task_queue
+        is_recovery = caller_queue in OPERATIONS_QUEUES and task_queue not in OPERATIONS_QUEUES
         if is_recovery and tool is None and self._should_recover_on_activity_worker(task_queue):
             return task_queue
         local = [served for served in self._served if served.task_queue == task_queue]

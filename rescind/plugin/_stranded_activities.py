@@ -22,7 +22,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
 from rescind.plugin._routing import ServedQueue, describe_activity_queue
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 
 _LOG = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ _LOG = logging.getLogger(__name__)
 _MIN_INTERVAL_SECONDS = 1.0
 _MAX_INTERVAL_SECONDS = 15.0
 
-_FULL_SCAN_SECONDS = 60.0
+_FULL_SCAN_SECONDS = 30.0
 """A worker without the plugin fails the activities instead of leaving a backlog, so companions also scan regularly."""
 
 _IDLE_FACTOR = 20
@@ -48,9 +48,9 @@ async def move_stranded_activities(worker: Worker, served: ServedQueue) -> NoRet
         try:
             stats = (await describe_activity_queue(worker.client, source, stats=True)).stats
             if stats.approximate_backlog_count:
-                workflow_queues = [OPERATIONS_QUEUE, served.task_queue]
+                workflow_queues = [*OPERATIONS_QUEUES, served.task_queue]
             elif is_companion and started - scanned_at > _FULL_SCAN_SECONDS:
-                workflow_queues = [OPERATIONS_QUEUE]
+                workflow_queues = [*OPERATIONS_QUEUES]
             else:
                 continue
             moved = await _scan_workflows(worker.client, workflow_queues, source, served)

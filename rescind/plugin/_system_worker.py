@@ -12,7 +12,6 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation._activities import create_reconciliation_activities
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.reconciliation._workflow import ReconcileWorkflow
@@ -32,14 +31,14 @@ _MAX_CACHED_WORKFLOWS = 50
 
 
 class SystemWorker:
-    """A worker on the operations task queue that runs as long as any worker of the client.
+    """A worker on an operations task queue that runs as long as any worker of the client.
 
     The SDK allows one worker per client and task queue, so the client's workers share this one.
     If `sweeping` is None, the sweeper's schedule is left to other workers.
     """
 
-    def __init__(self, sweeping: Sweeping | None) -> None:
-        self._sweeping = sweeping
+    def __init__(self, task_queue: str, sweeping: Sweeping | None) -> None:
+        self._task_queue, self._sweeping = task_queue, sweeping
         self._reference_count = 0
         self._worker: Worker | None = None
         self._task: asyncio.Task[None] | None = None
@@ -63,7 +62,7 @@ class SystemWorker:
     def _start(self, client: Client) -> None:
         self._worker = Worker(
             client,
-            task_queue=OPERATIONS_QUEUE,
+            task_queue=self._task_queue,
             workflows=SYSTEM_WORKFLOWS,
             max_cached_workflows=_MAX_CACHED_WORKFLOWS,
             max_concurrent_workflow_task_polls=2,
@@ -89,7 +88,7 @@ async def _run_system_worker(worker: Worker, sweeping: Sweeping | None) -> None:
         _LOG.exception(
             "The system worker on task queue %r failed. The application's worker continues, but undo requests, the "
             "sweeper and reconciliation wait for another system worker. Fix the error below and restart this process.",
-            OPERATIONS_QUEUE,
+            worker.task_queue,
         )
 
 

@@ -14,7 +14,7 @@ from rescind.plugin._companion import create_companion, run_with_companion
 from rescind.plugin._routing import ActivityRouter, ServedQueue
 from rescind.plugin._stranded_activities import move_stranded_activities
 from rescind.plugin._system_worker import build_system_activities
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
@@ -58,7 +58,7 @@ class WorkerSetup(Interceptor):
         has_other_work = has_workflows or bool(config.get("nexus_service_handlers"))
         self._declines_activities = bool(config.get("no_remote_activities"))
         self._needs_companion = self._declines_activities or (
-            has_other_work and not own and config.get("task_queue") != OPERATIONS_QUEUE
+            has_other_work and not own and config.get("task_queue") not in OPERATIONS_QUEUES
         )
         config["interceptors"] = [*config.get("interceptors", ()), self]
         if has_workflows or not self._needs_companion:  # a workflow worker runs some as local activities
@@ -84,7 +84,7 @@ class WorkerSetup(Interceptor):
             queue = get_companion_queue(queue)
         served = ServedQueue(worker.task_queue, queue, frozenset(self._by_tool), names)
         watcher = None
-        if config.get("workflows") and worker.task_queue != OPERATIONS_QUEUE:
+        if config.get("workflows") and worker.task_queue not in OPERATIONS_QUEUES:
             watcher = asyncio.create_task(move_stranded_activities(worker, served))
         try:
             with router.register(served, worker):
