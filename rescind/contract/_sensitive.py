@@ -33,6 +33,13 @@ class SensitiveMark:
     """The annotation that `Sensitive` adds."""
 
 
+class DeclaredAs:
+    """Annotates a field that holds JSON with the declared type, whose sensitive fields it then shares."""
+
+    def __init__(self, hint: Any) -> None:
+        self.hint = hint
+
+
 Sensitive: TypeAlias = Annotated[T, SensitiveMark]
 """Marks a field, as in `iban: Sensitive[str]`, to be masked in summaries, logs, alerts and model prompts.
 
@@ -59,7 +66,7 @@ def _iter_names(hint: Any, field_names: tuple[str, ...], seen: set[object]) -> I
     origin: Any = typing.get_origin(hint) or hint
     if inspect.isclass(origin):
         members = _iter_fields(origin, field_names)
-    else:  # a type alias, a NewType, or the annotation of an `undoable` activity's parameter
+    else:  # a type alias, a NewType, or `DeclaredAs`
         wrapped = [
             getattr(origin, name) for name in ("__value__", "__supertype__", "hint") if hasattr(origin, name)
         ]

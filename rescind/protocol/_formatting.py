@@ -71,6 +71,12 @@ def format_step_summary(tool: str, request: BaseModel | JsonValue, sensitive: Co
     return " ".join((tool, *pairs))
 
 
+def mask_stored_request(request: JsonValue, origin: dict[str, JsonValue] | None) -> JsonValue:
+    """Mask the fields of a request from the ledger that were sensitive when its step ran."""
+    undo = cast("dict[str, list[str]]", (origin or {}).get("undo", {}))
+    return mask_fields(request, undo.get("sensitive", ()))
+
+
 def fits_in_summary(value: object) -> bool:
     """Return whether a request value is short enough for a step summary."""
     return isinstance(value, str | int) and len(str(value)) <= _MAX_SUMMARY_FIELD_CHARS
