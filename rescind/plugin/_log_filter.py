@@ -5,6 +5,7 @@ from asyncio import CancelledError
 
 from temporalio.exceptions import ApplicationError
 
+from rescind.contract._sensitive import mask_text
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._payloads import FailedAttempt
@@ -35,7 +36,7 @@ class ToolTracebackFilter(logging.Filter):
             root = [cause for cause in iter_causes(error) if not isinstance(cause, CancelledError)][-1]
             if not isinstance(root, _BUG_TYPES):
                 error_type = error.type if root is error else type(root).__name__
-                message = " ".join(escape_control_characters(error_message(root)).split())
+                message = " ".join(escape_control_characters(mask_text(error_message(root))).split())
                 record.msg, record.args = f"{record.getMessage()}: {error_type}: {message}", ()
                 record.exc_info = record.exc_text = None
         return True

@@ -65,11 +65,16 @@ def with_pydantic_support(converter: DataConverter | None) -> DataConverter:
 
 def any_plugin_sets_converter(converter: DataConverter | None, plugins: Sequence[object]) -> bool:
     """Return whether one of the plugins sets a payload converter. Such a plugin may accept only the default one."""
-    original = converter = converter or DataConverter.default
+    converter = converter or DataConverter.default
+    return apply_plugins(converter, plugins).payload_converter_class is not converter.payload_converter_class
+
+
+def apply_plugins(converter: DataConverter, plugins: Sequence[object]) -> DataConverter:
+    """Return the data converter that the client will have after these plugins."""
     for plugin in plugins:
         if isinstance(plugin, SimplePlugin) and (override := plugin.data_converter):
             converter = override if isinstance(override, DataConverter) else override(converter)
-    return converter.payload_converter_class is not original.payload_converter_class
+    return converter
 
 
 class MixedPayloadConverter(CompositePayloadConverter):

@@ -19,7 +19,9 @@ from rescind._temporal_compat import mark_worker_stopped, require_sdk_hooks
 from rescind.adapters._undoable import build_undoable_tools
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
+from rescind.encryption._config import EncryptionConfig
 from rescind.ledger._discovery import resolve_ledger_dsn
+from rescind.ledger._pool import PasswordCallback
 from rescind.plugin import _payload_converter
 from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
 from rescind.plugin._routing import ActivityRouter
@@ -33,6 +35,7 @@ from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
+from rescind.worker._masking import MaskingInterceptor
 from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
 
 _LOG = logging.getLogger(__name__)
@@ -71,6 +74,12 @@ class RescindPlugin(SimplePlugin):
             outside the sandbox, with a warning.
         quick_steps: Run the steps of `Tool(quick=True)` as local activities. Workers of 0.1.0 cannot replay such
             workflows, so upgrade all workers in the namespace first.
+        ledger_password: Function, sync or async, that returns the password for each new ledger connection, such as an
+            IAM token.
+        keys: Encryption keys as `ID:BASE64` entries, one of them named `digest`. Defaults to `RESCIND_KEYS`. With only
+            the digest key, the client's payload codec encrypts the ledger.
+        encrypt: False only decrypts, for rolling out keys. Defaults to `RESCIND_ENCRYPT`, then to True if there are
+            keys.
 
     Raises:
         ToolRefused: A tool declaration is invalid.
@@ -94,6 +103,9 @@ class RescindPlugin(SimplePlugin):
         undo_page: int = MAX_UNDO_STEPS_PER_RUN,
         strict_sandbox: bool = False,
         quick_steps: bool = False,
+        ledger_password: PasswordCallback | None = None,
+        keys: str | None = None,
+        encrypt: bool | None = None,
     ) -> None:
         _require_positive(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
         self._strict, self._quick_steps = strict_sandbox, quick_steps
@@ -112,24 +124,33 @@ class RescindPlugin(SimplePlugin):
             page=undo_page,
         )
         self._alerting = AlertConfig(tuple(alerts), pace or Pace())
+        self._encryption = EncryptionConfig.load(keys, encrypt=encrypt)
+        self._ledger_password = ledger_password
         self._has_warned = False
         super().__init__(
             "rescind.RescindPlugin",
             data_converter=_payload_converter.with_pydantic_support,
             # The first interceptor is the last to see a workflow's outbound calls.
-            interceptors=[self._router, SagaInterceptor(lambda: self.catalogue), StepHeartbeatInterceptor()],
+            interceptors=[
+                self._router,
+                SagaInterceptor(lambda: self.catalogue),
+                StepHeartbeatInterceptor(),
+                MaskingInterceptor(),
+            ],
         )
 
     def configure_client(self, config: ClientConfig) -> ClientConfig:
-        """Add Pydantic support to the data converter, unless a later plugin sets its own converter."""
+        """Add encryption to the data converter, and Pydantic support unless a later plugin sets its own converter."""
         original, plugins = config.get("data_converter"), list(config.get("plugins", ()))
+        later = plugins[plugins.index(self) + 1 :] if self in plugins else []
         config = super().configure_client(config)
-        if (
-            original
-            and self in plugins
-            and _payload_converter.any_plugin_sets_converter(original, plugins[plugins.index(self) + 1 :])
-        ):
+        if original and _payload_converter.any_plugin_sets_converter(original, later):
             config["data_converter"] = original
+        converter = config["data_converter"] = self._encryption.configure_converter(
+            config.get("data_converter")
+        )
+        if self._encryption.is_enabled:  # a later plugin must not make the client send plain text
+            self._encryption.validate_converter(_payload_converter.apply_plugins(converter, later))
         return config
 
     def configure_worker(self, config: WorkerConfig) -> WorkerConfig:
@@ -159,6 +180,7 @@ class RescindPlugin(SimplePlugin):
         """Give the replayer the same sandbox settings as a worker."""
         require_sdk_hooks()
         config = super().configure_replayer(config)
+        config["data_converter"] = self._encryption.configure_converter(config.get("data_converter"))
         runner = config.get("workflow_runner")
         config["workflow_runner"] = self._with_passthrough(runner, config.get("workflows", ()))
         return config
@@ -191,6 +213,11 @@ class RescindPlugin(SimplePlugin):
         # The server closes connections every few minutes, which fails calls in flight.
         namespace = await client.workflow_service.describe_namespace(request, retry=True)
         await ensure_search_attributes(client)
+        self._runtime.ledger_options = {
+            "password": self._ledger_password,
+            "keys": self._encryption,
+            "codec": client.data_converter.payload_codec,
+        }
         async with self._runtime.open_for_worker(namespace.namespace_info.id) as runtime:
             await runtime.ledger.compare(runtime.namespace_id, await fetch_sweep_count(client), is_look=False)
             if self._system_worker or worker.task_queue == OPERATIONS_QUEUE:
@@ -233,6 +260,7 @@ class RescindPlugin(SimplePlugin):
                 "RescindPlugin was passed to the worker but not to its client. No worker was started. Pass it to the "
                 "client instead; workers inherit it: Client.connect(..., plugins=[RescindPlugin(...)])"
             )
+        self._encryption.validate_converter(client.data_converter)
         if not _payload_converter.supports_pydantic(client.data_converter.payload_converter):
             raise PluginConfigurationError(
                 f"A later plugin set the payload converter {client.data_converter.payload_converter_class.__name__}, "
