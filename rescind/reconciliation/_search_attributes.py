@@ -27,7 +27,7 @@ SEARCH_ATTRIBUTE_NAMES = (
 )
 
 _OPTIONAL_ATTRIBUTES = {WAITS_FOR_ATTRIBUTE.name, STATE_ATTRIBUTE.name}
-"""Sagas and reconciliations run without these. Only searches and the Web UI's workflow list use them."""
+"""Only logged if they cannot be registered. Reconciliations on 0.2.0 and earlier workers need the other two."""
 
 MAX_KEYWORD_BYTES = 255
 """Some visibility stores reject longer keyword values."""
@@ -40,13 +40,13 @@ _MAX_REGISTRATION_POLLS = 20
 
 
 class SearchAttributesMissing(RescindError):
-    """Required search attributes are missing from the namespace and could not be registered."""
+    """Search attributes are missing from the namespace and could not be registered."""
 
 
 async def ensure_search_attributes(client: Client) -> None:
     """Register any missing search attributes in the client's namespace. Safe to call concurrently.
 
-    If the server does not allow listing attributes, log a warning and assume that they exist.
+    If the server does not allow listing attributes, log a warning.
 
     Raises:
         SearchAttributesMissing: Registration failed. The message includes the command to run.
@@ -58,8 +58,8 @@ async def ensure_search_attributes(client: Client) -> None:
         if error.status not in (RPCStatusCode.PERMISSION_DENIED, RPCStatusCode.UNIMPLEMENTED):
             raise
         _LOG.warning(
-            "cannot check whether the namespace has the search attributes %s (%s). Without them, reconciliations are "
-            "blocked and searches do not find sagas that await approval. To register them, run: %s",
+            "cannot check whether the namespace has the search attributes %s (%s). Without them, searches do not find "
+            "sagas that need an operator or an approval; alerts are unaffected. To register them, run: %s",
             ", ".join(SEARCH_ATTRIBUTE_NAMES),
             error.message,
             _format_register_command(client, list(SEARCH_ATTRIBUTE_NAMES)),
@@ -71,6 +71,14 @@ async def ensure_search_attributes(client: Client) -> None:
     ):
         if names:
             await _register_attributes(client, names, _format_register_command(client, missing))
+
+
+async def try_ensure_search_attributes(client: Client) -> None:
+    """Like `ensure_search_attributes`, but only log a failed registration, because workers run without them."""
+    try:
+        await ensure_search_attributes(client)
+    except SearchAttributesMissing as error:
+        _LOG.warning("%s", error)
 
 
 async def find_missing_attributes(client: Client) -> tuple[list[str], str]:
@@ -105,9 +113,9 @@ async def _register_attributes(client: Client, missing: list[str], command: str)
             return
         if error.status is not RPCStatusCode.ALREADY_EXISTS:
             raise SearchAttributesMissing(
-                f"the namespace {client.namespace!r} has no search attribute {' and no '.join(missing)}, which "
-                f"reconciliations require, and registration failed: {error.message}. No worker was started. Ask an "
-                f"administrator to run: {command}"
+                f"the namespace {client.namespace!r} has no search attribute {' and no '.join(missing)}, and "
+                f"registration failed: {error.message}. Searches do not find reconciliations; alerts are unaffected. "
+                f"Ask an administrator to run: {command}"
             ) from error
     for _ in range(_MAX_REGISTRATION_POLLS):
         if not set(missing) & set(await _missing_attribute_names(client)):

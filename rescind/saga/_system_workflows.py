@@ -23,12 +23,12 @@ from rescind.protocol._report import SagaReport, StepReport, count_by_status
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import (
-    OPERATIONS_QUEUE,
     RECONCILE_WORKFLOW,
     REFRESH_SIGNAL,
     UNDO_SAGA_WORKFLOW,
     ReconcileInput,
     UndoSagaInput,
+    choose_operations_queue,
     format_reconciliation_summary,
     format_static_reconciliation_details,
     reconciliation_id,
@@ -91,7 +91,7 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
             UNDO_SAGA_WORKFLOW,
             params,
             id=_choose_workflow_id(undo_id, context.saga),
-            task_queue=OPERATIONS_QUEUE,
+            task_queue=choose_operations_queue(0),
             result_type=SagaReport,
             static_summary=summary,
         )
@@ -147,7 +147,9 @@ def _mark_undo_interrupted(context: SagaContext) -> None:
     context.unlisted_counts = inherited - StepCounts(standing=own.standing)
 
 
-async def open_reconciliation(saga: str, *, task_queue: str | None, reference: str | None) -> None:
+async def open_reconciliation(
+    saga: str, *, task_queue: str | None, reference: str | None, min_version: int = 0
+) -> None:
     """Start a saga's reconciliation from a workflow, or signal the running one to reload the ledger.
 
     This neither waits for the reconciliation nor fails the caller. If the start fails, the sweeper starts it later.
@@ -160,7 +162,7 @@ async def open_reconciliation(saga: str, *, task_queue: str | None, reference: s
                 RECONCILE_WORKFLOW,
                 params,
                 id=_choose_workflow_id(reconciliation_id, saga),
-                task_queue=OPERATIONS_QUEUE,
+                task_queue=choose_operations_queue(min_version),
                 parent_close_policy=ParentClosePolicy.ABANDON,
                 cancellation_type=ChildWorkflowCancellationType.ABANDON,
                 id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,

@@ -30,7 +30,7 @@ async def test_a_fresh_namespace(stack_environment: dict[str, str]) -> None:
 
 
 async def test_where_they_can_not_be_registered(stack_environment: dict[str, str]) -> None:
-    """The start is refused with the command that registers them: this server has no keyword left."""
+    """The error has the command that registers them: this server has no keyword left."""
     fresh = await fresh_namespace(stack_environment["TEMPORAL_ADDRESS"])
     keyword = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD
     request = AddSearchAttributesRequest(
@@ -43,4 +43,3 @@ async def test_where_they_can_not_be_registered(stack_environment: dict[str, str
         f"temporal operator search-attribute create --namespace {fresh.namespace} "
         "--name RescindSaga --type Keyword --name RescindSeverity --type Keyword"
     ) in str(refused.value)
-    assert "No worker was started" in str(refused.value)
