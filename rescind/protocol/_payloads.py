@@ -6,6 +6,7 @@ from pydantic import Field, JsonValue, RootModel, model_validator
 
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import FrozenModel, Restoration
+from rescind.contract._sensitive import find_sensitive_names
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._states import RecordState
 
@@ -24,6 +25,9 @@ class UndoSpec(FrozenModel):
         longest_wait: The maximum retry interval, in seconds.
         queue: The activities' task queue, or None for the saga's.
         quick: Whether the undo may run as a local activity.
+        schedule_to_start: How long to wait for a worker, in seconds. Set only by an unwind.
+        is_stored: Whether a worker without the tool read this from the ledger. The step's queue may have a newer one.
+        sensitive: The names of the request's and result's fields that are masked in output.
     """
 
     compensate: str | None
@@ -33,6 +37,9 @@ class UndoSpec(FrozenModel):
     longest_wait: float
     queue: str | None = None
     quick: bool = False
+    schedule_to_start: float | None = None
+    is_stored: bool = False
+    sensitive: tuple[str, ...] = ()
 
 
 UNKNOWN_TOOL_UNDO_SPEC = UndoSpec(
@@ -51,6 +58,7 @@ def build_undo_spec(tool: AnyTool) -> UndoSpec:
         first_wait=tool.undo_retries.first_wait.total_seconds(),
         longest_wait=tool.undo_retries.longest_wait.total_seconds(),
         quick=tool.quick,
+        sensitive=find_sensitive_names(tool.request_type, tool.result_type),
     )
 
 
@@ -189,12 +197,14 @@ class BeginUnwindResult(FrozenModel):
         lost: Steps that the workflow knows to be applied but that are missing from the ledger.
         more: Whether there are more effects than one run can undo.
         shown: Whether the namespace has the `RescindState` search attribute.
+        min_version: The lowest ledger version that a worker needs for this saga, or 0 for any.
     """
 
     standing: list[OutstandingEffect]
     lost: list[str] = Field(default=[])
     more: bool = False
     shown: bool = False
+    min_version: int = 0
 
 
 class FinalStepTable(RootModel[list[str]]):
