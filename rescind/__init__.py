@@ -34,6 +34,7 @@ from rescind.contract._models import (
     Result,
     Unknown,
 )
+from rescind.contract._sensitive import Sensitive
 from rescind.contract._set_fields import SetFields
 from rescind.contract._tool import Retries, Risk, Tool
 from rescind.plugin._plugin import PluginConfigurationError, RescindPlugin
@@ -84,6 +85,7 @@ __all__ = [
     "SagaTakenOver",
     "SagaUndone",
     "Savepoint",
+    "Sensitive",
     "SetFields",
     "StepFailed",
     "StepReport",
