@@ -14,6 +14,7 @@ from rescind.ledger._install import install
 from rescind.ledger._recovery import Claimed, EffectOutline, Extent, SagaOutline, Unfinished
 from rescind.ledger._results import (
     ApproverVote,
+    Blocked,
     Busy,
     EffectAddress,
     Fenced,
@@ -44,6 +45,7 @@ HowOpen = UnresolvedReason
 
 __all__ = [
     "ApproverVote",
+    "Blocked",
     "Busy",
     "Claimed",
     "Difference",

@@ -1,6 +1,7 @@
 """The ledger client. Each method calls one SQL function in one round trip and one transaction."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from pydantic import JsonValue
 
@@ -8,9 +9,13 @@ from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._approvals import ApprovalMethods
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._errors import LedgerError
+from rescind.ledger._locks import LockCalls
 from rescind.ledger._recovery import RecoveryCalls
+from rescind.ledger._resource_paths import hash_text, index_by_path
 from rescind.ledger._restore import RestoreCalls
 from rescind.ledger._results import (
+    Blocked,
     Busy,
     EffectAddress,
     Fenced,
@@ -21,6 +26,7 @@ from rescind.ledger._results import (
     Replay,
     Sealed,
     SettleResult,
+    StepIsolation,
     UndoDone,
     UndoGo,
     Wait,
@@ -37,11 +43,11 @@ from rescind.ledger._verify import StoredSagaRows, Verified
 from rescind.ledger._views import ViewCalls
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 
-_DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | LedgerRefusal] = tagged_union_decoder(
-    go=Go, replay=Replay, busy=Busy, refused=LedgerRefusal
+_DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+    go=Go, replay=Replay, busy=Busy, blocked=Blocked, refused=LedgerRefusal
 )
-_DECODE_UNDO_BEGIN: ResultDecoder[UndoGo | UndoDone | Busy | LedgerRefusal] = tagged_union_decoder(
-    go=UndoGo, done=UndoDone, busy=Busy, refused=LedgerRefusal
+_DECODE_UNDO_BEGIN: ResultDecoder[UndoGo | UndoDone | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+    go=UndoGo, done=UndoDone, busy=Busy, blocked=Blocked, refused=LedgerRefusal
 )
 _DECODE_SETTLE: ResultDecoder[SettleResult | Wait] = tagged_union_decoder(settled=SettleResult, wait=Wait)
 _DECODE_SEAL: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
@@ -49,7 +55,6 @@ _DECODE_SEAL: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
 )
 _DECODE_FINISH: ResultDecoder[Finished] = object_decoder(Finished)
 _DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
-_DECODE_STORED_JSON: ResultDecoder[JsonValue] = single_value_decoder(StoredJson)
 _DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
 _DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
@@ -61,7 +66,20 @@ _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 _DECODE_RECORDED_SAGAS: ResultDecoder[list[StoredSagaRows]] = single_value_decoder(list[StoredSagaRows])
 
 
-class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, RecoveryCalls):
+@dataclass(frozen=True, slots=True)
+class _Remembered:
+    before: StoredJson
+    stale: bool = False
+
+
+_DECODE_REMEMBER: ResultDecoder[_Remembered] = object_decoder(_Remembered)
+
+
+class StaleRead(LedgerError):
+    """Another saga's compensation may have changed what the attempt read, so the attempt must start over."""
+
+
+class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, RecoveryCalls):
     """A client for the effect ledger in one database. Use it as an async context manager.
 
     Every method raises `LedgerUnavailable` if the database is unreachable. Methods that take an epoch raise
@@ -85,7 +103,8 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
         min_version: int | None = None,
         activity_attempt: int | None = None,
         other_digests: Iterable[str] = (),
-    ) -> Go | Replay | Busy | LedgerRefusal:
+        isolation: StepIsolation | None = None,
+    ) -> Go | Replay | Busy | Blocked | LedgerRefusal:
         """Record an attempt before it runs. The attempt may proceed only on `Go`, and only for `ttl` seconds.
 
         Args:
@@ -103,12 +122,14 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
             min_version: The earliest ledger version whose workers may process the saga from now on.
             activity_attempt: Temporal's attempt number.
             other_digests: Digests of the same request under other encryption keys. They are not stored.
+            isolation: The step's resources and locks. Without it, the step waits for no other saga.
         """
         options = _encode_options(
             origin=origin,
             min_version=min_version,
             activity_attempt=activity_attempt,
             digests=list(other_digests),
+            isolation=_dump_isolation(at, isolation) if isolation else None,
         )
         return await self._call_function(
             _DECODE_BEGIN,
@@ -117,15 +138,38 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
             *(encode_jsonb(request), ttl, owner, JsonDocument(approval), options),
         )
 
-    async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
+    async def remember(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        before: JsonValue,
+        *,
+        fields: Iterable[str] = (),
+        resources: Iterable[str] = (),
+    ) -> JsonValue:
         """Store an attempt's before-image and return the image that the ledger keeps.
 
         An earlier attempt's image is kept as long as that attempt may have taken effect. Raises `EffectFenced` if the
         attempt must not proceed.
+
+        Args:
+            at: The effect's address.
+            attempt: The attempt number from `Go`.
+            before: The before-image.
+            fields: The fields that the step sets, if its compensation restores exactly those.
+            resources: The step's resources, if `begin` received none. Raises `StaleRead` if one was just restored.
         """
-        return await self._call_function(
-            _DECODE_STORED_JSON, "remember", at.saga, at.epoch, at.key, attempt, encode_jsonb(before)
+        options = _encode_options(
+            fields=[*map(hash_text, fields)] or None, resources=[*index_by_path(at.saga, resources)] or None
         )
+        stored = await self._call_function(
+            _DECODE_REMEMBER, "remember", at.saga, at.epoch, at.key, attempt, encode_jsonb(before), options
+        )
+        if stored.stale:
+            raise StaleRead(
+                "another saga restored the record while this attempt read it; nothing was written"
+            )
+        return stored.before
 
     async def finish(
         self,
@@ -138,6 +182,7 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
         found: bool = False,
         late: float = 0,
         error: str | None = None,
+        fingerprint: str | None = None,
     ) -> Finished:
         """Record an attempt's outcome. The call is idempotent and is accepted at any time, from any caller.
 
@@ -150,10 +195,18 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
             found: True if the lookup found the effect and this attempt sent no call.
             late: Seconds in which the provider may still act, if the outcome is unknown.
             error: A human-readable error message.
+            fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
         """
         args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
         return await self._call_function(
-            _DECODE_FINISH, "finish", at.saga, at.key, list(at.seq), attempt, *args
+            _DECODE_FINISH,
+            "finish",
+            at.saga,
+            at.key,
+            list(at.seq),
+            attempt,
+            *args,
+            _encode_options(fingerprint=fingerprint),
         )
 
     async def fence(self, at: EffectAddress) -> Fenced:
@@ -176,7 +229,7 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
 
     async def undo_begin(
         self, at: EffectAddress, *, ttl: float, whole: bool
-    ) -> UndoGo | UndoDone | Busy | LedgerRefusal:
+    ) -> UndoGo | UndoDone | Busy | Blocked | LedgerRefusal:
         """Record an undo attempt before it runs. The attempt may proceed only on `UndoGo`.
 
         `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False.
@@ -258,4 +311,16 @@ class Ledger(ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, Recovery
 def _encode_options(**options: JsonValue) -> JsonDocument:
     """Encode the trailing `options` parameter of a SQL function, omitting the options that are None."""
     given = {name: value for name, value in options.items() if value is not None}
-    return JsonDocument(given, encrypt=["origin.headers"])
+    return JsonDocument(given, encrypt=["origin.headers", "isolation.locks.*"])
+
+
+def _dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:
+    dumped: dict[str, JsonValue] = {
+        "detects_conflicts": isolation.detects_conflicts,
+        "replaces": isolation.replaces,
+    }
+    if names := index_by_path(at.saga, isolation.resources):
+        dumped["resources"] = [*names]
+        if isolation.lock:
+            dumped["locks"] = {**names}
+    return dumped

@@ -112,6 +112,57 @@ class Busy:
     wait: float
 
 
+class BlockReason(StrEnum):
+    """What another saga does that keeps the caller from proceeding."""
+
+    LOCKED = "locked"
+    QUEUED = "queued"
+    QUARANTINED = "quarantined"
+    DEADLOCK = "deadlock"
+    PREDECESSOR = "predecessor"
+    PREDECESSOR_STUCK = "predecessor_stuck"
+    RESTARTED = "restarted"
+    IN_FLIGHT = "in_flight"
+
+
+@dataclass(frozen=True, slots=True)
+class Blocked:
+    """The caller must wait for another saga. No attempt was recorded.
+
+    Attributes:
+        reason: What the other saga does.
+        saga: Its ledger ID.
+        state: Its state.
+        path: The path of the caller's resource that is contended.
+        name: That resource's name, if the caller did not supply it.
+        ahead: How many more sagas go first, counted up to 100.
+    """
+
+    reason: BlockReason
+    saga: str
+    state: SagaState
+    path: str | None = None
+    name: str | None = None
+    ahead: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StepIsolation:
+    """How `Ledger.begin` isolates a step from other sagas.
+
+    Attributes:
+        resources: The normalized names of the resources that the step changes or relies on.
+        lock: Whether to lock them.
+        detects_conflicts: See `Tool.detect_conflicts`.
+        replaces: The saga from a `RESTARTED` result, once Temporal has confirmed that the caller is running.
+    """
+
+    resources: tuple[str, ...] = ()
+    lock: bool = False
+    detects_conflicts: bool | None = None
+    replaces: str | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Wait:
     """The verdict was not recorded because an attempt may still be in flight. Retry in `wait` seconds."""
@@ -165,7 +216,8 @@ class UndoGo:
     """The undo attempt is recorded and may proceed.
 
     If `unproven` lists forward attempts with an unknown outcome, run the lookup again after the undo. `tries` counts
-    the attempts that may have called the compensation, including this one.
+    the attempts that may have called the compensation, including this one. If `conflict` names a saga, report a
+    conflict instead of compensating.
     """
 
     attempt: int
@@ -177,6 +229,7 @@ class UndoGo:
     version: int
     tries: int = field(default=1, compare=False)
     origin: StoredOrigin = None
+    conflict: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,7 +287,11 @@ class GateAnswer:
 
 @dataclass(frozen=True, slots=True)
 class OpenGate:
-    """A pending approval request. `shown` holds the step, the waiting workflow, the tool and the request."""
+    """A pending approval request.
+
+    `shown` holds the step, the waiting workflow, the tool and the request. `blocked` lists the sagas that wait for this
+    saga's locks.
+    """
 
     saga: str
     key: str
@@ -244,3 +301,4 @@ class OpenGate:
     asked: datetime
     until: datetime
     given: tuple[ApproverVote, ...]
+    blocked: tuple[str, ...] = ()

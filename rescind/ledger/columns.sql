@@ -22,4 +22,12 @@ select add_column('effect', 'undo_unmade', 'int');  -- the same for undo attempt
 -- Version 5, also null in older rows.
 select add_column('saga', 'min_version', 'int');     -- workers of an earlier ledger version must not process the saga
 select add_column('effect', 'origin', 'jsonb');      -- where and how the step ran, for its compensation
-select add_column('effect', 'resources', 'text[]');  -- the resources that the step changes or relies on
+
+-- For conflict detection: see conflicts.sql.
+select add_column('effect', 'resources', 'text[]');           -- paths that the step changes or relies on
+select add_column('effect', 'fields', 'text[]');              -- hashed names of the fields that it sets; null for all
+select add_column('effect', 'detects_conflicts', 'boolean');  -- whether its compensation restores earlier state
+select add_column('effect', 'fingerprint', 'text');           -- hash of a result that another call can share
+select add_column('effect', 'first_turn', 'bigint');
+select add_column('effect', 'last_turn', 'bigint');
+select add_column('effect', 'conflict_saga', 'text');         -- the saga that the last undo attempt conflicted with

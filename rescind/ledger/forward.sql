@@ -1,5 +1,22 @@
 -- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it.
 
+-- What a step must wait for, or null. A step that takes no locks still respects those that other sagas hold.
+create or replace function find_step_blocker(saga_id text, effect_key text, isolation jsonb) returns jsonb
+language plpgsql as $$
+declare
+    blocker jsonb := admit_execution(saga_id, isolation ->> 'replaces');
+    paths text[] := json_texts(isolation -> 'resources');
+begin
+    if blocker is not null or paths is null then
+        return blocker;
+    end if;
+    perform latch_paths(paths, isolation ? 'locks' or isolation -> 'detects_conflicts' = 'true');
+    return coalesce(
+        case when isolation ? 'locks' then find_lock_blocker(saga_id, effect_key, paths)
+             else find_holder(saga_id, paths, false) end,
+        find_restorer(saga_id, paths, nextval('turn')));
+end $$;
+
 -- `Ledger.begin` describes the members of `options`.
 create or replace function begin(
     saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
@@ -14,6 +31,9 @@ declare
     same_request boolean := was.digest in ('', request_digest) or coalesce(options -> 'digests' ? was.digest, false);
     ask boolean := false;
     approved jsonb := approval;
+    isolation jsonb := options -> 'isolation';
+    blocker jsonb;
+    locked jsonb;
 begin
     if this.state in ('sealed', 'committed') and this.owner = run
         and was.state = 'applied' and same_request
@@ -21,8 +41,6 @@ begin
         return jsonb_build_object('answer', 'replay', 'result', was.result);
     elsif this.state <> 'open' then
         return refused('saga_not_open', 'saga', this.state);
-    elsif this.owner is null and sibling_in_doubt(saga_id) then
-        return refused('sibling_in_doubt', 'saga', this.state);
     end if;
     if was.key is not null then
         if was.state = 'in_doubt' then
@@ -47,6 +65,14 @@ begin
             ask := true;
         end if;
     end if;
+    if all_proven and isolation is not null then
+        blocker := find_step_blocker(saga_id, effect_key, isolation);
+    end if;
+    if nothing_stands(saga_id) and sibling_in_doubt(saga_id) then
+        return refused('sibling_in_doubt', 'saga', this.state);
+    elsif blocker is not null then
+        return blocker;
+    end if;
     if jsonb_typeof(approval) = 'object' then  -- an approval request; a string is a pre-approval
         approved := use_gate(effect_key, approval ->> 'digest', run);
         if approved is null then
@@ -67,6 +93,12 @@ begin
         become.request := request_body;
         become.attempt := was.attempt;
         become.unmade := was.unmade;
+        become.resources := json_texts(isolation -> 'resources');
+        become.detects_conflicts := isolation ->> 'detects_conflicts';
+        become.first_turn := case when isolation is not null then nextval('turn') end;
+        if become.resources is not null then
+            locked := grant_locks(saga_id, effect_key, isolation -> 'locks');
+        end if;
     end if;
     become.origin := coalesce(become.origin, options -> 'origin');
     become.state := 'intended';
@@ -74,9 +106,9 @@ begin
     become.unproven := become.unproven || become.attempt;
     become := may_land(become, become.attempt, ttl);
     this.owner := run;
-    this.min_version := greatest(this.min_version, (options ->> 'min_version')::int);
+    this.min_version := greatest(this.min_version, (options ->> 'min_version')::int, case when locked is not null then 5 end);
     perform store('begin', entered, this, was, become, jsonb_build_object(
-        'run', run, 'approval', approved, 'activity_attempt', options -> 'activity_attempt'));
+        'run', run, 'approval', approved, 'locked', locked, 'activity_attempt', options -> 'activity_attempt'));
     return jsonb_build_object(
         'answer', 'go', 'attempt', become.attempt, 'tries', become.attempt - coalesce(become.unmade, 0),
         'ask', ask, 'proven', all_proven, 'before', become.before);
@@ -93,8 +125,9 @@ begin
         request_digest, request_body, ttl, run, approval, '{}');
 end $$;
 
+-- `options` has the `fields` of a `SetFields` image, and the inferred `resources` of a tool that declares none.
 create or replace function remember(
-    saga_id text, caller_epoch int, effect_key text, attempt_n int, before_image jsonb
+    saga_id text, caller_epoch int, effect_key text, attempt_n int, before_image jsonb, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
@@ -107,10 +140,33 @@ begin
     end if;
     if was.before is null or was.unproven = array[attempt_n] then
         become.before := before_image;
+        if was.first_turn is not null and was.resources is null and options ? 'resources' then
+            become.resources := json_texts(options -> 'resources');
+            perform latch_paths(become.resources, true);
+            if find_restorer(saga_id, become.resources, was.first_turn) is not null then
+                return '{"before": null, "stale": true}';
+            end if;
+        end if;
+        if become.resources is not null then
+            become.first_turn := case when was.before is null then nextval('turn') else was.first_turn end;
+            become.fields := json_texts(options -> 'fields');
+            if become.fields is not null or exists (
+                select from unnest(become.resources) as path where holds_lock(saga_id, path)
+            ) then
+                become.detects_conflicts := coalesce(was.detects_conflicts, true);
+            end if;
+        end if;
         perform store('remember', entered, entered, was, become, jsonb_build_object('attempt', attempt_n));
     end if;
     return jsonb_build_object('before', become.before);
 end $$;
+
+-- For version 3 and 4 workers.
+create or replace function remember(
+    saga_id text, caller_epoch int, effect_key text, attempt_n int, before_image jsonb
+) returns jsonb language sql as $$
+    select remember(saga_id, caller_epoch, effect_key, attempt_n, before_image, '{}')
+$$;
 
 -- Record that the attempt applied the effect.
 create or replace function finish_applied(
@@ -209,7 +265,7 @@ end $$;
 -- Accepted from any caller in any epoch, because it reports what has already happened externally.
 create or replace function finish(
     saga_id text, effect_key text, place int[], attempt_n int, attempt_outcome text, result_body jsonb,
-    attempt_changed boolean, attempt_found boolean, late float8, error_text text
+    attempt_changed boolean, attempt_found boolean, late float8, error_text text, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, null);
@@ -234,8 +290,18 @@ begin
     end if;
     if become is distinct from was then
         become.error := coalesce(error_text, become.error);
+        become.fingerprint := coalesce(become.fingerprint, options ->> 'fingerprint');
         perform store('finish', entered, entered, was, become,
             jsonb_build_object('attempt', attempt_n, 'outcome', attempt_outcome));
     end if;
     return jsonb_build_object('state', become.state, 'unproven', become.unproven);
 end $$;
+
+-- For version 3 and 4 workers.
+create or replace function finish(
+    saga_id text, effect_key text, place int[], attempt_n int, attempt_outcome text, result_body jsonb,
+    attempt_changed boolean, attempt_found boolean, late float8, error_text text
+) returns jsonb language sql as $$
+    select finish(saga_id, effect_key, place, attempt_n, attempt_outcome, result_body, attempt_changed, attempt_found,
+        late, error_text, '{}')
+$$;

@@ -129,7 +129,9 @@ begin
         landings = become.landings, unmade = become.unmade, undo_unmade = become.undo_unmade,
         undo_try = become.undo_try, undo_landing = become.undo_landing, dirty = become.dirty,
         restoration = become.restoration, error = become.error,
-        origin = become.origin, resources = become.resources
+        origin = become.origin, resources = become.resources, fields = become.fields,
+        detects_conflicts = become.detects_conflicts, fingerprint = become.fingerprint,
+        first_turn = become.first_turn, last_turn = become.last_turn, conflict_saga = become.conflict_saga
     where key = become.key;
 end $$;
 
@@ -158,7 +160,7 @@ create or replace function saga_changes(entered saga, this saga) returns jsonb l
                 else changes(to_jsonb(entered), to_jsonb(this) - 'n' - 'head') end
 $$;
 
--- Write the effect, the saga and one journal entry with the changes.
+-- Write the effect, the saga, its locks and one journal entry with the changes.
 create or replace function store(
     line_event text, entered saga, this saga, was effect, become effect, detail jsonb default '{}'
 ) returns saga language plpgsql as $$
@@ -167,7 +169,13 @@ declare
     line_body jsonb := jsonb_strip_nulls(detail);
 begin
     if become.key is not null then
+        if become.resources is not null then
+            become := with_last_turn(was, become);
+        end if;
         perform write_effect(was, become);
+        if (become.resources, become.last_turn) is distinct from (was.resources, was.last_turn) then
+            perform index_resources(become);
+        end if;
         line_body := line_body || jsonb_build_object(
             'key', become.key, 'effect', changes(to_jsonb(was), to_jsonb(become)));
         if reopened(this, was, become) then
@@ -182,6 +190,9 @@ begin
             update saga set state = 'unwinding' where id = this.id;
         end if;
         this.state := 'closed';
+    end if;
+    if this.min_version is not null then  -- set before a saga holds or waits for a lock
+        line_body := line_body || update_locks(this, become);
     end if;
     if entered.n = 0 or this is distinct from entered then
         line_body := line_body || jsonb_build_object('saga', saga_changes(entered, this));

@@ -47,6 +47,9 @@ declare
     become effect := was;
     wait float8 := undo_busy(was);
     answer jsonb;
+    locks jsonb;
+    locked jsonb;
+    conflict record;
 begin
     perform refuse_left(this, was);
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
@@ -72,17 +75,29 @@ begin
         become.fenced := true;
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
     else
-        become.state := 'undoing';
         become.fenced := true;
+        if this.min_version is not null or was.resources is not null then
+            locks := locks_to_retake(saga_id, was);
+            answer := queue_undo(saga_id, locks, was.resources);
+        end if;
+        conflict := find_conflict(was);
+        if answer is null and conflict.undecided then
+            answer := blocked('in_flight', conflict.other_saga);
+        end if;
+    end if;
+    if answer is null then
+        locked := case when locks is not null then grant_locks(saga_id, 'undo', locks) end;
+        become.state := 'undoing';
+        become.conflict_saga := conflict.other_saga;
         become.undo_try := was.undo_try + 1;
         become.undo_landing := in_seconds(ttl);
         answer := jsonb_build_object(
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
-            'request', was.request, 'before', was.before, 'origin', was.origin,
+            'request', was.request, 'before', was.before, 'origin', was.origin, 'conflict', become.conflict_saga,
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version);
     end if;
     if become is distinct from was or this.state <> entered.state then
-        perform store('undo_begin', entered, this, was, become);
+        perform store('undo_begin', entered, this, was, become, jsonb_build_object('locked', locked));
     end if;
     return answer;
 end $$;
@@ -91,9 +106,16 @@ end $$;
 create or replace function undo_begin(
     saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean
 ) returns jsonb language plpgsql as $$
+declare
+    answer jsonb;
 begin
     perform reject_old_worker(saga_id);
-    return undo_begin(saga_id, caller_epoch, effect_key, place, ttl, whole, '{}');
+    answer := undo_begin(saga_id, caller_epoch, effect_key, place, ttl, whole, '{}');
+    if answer ->> 'conflict' is not null then
+        raise 'The undo of % conflicts with another saga, which needs a worker with Rescind 0.3.0 or later', effect_key
+            using errcode = '55000';
+    end if;
+    return case answer ->> 'answer' when 'blocked' then '{"answer": "busy", "wait": 1}' else answer end;
 end $$;
 
 -- Accepted from any caller in any epoch. Conflicts and failures count only if they come from the latest attempt.

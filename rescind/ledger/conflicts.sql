@@ -1,0 +1,131 @@
+-- install before: journal.sql
+-- Detects that an undo would remove what another saga wrote or relied on.
+--
+-- An effect reads and writes its resources between its `first_turn` and its `last_turn`. Storing a before-image renews
+-- the first turn, so an effect that read another's write always has the higher one.
+
+-- An index of `effect.resources`. `last_turn` is the largest possible value while the outcome is unknown.
+create table if not exists resource_use (
+    key       text collate "C" not null references effect on delete cascade,
+    path      text collate "C" not null,
+    last_turn bigint not null,
+    primary key (key, path)
+);
+create index if not exists resource_use_order on resource_use (path, last_turn);
+
+-- Called by `store`: return the effect with the turn at which its last change of the resources had ended.
+create or replace function with_last_turn(was effect, become effect) returns effect language plpgsql as $$
+begin
+    if become.state in ('intended', 'undoing') then
+        become.last_turn := null;
+    elsif become.last_turn is null or (become.state = 'applied' and was.state in ('absent', 'undone', 'resolved')) then
+        become.last_turn := nextval('turn');
+    end if;
+    return become;
+end $$;
+
+create or replace function index_resources(e effect) returns void language plpgsql as $$
+begin
+    delete from resource_use where key = e.key;
+    insert into resource_use
+    select distinct e.key, path, coalesce(e.last_turn, 9223372036854775807) from unnest(e.resources) as path;
+end $$;
+
+create or replace function may_be_applied(e effect) returns boolean language plpgsql immutable as $$
+begin
+    return e.state in ('applied', 'undoing', 'stuck', 'in_doubt') or is_left(e)
+        or (e.state = 'intended' and e.unproven <> '{}');
+end $$;
+
+-- Other sagas' effects on overlapping resources that had not ended at the turn `after`. A no-op on a parent resource
+-- does not rely on its children.
+create or replace function uses_since(saga_id text, paths text[], after bigint) returns setof effect
+language plpgsql stable as $$
+begin
+    return query
+        select e.*
+        from unnest(paths) as wanted
+        join resource_use as u on paths_overlap(u.path, wanted) and u.last_turn > after
+        join effect as e on e.key = u.key
+        where e.saga <> saga_id and (e.changed or length(u.path) >= length(wanted));
+end $$;
+
+-- A saga whose compensation is restoring one of the resources, or has done so since the turn `after`, as a `blocked`
+-- result. A step must not rely on a value that it reads during that time.
+create or replace function find_restorer(saga_id text, paths text[], after bigint) returns jsonb
+language plpgsql as $$
+begin
+    return (
+        select blocked('in_flight', e.saga) from uses_since(saga_id, paths, after) as e
+        where (e.detects_conflicts or e.fingerprint is not null) and e.conflict_saga is null and e.undo_try > 0
+          and (e.state = 'undone' or (e.state = 'undoing' and e.undo_landing > clock_timestamp()))
+        limit 1);
+end $$;
+
+-- Whether two calls yielded one external effect. A call has no fingerprint until it reports its result.
+create or replace function is_same_effect(a effect, b effect) returns boolean language sql immutable as $$
+    select a.digest = b.digest and coalesce(a.fingerprint = b.fingerprint, coalesce(a.fingerprint, b.fingerprint) <> '')
+$$;
+
+-- Other sagas' effects that may be the same external effect: on the same resource, or in a restart of the workflow ID.
+-- Of the earlier sagas on a resource only the last counts, because it may have replaced what those before it did.
+create or replace function shared_effects(e effect) returns setof effect language plpgsql stable as $$
+begin
+    return query
+        select * from uses_since(e.saga, e.resources, e.first_turn) as other where is_same_effect(e, other)
+        union all
+        select other.*
+        from unnest(e.resources) as wanted cross join lateral (
+            select earlier.saga
+            from resource_use as u join effect as earlier using (key)
+            where u.path = wanted and u.last_turn < e.first_turn and earlier.saga <> e.saga
+              and may_be_applied(earlier)
+            order by u.last_turn desc limit 1) as previous
+        join effect as other on other.saga = previous.saga
+        where is_same_effect(e, other)
+        union all
+        select * from effect as other
+        where position('@' in execution_of(other.saga)) = 0  -- cron runs repeat their calls
+          and position('@' in execution_of(e.saga)) = 0
+          and is_predecessor(other.saga, e.saga) and is_same_effect(e, other);
+end $$;
+
+-- The saga that an undo of the effect conflicts with. It is `undecided` if its step is running or about to be undone
+-- and it made progress in the last ten seconds: waiting may then spare an escalation.
+create or replace function find_conflict(e effect, out other_saga text, out undecided boolean)
+language plpgsql stable as $$
+begin
+    if e.first_turn is null or e.detects_conflicts is false then
+        return;
+    end if;
+    select s.id,
+        (other.state = 'intended' or (undo.is_due and other.state in ('applied', 'undoing')))
+        and (select at from journal where saga = s.id and n = s.n) > now() - interval '10 seconds'
+    into other_saga, undecided
+    from (
+        select later as found from uses_since(e.saga, e.resources, e.first_turn) as later
+        where e.detects_conflicts and coalesce(later.fields && e.fields, true)
+        union all
+        select shared from shared_effects(e) as shared where e.fingerprint is not null or e.unproven <> '{}'
+    ) as candidate
+    cross join lateral (select (candidate.found).*) as other
+    join saga as s on s.id = other.saga
+    cross join lateral (
+        select s.state in ('unwinding', 'closed') or other.key = any (s.part) or other.undo_try > 0 as is_due) as undo
+    -- An earlier effect that is being undone waits for this one, and not the other way around.
+    where may_be_applied(candidate.found) and (other.first_turn > e.first_turn or not undo.is_due)
+    order by 2, other.first_turn desc limit 1;
+end $$;
+
+-- Whether the effect is stuck on a conflict with other sagas, all of which have been undone since.
+create or replace function is_conflict_cleared(e effect) returns boolean language sql stable as $$
+    select case when e.state = 'stuck' and e.conflict_saga is not null
+        then (find_conflict(e)).other_saga is null else false end
+$$;
+
+-- For a dry run: the saga that an undo of the effect would conflict with.
+create or replace function conflict_of(effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('saga', (select (find_conflict(e)).other_saga from effect as e where key = effect_key))
+$$;
+
+select grant_to_workers('conflict_of');

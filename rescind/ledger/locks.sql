@@ -1,0 +1,227 @@
+-- install before: journal.sql
+-- Resource locks. Only a transaction that has locked a saga's row changes that saga's locks and requests, so a waiter
+-- takes a free lock itself. A `locks` parameter maps paths to names, which may be encrypted.
+
+create table if not exists resource_lock (
+    saga  text collate "C" not null references saga on delete cascade,
+    path  text collate "C" not null,
+    name  text        not null,
+    state text        not null check (state in ('held', 'quarantined', 'released')),  -- an undo retakes released locks
+    since timestamptz not null default clock_timestamp(),
+    primary key (saga, path)
+);
+create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
+
+create table if not exists lock_request (
+    saga    text collate "C" not null references saga on delete cascade,
+    request text collate "C" not null,  -- a step's effect key, a key for the declared locks, or 'undo'
+    path    text collate "C" not null,
+    name    text        not null,
+    ticket  bigint      not null,       -- the position in the queue; 0 for an undo, which goes first
+    since   timestamptz not null default clock_timestamp(),
+    expires timestamptz not null        -- afterwards the request blocks no other, until its waiter renews it
+);
+create index if not exists lock_request_saga on lock_request (saga);
+create index if not exists lock_request_path on lock_request (path, ticket);
+
+create or replace function holds_lock(saga_id text, wanted text) returns boolean language plpgsql stable as $$
+begin
+    return exists (
+        select from resource_lock where saga = saga_id and path = any (path_prefixes(wanted)) and state = 'held');
+end $$;
+
+-- The first lock of another saga that overlaps one of the paths, as a `blocked` result. An undo passes a quarantine,
+-- because the quarantined step may be waiting for that undo.
+create or replace function find_holder(saga_id text, paths text[], for_undo boolean) returns jsonb
+language plpgsql stable as $$
+begin
+    return (
+        select blocked(case l.state when 'held' then 'locked' else l.state end, l.saga, wanted)
+        from unnest(paths) as wanted join resource_lock as l on paths_overlap(l.path, wanted)
+        where l.state <> 'released' and l.saga <> saga_id and (l.state = 'held' or not for_undo)
+          and not holds_lock(saga_id, wanted)
+        order by l.state = 'held', l.since limit 1);
+end $$;
+
+-- The sagas that wait for this one, directly or through others: for a lock or, with `queued`, behind a request too.
+create or replace function waiting_for(saga_id text, queued boolean) returns text[] language plpgsql stable as $$
+begin
+    return array(
+        with recursive reached (saga, is_start) as (
+            select saga_id collate "C", true
+            union
+            select r.saga, false
+            from reached cross join lateral (
+                select path, -1 as ticket from resource_lock where saga = reached.saga and state = 'held'
+                union all
+                select path, ticket from lock_request where saga = reached.saga and queued and expires > now()
+            ) as ahead
+            join lock_request as r on paths_overlap(r.path, ahead.path)
+            where r.ticket > ahead.ticket and r.saga <> reached.saga and r.expires > now())
+        select saga from reached where not is_start);
+end $$;
+
+-- Whether the saga is in a cycle of waiters and must give way. Every member computes the same victim, so the search
+-- needs no lock: the newest request, sparing undos and sagas that are past an irreversible step.
+create or replace function is_deadlock_victim(saga_id text, request_id text) returns boolean
+language plpgsql stable as $$
+declare
+    waiters text[] := waiting_for(saga_id, false);
+begin
+    if saga_id <> all (waiters) then
+        return false;
+    end if;
+    return (
+        with recursive cycle_edge (waiter, request, ticket, holder) as (
+            select null::text collate "C", null::text collate "C", null::bigint, saga_id collate "C"
+            union
+            select r.saga, r.request, r.ticket, l.saga
+            from cycle_edge
+            join lock_request as r on r.saga = cycle_edge.holder and r.expires > now()
+            join resource_lock as l on paths_overlap(l.path, r.path)
+            where l.state = 'held' and l.saga <> r.saga and l.saga = any (waiters))
+        select waiter = saga_id and request = request_id
+        from cycle_edge where waiter is not null
+        order by ticket = 0, exists (
+            select from effect
+            where saga = waiter and state in ('intended', 'applied', 'in_doubt') and changed
+              and origin #> '{undo,compensate}' = 'null'), ticket desc
+        limit 1);
+end $$;
+
+-- Why a request cannot be granted now, or null. `ahead` counts the other sagas that go first, up to 100.
+create or replace function find_lock_blocker(saga_id text, request_id text, paths text[]) returns jsonb
+language plpgsql stable as $$
+declare
+    blocker jsonb := find_holder(saga_id, paths, false);
+    own_ticket bigint := (select min(ticket) from lock_request where saga = saga_id and request = request_id);
+    is_holder boolean := exists (select from resource_lock where saga = saga_id and state = 'held');
+    passed text[];
+    earlier record;
+    ahead int := 0;
+begin
+    if blocker ->> 'reason' = 'locked' and is_holder and is_deadlock_victim(saga_id, request_id) then
+        return blocker || '{"reason": "deadlock"}';
+    end if;
+    for earlier in
+        select r.saga, min(wanted) as path
+        from unnest(paths) as wanted join lock_request as r on paths_overlap(r.path, wanted)
+        where r.saga <> saga_id and r.expires > now() and (own_ticket is null or r.ticket < own_ticket)
+          and not (is_holder and holds_lock(saga_id, wanted))
+        group by r.saga order by min(r.ticket)
+    loop
+        if blocker is not null then
+            ahead := ahead + 1;
+            exit when ahead = 100;
+            continue;
+        end if;
+        -- Queueing behind a saga that waits for this one would be a deadlock, so a holder passes it.
+        passed := coalesce(passed, case when is_holder then waiting_for(saga_id, true) else '{}' end);
+        if earlier.saga <> all (passed) then
+            blocker := blocked('queued', earlier.saga, earlier.path);
+        end if;
+    end loop;
+    return blocker || jsonb_build_object('ahead', ahead);
+end $$;
+
+-- Add a request to the queue, or renew it. Return whether it is new.
+create or replace function enqueue(saga_id text, request_id text, locks jsonb) returns boolean
+language plpgsql as $$
+declare
+    lease_end timestamptz := in_seconds(case request_id when 'undo' then 15 else 60 end);
+    new_ticket bigint;
+begin
+    update lock_request set expires = lease_end where saga = saga_id and request = request_id;
+    if found then
+        return false;
+    end if;
+    new_ticket := case request_id when 'undo' then 0 else nextval('turn') end;
+    insert into lock_request (saga, request, path, name, ticket, expires)
+    select saga_id, request_id, key, value, new_ticket, lease_end
+    from jsonb_each_text(locks) where not holds_lock(saga_id, key);
+    return found;
+end $$;
+
+-- End a request by granting its locks. Return the newly locked names for the journal, or null.
+create or replace function grant_locks(saga_id text, request_id text, locks jsonb) returns jsonb
+language plpgsql as $$
+declare
+    names jsonb;
+begin
+    delete from lock_request where saga = saga_id and request = request_id;
+    with granted as (
+        insert into resource_lock (saga, path, name, state)
+        select saga_id, key, value, 'held' from jsonb_each_text(locks) where not holds_lock(saga_id, key)
+        on conflict (saga, path) do update set state = 'held', since = clock_timestamp()
+        returning name)
+    select jsonb_agg(name) into names from granted;
+    return names;
+end $$;
+
+-- The paths of the saga's locks that protect an effect. An effect that declares none of the locked resources may have
+-- changed any that no other step accounts for.
+create or replace function locks_of_effect(e effect) returns setof text language plpgsql stable as $$
+begin
+    return query
+        select l.path from unnest(e.resources) as used join resource_lock as l on paths_overlap(l.path, used)
+        where l.saga = e.saga;
+    if not found then
+        return query
+            select path from resource_lock where saga = e.saga
+            except
+            select l.path
+            from effect as other, unnest(other.resources) as used join resource_lock as l on paths_overlap(l.path, used)
+            where other.saga = e.saga and l.saga = e.saga;
+    end if;
+end $$;
+
+-- The locks that the undo of an effect must retake, or null. Without an effect, those of the whole saga.
+create or replace function locks_to_retake(saga_id text, e effect default null) returns jsonb
+language plpgsql stable as $$
+begin
+    return (
+        select jsonb_object_agg(path, name) from resource_lock
+        where saga = saga_id and state <> 'held' and (e.key is null or path in (select locks_of_effect(e))));
+end $$;
+
+-- Queue an undo and return its blocker, or return null if `grant_locks(saga_id, 'undo', locks)` may follow in this
+-- transaction. `resources` are latched too.
+create or replace function queue_undo(saga_id text, locks jsonb, resources text[] default null) returns jsonb
+language plpgsql as $$
+declare
+    blocker jsonb;
+begin
+    perform latch_paths(json_keys(locks) || resources, true);
+    blocker := find_holder(saga_id, json_keys(locks), true);
+    if blocker is not null then
+        perform enqueue(saga_id, 'undo', locks);
+    end if;
+    return blocker || jsonb_build_object('name', locks -> (blocker ->> 'path'));
+end $$;
+
+-- Called by `store`: drop the requests that have ended, and release or quarantine the locks of a saga that has nothing
+-- left to do. Return the changes for the journal.
+create or replace function update_locks(this saga, become effect) returns jsonb language plpgsql as $$
+declare
+    kept text[];
+    changes jsonb;
+begin
+    if this.state <> 'open' or become.fenced then
+        delete from lock_request
+        where saga = this.id
+          and (request = become.key or this.state = 'closed' or (this.state <> 'open' and request <> 'undo'));
+    end if;
+    if this.state in ('open', 'sealed') then
+        return '{}';
+    elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) then
+        return '{}';
+    end if;
+    kept := array(select locks_of_effect(e) from effect as e where e.saga = this.id and e.state in ('stuck', 'in_doubt'));
+    with changed as (
+        update resource_lock set state = case when path = any (kept) then 'quarantined' else 'released' end
+        where saga = this.id and state <> case when path = any (kept) then 'quarantined' else 'released' end
+        returning state, name)
+    select jsonb_object_agg(state, names) into changes
+    from (select state, jsonb_agg(name) as names from changed group by state) as grouped;
+    return coalesce(changes, '{}');
+end $$;

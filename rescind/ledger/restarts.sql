@@ -1,0 +1,114 @@
+-- install before: journal.sql
+-- Restarts of a workflow ID. A saga ID is '<namespace>/<workflow ID>/<execution>[~<key>]', and only the workflow ID can
+-- contain slashes. A predecessor is a saga of another execution with the same workflow ID.
+
+-- The execution that may act for each workflow ID, represented by one of its sagas.
+create table if not exists workflow_owner (
+    workflow text collate "C" primary key,
+    saga     text collate "C" not null unique references saga on delete cascade
+);
+
+create or replace function id_suffix(saga_id text) returns text language sql immutable as $$
+    select reverse(split_part(reverse(saga_id), '/', 1))
+$$;
+
+create or replace function workflow_of(saga_id text) returns text language sql immutable as $$
+    select left(saga_id, -length(id_suffix(saga_id)) - 1)
+$$;
+
+create or replace function execution_of(saga_id text) returns text language sql immutable as $$
+    select split_part(id_suffix(saga_id), '~', 1)
+$$;
+
+create or replace function key_of(saga_id text) returns text language sql immutable as $$
+    select nullif(split_part(id_suffix(saga_id), '~', 2), '')
+$$;
+
+-- The two ranges leave out the keyed sagas of the saga's own execution, of which there can be very many.
+create or replace function is_predecessor(indexed text, saga_id text) returns boolean language sql immutable as $$
+    select ((indexed > (workflow_of(saga_id) || '/') collate "C"
+             and indexed < (workflow_of(saga_id) || '/' || execution_of(saga_id) || '~') collate "C")
+         or (indexed > (workflow_of(saga_id) || '/' || execution_of(saga_id) || '~~') collate "C"
+             and indexed < (workflow_of(saga_id) || '0') collate "C"))
+       and workflow_of(indexed) = workflow_of(saga_id) and execution_of(indexed) <> execution_of(saga_id)
+$$;
+
+-- The predecessors' effects that need an operator, except those of sagas with another key.
+create or replace function unresolved_before(saga_id text) returns setof effect language sql stable as $$
+    select * from effect
+    where state in ('stuck', 'in_doubt') and is_predecessor(saga, saga_id)
+      and coalesce(key_of(saga) = key_of(saga_id), true)
+$$;
+
+create or replace function sibling_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
+begin
+    return exists (select from unresolved_before(saga_id) where state = 'in_doubt');
+end $$;
+
+-- Whether reconciliation retries a stuck effect on its schedule. A conflict that names a saga is retried too, but that
+-- retry detects what a successor has done since.
+create or replace function is_retried(e effect) returns boolean language sql stable as $$
+    select e.state = 'stuck' and (e.undo_try > 0 or e.origin #>> '{undo,compensate}' is not null) and coalesce((
+        select body ->> 'outcome' not in ('conflict', 'final') from journal
+        where saga = e.saga and body ->> 'key' = e.key and body -> 'effect' ->> 'state' = 'stuck'
+        order by n desc limit 1), true)
+$$;
+
+-- A predecessor that can still be compensated automatically, as a `blocked` result, or null.
+create or replace function find_predecessor(saga_id text) returns jsonb language plpgsql stable as $$
+declare
+    blocker record;
+begin
+    select id, 'predecessor' as reason into blocker from saga as s
+    where state in ('open', 'sealed', 'unwinding') and is_predecessor(id, saga_id)
+      and (state = 'sealed' or has_active_effects(s))
+    union all
+    select id, 'predecessor' from saga as s where part <> '{}' and is_predecessor(id, saga_id) and has_active_effects(s)
+    union all
+    select saga, 'predecessor_stuck' from unresolved_before(saga_id) as e where is_retried(e)
+    limit 1;
+    if not found then
+        return null;
+    end if;
+    return blocked(blocker.reason, blocker.id);
+end $$;
+
+-- Decide whether a saga may start its first effect, and return a `blocked` result if not. The ledger cannot tell a
+-- restart from a delayed activity of a closed run. So the caller first gets 'restarted', checks with Temporal that its
+-- own workflow is running, and then names the owner that it `replaces`.
+create or replace function admit_execution(saga_id text, replaces text) returns jsonb language plpgsql as $$
+declare
+    workflow_id text := workflow_of(saga_id);
+    owner_saga text;
+begin
+    if not nothing_stands(saga_id) then
+        return null;  -- already admitted, and a successor waits for this saga
+    end if;
+    insert into workflow_owner values (workflow_id, saga_id) on conflict do nothing;
+    if not found then
+        select saga into owner_saga from workflow_owner where workflow = workflow_id for update;
+        if owner_saga = replaces then
+            update workflow_owner set saga = saga_id where workflow = workflow_id;
+        elsif execution_of(owner_saga) <> execution_of(saga_id) then
+            return blocked('restarted', owner_saga);
+        end if;
+    end if;
+    return find_predecessor(saga_id);
+end $$;
+
+-- For `once`: the predecessors with the same key whose effects remain, newest first.
+create or replace function earlier_outcomes(saga_id text) returns jsonb language plpgsql stable as $$
+begin
+    return jsonb_build_object('sagas', (
+        select coalesce(jsonb_agg(found order by started desc), '[]')
+        from (
+            select id as saga, started, state = 'committed' and part = '{}' as completed
+            from saga as s
+            where is_predecessor(id, saga_id) and key_of(id) is not distinct from key_of(saga_id) and exists (
+                select from effect as e
+                where e.saga = s.id and (e.state in ('stuck', 'in_doubt') or is_left(e)
+                    or (e.state in ('applied', 'undoing') and (s.state = 'committed' or not is_no_op(e)))))
+            order by started desc limit 10) as found));
+end $$;
+
+select grant_to_workers('earlier_outcomes');
