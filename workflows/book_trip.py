@@ -11,9 +11,8 @@ from rescind import Saga
 with workflow.unsafe.imports_passed_through():
     from activities.flights import BOOK_FLIGHT, BookFlight
     from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom, RoomBooking
-    from activities.mail import SEND_EMAIL, SendEmail
-    from activities.mailbox import Address
     from activities.operations import NOTICES
+    from rescind.tools.smtp import SEND_EMAIL, Address, SendEmail
     from workflows._input import ValidatedInput
 
 

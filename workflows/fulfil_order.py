@@ -8,12 +8,11 @@ from temporalio import workflow
 from rescind import Saga
 
 with workflow.unsafe.imports_passed_through():
-    from activities.billing import CREATE_INVOICE, CreateInvoice
     from activities.crm import SET_STATUS, SetStatus
-    from activities.mail import SEND_EMAIL, SendEmail
-    from activities.mailbox import Address
-    from activities.money import Amount, Currency, format_amount, with_currency
     from activities.operations import NOTICES
+    from rescind.tools.money import Amount, Currency, format_amount, with_currency
+    from rescind.tools.smtp import SEND_EMAIL, Address, SendEmail
+    from rescind.tools.stripe import CREATE_INVOICE, CreateInvoice
     from workflows._input import ValidatedInput
 
 

@@ -10,12 +10,12 @@ from rescind.parsing import nearest
 
 with workflow.unsafe.imports_passed_through():
     from activities.chat import NOTIFY, Notify
-    from activities.container import DEPLOY_CONTAINER, DeployContainer
-    from activities.ecs import DEPLOY_SERVICE, DeployService
-    from activities.git import CREATE_BRANCH, CreateBranch
-    from activities.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
-    from activities.postgres.migration import MIGRATE, Migrate
-    from activities.s3 import CREATE_BUCKET, CreateBucket
+    from rescind.tools.docker import DEPLOY_CONTAINER, DeployContainer
+    from rescind.tools.ecs import DEPLOY_SERVICE, DeployService
+    from rescind.tools.git import CREATE_BRANCH, CreateBranch
+    from rescind.tools.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
+    from rescind.tools.postgres.migration import MIGRATE, Migrate
+    from rescind.tools.s3 import CREATE_BUCKET, CreateBucket
     from workflows._input import ValidatedInput
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")

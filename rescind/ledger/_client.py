@@ -10,7 +10,7 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._approvals import ApprovalMethods
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerError
-from rescind.ledger._locks import LockCalls
+from rescind.ledger._locks import LockCalls, dump_isolation
 from rescind.ledger._recovery import RecoveryCalls
 from rescind.ledger._resource_paths import hash_text, index_by_path
 from rescind.ledger._restore import RestoreCalls
@@ -23,6 +23,7 @@ from rescind.ledger._results import (
     Go,
     LedgerRefusal,
     OutstandingEffectRow,
+    RecordedStep,
     Replay,
     Sealed,
     SettleResult,
@@ -54,6 +55,7 @@ _DECODE_SEAL: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
     sealed=Sealed, refused=LedgerRefusal
 )
 _DECODE_FINISH: ResultDecoder[Finished] = object_decoder(Finished)
+_DECODE_STEP: ResultDecoder[RecordedStep | None] = object_decoder(RecordedStep | None)
 _DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
 _DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
 _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
@@ -129,7 +131,7 @@ class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCall
             min_version=min_version,
             activity_attempt=activity_attempt,
             digests=list(other_digests),
-            isolation=_dump_isolation(at, isolation) if isolation else None,
+            isolation=dump_isolation(at, isolation) if isolation else None,
         )
         return await self._call_function(
             _DECODE_BEGIN,
@@ -209,6 +211,10 @@ class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCall
             _encode_options(fingerprint=fingerprint),
         )
 
+    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:
+        """Read a step's record, ignoring the epoch."""
+        return await self._call_function(_DECODE_STEP, "fetch_step", at.saga, at.key)
+
     async def fence(self, at: EffectAddress) -> Fenced:
         """Block new attempts of an effect, and return its state and the time until the in-flight deadline."""
         return await self._call_function(
@@ -228,11 +234,12 @@ class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCall
         return response.state if isinstance(response, SettleResult) else response
 
     async def undo_begin(
-        self, at: EffectAddress, *, ttl: float, whole: bool
+        self, at: EffectAddress, *, ttl: float, whole: bool, was_applied: bool = False
     ) -> UndoGo | UndoDone | Busy | Blocked | LedgerRefusal:
         """Record an undo attempt before it runs. The attempt may proceed only on `UndoGo`.
 
-        `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False.
+        `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False. With `was_applied`, a step
+        without a record becomes in doubt instead of absent.
         """
         return await self._call_function(
             _DECODE_UNDO_BEGIN,
@@ -243,7 +250,7 @@ class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCall
             list(at.seq),
             ttl,
             whole,
-            _encode_options(),
+            _encode_options(was_applied=was_applied),
         )
 
     async def undo_finish(
@@ -312,15 +319,3 @@ def _encode_options(**options: JsonValue) -> JsonDocument:
     """Encode the trailing `options` parameter of a SQL function, omitting the options that are None."""
     given = {name: value for name, value in options.items() if value is not None}
     return JsonDocument(given, encrypt=["origin.headers", "isolation.locks.*"])
-
-
-def _dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:
-    dumped: dict[str, JsonValue] = {
-        "detects_conflicts": isolation.detects_conflicts,
-        "replaces": isolation.replaces,
-    }
-    if names := index_by_path(at.saga, isolation.resources):
-        dumped["resources"] = [*names]
-        if isolation.lock:
-            dumped["locks"] = {**names}
-    return dumped

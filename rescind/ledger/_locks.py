@@ -5,10 +5,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
+from pydantic import JsonValue
+
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._resource_paths import index_by_path, to_resource_path
-from rescind.ledger._results import Blocked, EffectAddress
+from rescind.ledger._results import Blocked, EffectAddress, StepIsolation
 from rescind.ledger._values import JsonDocument, truncate_message
 from rescind.protocol._states import SagaState
 
@@ -21,7 +23,7 @@ class LockEntry:
     path: str
     saga: str
     saga_state: SagaState
-    state: Literal["held", "quarantined", "waiting"]
+    state: Literal["held", "quarantined", "draining", "waiting"]
     since: datetime
     blocked_by: str | None
 
@@ -67,12 +69,10 @@ class LockCalls(LedgerConnection):
         """Remove a request from the queue."""
         await self._call_function(_DECODE_FLAG, "withdraw_request", at.saga, at.key)
 
-    async def restore_locks(self, at: EffectAddress, names: Iterable[str]) -> None:
-        """Record locks that an unfinished saga acquired after the backup from which the ledger was restored."""
-        options = JsonDocument(
-            {"locks": {**index_by_path(at.saga, names)}, "request": at.key}, encrypt=["locks.*"]
-        )
-        await self._call_function(_DECODE_FLAG, "restore_locks", at.saga, options)
+    async def restore_locks(self, at: EffectAddress, isolation: StepIsolation) -> None:
+        """Record the locks and resources that a restore or failover lost. Call it for steps in the order they ran."""
+        options = JsonDocument(dump_isolation(at, isolation), encrypt=["locks.*"])
+        await self._call_function(_DECODE_FLAG, "restore_locks", at.saga, at.key, options)
 
     async def locks(
         self, namespace_id: str = "", name: str | None = None, limit: int = 1000
@@ -96,3 +96,16 @@ class LockCalls(LedgerConnection):
     async def conflict_of(self, key: str) -> str | None:
         """Return the ledger ID of the saga that an undo of the effect would conflict with."""
         return await self._call_function(_DECODE_SAGA, "conflict_of", key)
+
+
+def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:
+    """Return the SQL form of a step's isolation. The values of `locks` must be marked for encryption."""
+    dumped: dict[str, JsonValue] = {
+        "detects_conflicts": isolation.detects_conflicts,
+        "replaces": isolation.replaces,
+    }
+    if names := index_by_path(at.saga, isolation.resources):
+        dumped["resources"] = [*names]
+        if isolation.lock:
+            dumped["locks"] = {**names}
+    return dumped

@@ -212,6 +212,21 @@ class Fenced:
 
 
 @dataclass(frozen=True, slots=True)
+class RecordedStep:
+    """A step as the ledger has it. `tries` counts the attempts that may have made a call."""
+
+    state: RecordState
+    version: int
+    request: StoredJson
+    result: StoredJson
+    before: StoredJson
+    origin: StoredOrigin
+    unproven: tuple[int, ...]
+    found: bool
+    tries: int
+
+
+@dataclass(frozen=True, slots=True)
 class UndoGo:
     """The undo attempt is recorded and may proceed.
 

@@ -108,7 +108,8 @@ begin
     this.owner := run;
     this.min_version := greatest(this.min_version, (options ->> 'min_version')::int, case when locked is not null then 5 end);
     perform store('begin', entered, this, was, become, jsonb_build_object(
-        'run', run, 'approval', approved, 'locked', locked, 'activity_attempt', options -> 'activity_attempt'));
+        'run', run, 'approval', approved, 'locked', locked, 'call_id', options -> 'call_id',
+        'activity_attempt', options -> 'activity_attempt'));
     return jsonb_build_object(
         'answer', 'go', 'attempt', become.attempt, 'tries', become.attempt - coalesce(become.unmade, 0),
         'ask', ask, 'proven', all_proven, 'before', become.before);
@@ -189,6 +190,10 @@ begin
         end if;
     end if;
     if was.state in ('applied', 'undoing', 'stuck') then
+        if acted and was.repeat = 'deduplicated' and (was.origin ->> 'may_duplicate')::boolean then
+            was.found := false;
+            return may_land(was, attempt_n, 0);  -- a possible duplicate stays unproven, so that the undo checks for it
+        end if;
         become.dirty := was.dirty
             or (acted and (was.state <> 'applied' or was.repeat is distinct from 'deduplicated'));
         become.changed := was.changed or attempt_changed;

@@ -6,6 +6,7 @@ create or replace function enter(saga_id text, caller_epoch int) returns saga la
 declare
     this saga;
 begin
+    caller_epoch := admit_writer(saga_id, caller_epoch);
     select * into this from saga where id = saga_id for no key update;
     if not found then
         insert into saga (id) values (saga_id) on conflict do nothing;

@@ -48,17 +48,25 @@ begin
     return jsonb_build_object('withdrawn', found);
 end $$;
 
--- Grant locks that a restored ledger has lost. Another holder is from before the backup, and recovery releases it.
-create or replace function restore_locks(saga_id text, options jsonb) returns jsonb language plpgsql as $$
+-- Record locks and resources that the ledger has lost. This never waits: another holder is from before the loss, and
+-- recovery releases it.
+create or replace function restore_locks(saga_id text, request_id text, options jsonb) returns jsonb
+language plpgsql as $$
 declare
-    entered saga := enter(saga_id, null);
+    entered saga := enter(saga_id, -1);
     this saga := entered;
-    names jsonb := case when this.state not in ('committed', 'closed')
-        then grant_locks(saga_id, options ->> 'request', options -> 'locks') end;
+    was effect := find_effect(saga_id, request_id);
+    become effect := was;
+    names jsonb := grant_locks(saga_id, request_id, options -> 'locks');
 begin
-    if names is not null then
-        this.min_version := greatest(this.min_version, 5);
-        perform store('lock', entered, this, null, null, jsonb_build_object('locked', names, 'restored', true));
+    if was.key is not null and was.resources is null and options ? 'resources' then
+        become.resources := json_texts(options -> 'resources');
+        become.detects_conflicts := options ->> 'detects_conflicts';
+        become.first_turn := nextval('turn');
+    end if;
+    if names is not null or become is distinct from was then
+        this.min_version := greatest(this.min_version, case when names is not null then 5 end);
+        perform store('lock', entered, this, was, become, jsonb_build_object('locked', names, 'restored', true));
     end if;
     return jsonb_build_object('restored', names is not null);
 end $$;
@@ -80,7 +88,8 @@ begin
 end $$;
 
 create or replace view locks as
-select name as resource, path, saga, state, since, null::bigint as ticket from resource_lock where state <> 'released'
+select name as resource, path, saga, state, since, null::bigint as ticket
+from resource_lock where state <> 'released' and coalesce(until > now(), true)
 union all
 select name, path, saga, 'waiting', since, ticket from lock_request where expires > now();
 

@@ -2,12 +2,14 @@
 -- Resource locks. Only a transaction that has locked a saga's row changes that saga's locks and requests, so a waiter
 -- takes a free lock itself. A `locks` parameter maps paths to names, which may be encrypted.
 
+-- Released locks are kept, because an undo takes them again.
 create table if not exists resource_lock (
     saga  text collate "C" not null references saga on delete cascade,
     path  text collate "C" not null,
     name  text        not null,
-    state text        not null check (state in ('held', 'quarantined', 'released')),  -- an undo retakes released locks
+    state text        not null check (state in ('held', 'quarantined', 'draining', 'released')),
     since timestamptz not null default clock_timestamp(),
+    until timestamptz,  -- while draining: the in-flight deadline of an attempt that the committed saga left behind
     primary key (saga, path)
 );
 create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
@@ -36,11 +38,11 @@ create or replace function find_holder(saga_id text, paths text[], for_undo bool
 language plpgsql stable as $$
 begin
     return (
-        select blocked(case l.state when 'held' then 'locked' else l.state end, l.saga, wanted)
+        select blocked(case l.state when 'quarantined' then l.state else 'locked' end, l.saga, wanted)
         from unnest(paths) as wanted join resource_lock as l on paths_overlap(l.path, wanted)
-        where l.state <> 'released' and l.saga <> saga_id and (l.state = 'held' or not for_undo)
-          and not holds_lock(saga_id, wanted)
-        order by l.state = 'held', l.since limit 1);
+        where l.state <> 'released' and l.saga <> saga_id and (l.state <> 'quarantined' or not for_undo)
+          and coalesce(l.until > now(), true) and not holds_lock(saga_id, wanted)
+        order by l.state <> 'quarantined', l.since limit 1);
 end $$;
 
 -- The sagas that wait for this one, directly or through others: for a lock or, with `queued`, behind a request too.
@@ -152,7 +154,7 @@ begin
     with granted as (
         insert into resource_lock (saga, path, name, state)
         select saga_id, key, value, 'held' from jsonb_each_text(locks) where not holds_lock(saga_id, key)
-        on conflict (saga, path) do update set state = 'held', since = clock_timestamp()
+        on conflict (saga, path) do update set state = 'held', since = clock_timestamp(), until = null
         returning name)
     select jsonb_agg(name) into names from granted;
     return names;
@@ -203,7 +205,6 @@ end $$;
 -- left to do. Return the changes for the journal.
 create or replace function update_locks(this saga, become effect) returns jsonb language plpgsql as $$
 declare
-    kept text[];
     changes jsonb;
 begin
     if this.state <> 'open' or become.fenced then
@@ -216,11 +217,20 @@ begin
     elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) then
         return '{}';
     end if;
-    kept := array(select locks_of_effect(e) from effect as e where e.saga = this.id and e.state in ('stuck', 'in_doubt'));
-    with changed as (
-        update resource_lock set state = case when path = any (kept) then 'quarantined' else 'released' end
-        where saga = this.id and state <> case when path = any (kept) then 'quarantined' else 'released' end
-        returning state, name)
+    with kept as (
+        select path, bool_or(e.state <> 'applied') as is_unresolved, max(e.landing) as landing
+        from effect as e, locks_of_effect(e) as path
+        where e.saga = this.id and (e.state in ('stuck', 'in_doubt') or (e.state = 'applied' and e.landing > now()))
+        group by path
+    ), wanted as (
+        select l.path, case when not is_unresolved then landing end as until,
+            case is_unresolved when true then 'quarantined' when false then 'draining' else 'released' end as state
+        from resource_lock as l left join kept on kept.path = l.path where l.saga = this.id
+    ), changed as (
+        update resource_lock as l set state = wanted.state, until = wanted.until from wanted
+        where l.saga = this.id and l.path = wanted.path
+          and (l.state, l.until) is distinct from (wanted.state, wanted.until)
+        returning l.state, l.name)
     select jsonb_object_agg(state, names) into changes
     from (select state, jsonb_agg(name) as names from changed group by state) as grouped;
     return coalesce(changes, '{}');

@@ -102,3 +102,11 @@ begin
     this := store('report', entered, this, null, null);
     return jsonb_build_object('state', this.state);
 end $$;
+
+create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
+        'before', before, 'origin', origin, 'unproven', unproven, 'found', found, 'tries', attempt - coalesce(unmade, 0))
+    from effect where key = effect_key and saga = saga_id
+$$;
+
+select grant_to_workers('fetch_step');

@@ -59,7 +59,12 @@ begin
         this.state := 'unwinding';
     end if;
 
-    if was.key is null then
+    if was.key is null and (options ->> 'was_applied')::boolean then
+        become := tombstone(saga_id, effect_key, place);
+        become.state := 'in_doubt';
+        become.error := 'the step was applied, but the ledger has no record of it';
+        answer := refused('unsettled', 'effect', become.state);
+    elsif was.key is null then
         become := tombstone(saga_id, effect_key, place);
         answer := jsonb_build_object('answer', 'done', 'restoration', nothing_to_undo());
     elsif is_no_op(was) then
@@ -97,7 +102,8 @@ begin
             'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version);
     end if;
     if become is distinct from was or this.state <> entered.state then
-        perform store('undo_begin', entered, this, was, become, jsonb_build_object('locked', locked));
+        perform store('undo_begin', entered, this, was, become, jsonb_build_object(
+            'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end));
     end if;
     return answer;
 end $$;
@@ -128,6 +134,13 @@ declare
     become effect := was;
     is_last boolean := attempt_n = was.undo_try;
 begin
+    if try_outcome = 'undone' and not is_last and exists (
+        select from journal
+        where saga = saga_id and event = 'undo_finish'
+          and body @> jsonb_build_object('key', effect_key, 'try', attempt_n, 'outcome', 'undone')
+    ) then  -- a resent report must not also finish the second undo of an effect that was applied twice
+        return jsonb_build_object('state', was.state);
+    end if;
     if is_last and was.state in ('undoing', 'stuck') then
         become.undo_landing := '-infinity';
     end if;

@@ -90,7 +90,10 @@ RECORD_TRANSITIONS: tuple[RecordTransition, ...] = (
         None, "absent", "fence undo_begin", "no attempt started; a tombstone blocks late attempts"
     ),
     _make_step_transition(
-        None, "in_doubt", "finish mistrust", "an attempt has no recorded start: the ledger lost rows"
+        None,
+        "in_doubt",
+        "finish mistrust undo_begin",
+        "an attempt has no recorded start: the ledger lost rows",
     ),
     _make_step_transition(
         "intended", "applied", "finish settle", "an attempt reports its effect, or the lookup finds it"
@@ -153,7 +156,7 @@ SAGA_TRANSITIONS: tuple[SagaTransition, ...] = (
     _make_saga_transition(
         None,
         "open",
-        "begin fence undo_begin unwind seal report finish mistrust",
+        "begin acquire fence undo_begin unwind seal report finish mistrust",
         "the saga's first statement",
     ),
     _make_saga_transition(
