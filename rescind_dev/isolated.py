@@ -54,5 +54,7 @@ def is_foreign(name: str) -> bool:
     """Return True if the variable could point a client at a real system."""
     if name in (POSTGRES_BIN_VARIABLE, TEMPORAL_BIN_VARIABLE, MIRROR_VARIABLE):
         return False  # a child process must find the same server programs
+    if name in ("RESCIND_KEYS", "RESCIND_ENCRYPT", "RESCIND_CODEC"):
+        return False  # dropping these would silently turn encryption off
     upper = name.upper()
     return upper.startswith(FOREIGN_PREFIXES) or upper.endswith(FOREIGN_SUFFIXES) or upper in FOREIGN

@@ -16,6 +16,7 @@ from rescind.agents._payloads import Function, agent_config_error, redact_tool_o
 from rescind.approvals import is_denied
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message
+from rescind.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
 from rescind.parsing import Unreadable, explain_validation_error, parse_document, validate_new_input
 from rescind.plans._catalogue_entry import entry_of, is_irreversible
 from rescind.plans._payloads import truncate_error
@@ -77,7 +78,7 @@ class AgentCalls:
 
     If a step fails with no effect, the model receives the provider's error. If its outcome is unknown, the run ends
     and the other steps are undone. A call that requires approval waits for the decision. Tool output is truncated,
-    and the worker's secrets are redacted from it.
+    and the worker's secrets and sensitive fields are redacted from it.
 
     Args:
         saga: The open saga.
@@ -192,6 +193,8 @@ class AgentCalls:
         if not tool.read_only:
             self._applied_tools.append(tool.name)
         data: JsonValue = result.model_dump(mode="json", exclude={"changed"})
+        if names := find_sensitive_names(tool.request_type, tool.result_type):
+            data = mask_fields(data, names, set(find_secrets(request.model_dump(mode="json"), names)))
         return to_json(await redact_tool_output(data, self._limits.heard)).decode()
 
     async def _give_up(self, arguments: Mapping[str, JsonValue]) -> str:

@@ -21,7 +21,9 @@ from temporalio.envconfig import ClientConfigProfile
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.encryption._config import EncryptionConfig
 from rescind.ledger._discovery import use_local_dev_servers
+from rescind.protocol._task_queues import get_companion_queue
 
 DEFAULT_ADDRESS = "localhost:7233"
 CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds
@@ -77,7 +79,7 @@ async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
     """Connect to Temporal with the address, namespace, API key and TLS settings from `temporalio.envconfig`.
 
     If no server is configured, use the `rescind dev` servers of the current directory, or else localhost:7233.
-    Without plugins, the client uses the Pydantic data converter.
+    Without plugins, the client uses the Pydantic data converter, with the keys in `RESCIND_KEYS`.
 
     Raises:
         Stopped: The server does not respond within eight seconds, or the namespace does not exist.
@@ -87,7 +89,11 @@ async def connect(*, plugins: Sequence[Plugin] = ()) -> Client:
     config = loaded.to_client_connect_config()
     config.setdefault("target_host", DEFAULT_ADDRESS)
     config["plugins"] = plugins
-    converter = DataConverter.default if plugins else pydantic_data_converter
+    converter = (
+        DataConverter.default
+        if plugins
+        else EncryptionConfig.load().configure_converter(pydantic_data_converter)
+    )
     address = format_server_address(loaded)
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
@@ -154,7 +160,12 @@ async def find_unpolled_task_types(client: Client, task_queue: str) -> list[str]
     }
     requests = (_describe_task_queue(client, task_queue, kind) for kind in kinds.values())
     responses = await asyncio.gather(*requests)
-    return [name for name, response in zip(kinds, responses, strict=True) if not _has_recent_poller(response)]
+    idle = [name for name, response in zip(kinds, responses, strict=True) if not _has_recent_poller(response)]
+    if "activity" in idle:
+        companion = await _describe_task_queue(client, get_companion_queue(task_queue), kinds["activity"])
+        if _has_recent_poller(companion):
+            idle.remove("activity")
+    return idle
 
 
 async def _describe_task_queue(

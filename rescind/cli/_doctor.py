@@ -23,7 +23,7 @@ from rescind.cli._terminal import Text
 from rescind.ledger import LedgerUnavailable
 from rescind.ledger._session_info import DatabaseSessionInfo, fetch_session_info
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind.reconciliation._search_attributes import find_missing_attributes
+from rescind.reconciliation._search_attributes import SEARCH_ATTRIBUTE_NAMES, find_missing_attributes
 from rescind.recovery import SWEEP_ID
 
 _MAX_CLOCK_SKEW = timedelta(seconds=5)
@@ -32,11 +32,12 @@ _MAX_CLOCK_SKEW = timedelta(seconds=5)
 
 @dataclass(frozen=True, slots=True)
 class DoctorFinding:
-    """The result of one check. `remedy` is None if the check passed."""
+    """The result of one check. `remedy` is None if the check passed. A warning does not fail the command."""
 
     subject: str
     status: str
     remedy: str | None = None
+    is_warning: bool = False
 
 
 def add_doctor_command(
@@ -64,9 +65,9 @@ async def _run_and_print_checks(
 ) -> ExitCode:
     code = ExitCode.DONE
     async for finding in _run_health_checks(connect, ledger, queues):
-        if finding.remedy:
-            code = ExitCode.NOT_CLEAN
-        label = ("FAIL   ", "bold red") if finding.remedy else ("ok     ", "green")
+        label = ("warn   ", "yellow") if finding.is_warning else ("ok     ", "green")
+        if finding.remedy and not finding.is_warning:
+            code, label = ExitCode.NOT_CLEAN, ("FAIL   ", "bold red")
         console.print(Text.assemble(label, f"{finding.subject}: {finding.status}"), soft_wrap=True)
         if finding.remedy:
             console.print(Text(f"       {finding.remedy}"), soft_wrap=True)
@@ -101,11 +102,23 @@ async def _check_temporal(server: Server, queues: list[str]) -> AsyncIterator[Do
 async def _check_search_attributes(client: Client) -> DoctorFinding:
     try:
         missing, command = await find_missing_attributes(client)
-    except RPCError as error:
-        return DoctorFinding("search attributes", f"not checked: cannot list them ({error.message})")
+    except RPCError:  # Temporal Cloud has no OperatorService
+        return await _probe_search_attributes(client)
     if not missing:
         return DoctorFinding("search attributes", "registered")
     return DoctorFinding("search attributes", f"{', '.join(missing)} missing", command)
+
+
+async def _probe_search_attributes(client: Client) -> DoctorFinding:
+    missing = list[str](SEARCH_ATTRIBUTE_NAMES)
+    for name in SEARCH_ATTRIBUTE_NAMES:
+        with suppress(RPCError):
+            await client.count_workflows(f"{name} = 'doctor'", rpc_timeout=RPC_TIMEOUT)
+            missing.remove(name)
+    if not missing:
+        return DoctorFinding("search attributes", "registered")
+    status = f"{', '.join(missing)} missing or not searchable, so searches miss sagas; alerts still work"
+    return DoctorFinding("search attributes", status, "Register each with the type Keyword.", is_warning=True)
 
 
 async def _check_workers(client: Client, queue: str) -> DoctorFinding:
@@ -142,9 +155,23 @@ async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
         yield DoctorFinding("ledger", "unusable", str(stopped))
         return
     with suppress(LedgerUnavailable):  # reachability was reported above
-        login = await asyncio.to_thread(fetch_session_info, dsn or "")
+        login = await fetch_session_info(dsn or "")
         yield _check_clock_skew(login.now)
         yield _check_ledger_role(login)
+        yield _check_replication(login)
+
+
+def _check_replication(login: DatabaseSessionInfo) -> DoctorFinding:
+    if login.is_synchronous and login.standbys:
+        return DoctorFinding("replication", "commits wait for a synchronous standby")
+    if login.is_synchronous:
+        status = "commits wait for a synchronous standby, but none is visible"
+        return DoctorFinding("replication", status, "Check that the standby is running.", is_warning=True)
+    if not login.standbys:
+        return DoctorFinding("replication", "no standby is visible")
+    status = "asynchronous, so a failover can lose records and leave steps in doubt"
+    remedy = "Set synchronous_standby_names, or never promote these standbys (see docs/deployment.md)."
+    return DoctorFinding("replication", status, remedy, is_warning=True)
 
 
 def _check_clock_skew(ledger_time: datetime) -> DoctorFinding:

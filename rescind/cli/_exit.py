@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 
 import typer
 
+from rescind.encryption._keys import explain_encryption_error
 from rescind.protocol._formatting import escape_control_characters
 
 
@@ -77,7 +78,10 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
         if not is_command:
             typer.echo(f"Interrupted. {_STILL_RUNNING_MESSAGE}", err=True)
         return ExitCode.INTERRUPTED
-    except BaseException:  # noqa: BLE001  (top-level handler)
+    except BaseException as error:  # noqa: BLE001  (top-level handler)
+        if message := explain_encryption_error(error):
+            typer.echo(escape_control_characters(message), err=True)
+            return ExitCode.UNREACHABLE
         if is_command:
             _print_crash_traceback()
         else:

@@ -10,8 +10,10 @@ import typer
 from psycopg.conninfo import conninfo_to_dict
 
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.encryption._config import EncryptionConfig
 from rescind.ledger import Ledger, LedgerError, install
 from rescind.ledger._discovery import use_local_dev_servers
+from rescind.ledger._install_sql import build_install_sql, load_sql_scripts
 
 ledger_app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="Install or verify the ledger database."
@@ -41,7 +43,11 @@ def install_ledger(
         typer.Option(
             envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, help="An administrator's DSN."
         ),
-    ],
+    ] = "",
+    *,
+    print_sql: Annotated[
+        bool, typer.Option("--print-sql", help="Print the SQL for a DBA instead of connecting.")
+    ] = False,
     worker: Annotated[list[str] | None, typer.Option(help="Login role for workers. Repeatable.")] = None,
     reader: Annotated[list[str] | None, typer.Option(help="Read-only login role. Repeatable.")] = None,
 ) -> None:
@@ -52,7 +58,13 @@ def install_ledger(
     roles = [*(worker or ()), *(reader or ())]
     if "" in roles:
         raise typer.BadParameter("a role name cannot be empty")
+    if not dsn and not print_sql:
+        raise typer.BadParameter("pass --dsn or set RESCIND_LEDGER_ADMIN_DSN, or use --print-sql")
     with _map_errors_to_exit_codes():
+        if print_sql:
+            script = build_install_sql(load_sql_scripts(), worker or (), reader or ())
+            typer.echo(f"begin isolation level read committed;\n\n{script}\n\ncommit;")
+            return
         version = install(dsn, workers=worker or (), readers=reader or ())
     typer.echo(f"The ledger is installed, version {version}.")
     for role in roles:
@@ -75,7 +87,7 @@ def verify_ledger(
 
 
 async def _verify_and_print(dsn: str, prefix: str) -> None:
-    async with Ledger(dsn, connections=1) as ledger:
+    async with Ledger(dsn, connections=1, keys=EncryptionConfig()) as ledger:
         result = await ledger.verify(prefix)
     if prefix and not result.sagas and not result.differences:
         raise Stopped(
@@ -99,12 +111,13 @@ def _map_errors_to_exit_codes() -> Generator[None]:
     try:
         yield
     except (psycopg.errors.ReservedName, psycopg.errors.InvalidGrantOperation, UnicodeEncodeError) as error:
-        message = f"Invalid name: {error}\nNothing was changed. Use another name."
+        message = f"Invalid name: {str(error).splitlines()[0]}\nNothing was changed. Use another name."
         raise Stopped(message, ExitCode.BAD_INPUT) from None
     except LedgerError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     except psycopg.Error as error:
         raise Stopped(
-            f"Cannot use the database: {error}\nNothing was changed. Check --dsn and the privileges of its role.",
+            f"Cannot use the database: {error.diag.message_primary or error}\nNothing was changed. Check --dsn and the "
+            "privileges of its role, or give a DBA the output of `rescind ledger install --print-sql`.",
             ExitCode.UNREACHABLE,
         ) from None

@@ -122,5 +122,17 @@ def make_missing_key_error(payload: Payload) -> EncryptionError:
     )
 
 
+def explain_encryption_error(error: BaseException) -> str | None:
+    """Return a message for operators if a missing or invalid key caused the error."""
+    for cause in (error, error.__cause__):
+        if isinstance(cause, EncryptionError):
+            return str(cause)
+        if isinstance(cause, KeyError) and ENCRYPTED_ENCODING.decode() in str(
+            cause
+        ):  # a client without a codec
+            return "Temporal holds encrypted data, and this process has no keys. Nothing was lost. Set RESCIND_KEYS."
+    return None
+
+
 def _get_key_id(payload: Payload) -> str:
     return payload.metadata.get("encryption-key-id", b"").decode(errors="replace")

@@ -10,6 +10,7 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 from temporalio import activity
 
+from rescind.contract._sensitive import mask_fields
 from rescind.contract._tool import Tool
 from rescind.planner._agent_turn import request_model_turn
 from rescind.planner._llm import InvalidModelResponseError, request_draft
@@ -183,15 +184,19 @@ def build_user_prompt(params: Question, allowed: Iterable[CatalogueEntry]) -> st
 def _serialize_progress(progress: PlanProgress) -> JsonValue:
     done = (item for item in progress.executed if not item.skipped)
     return {
-        "done": [{**_serialize_step(item.step), "result": item.result} for item in done],
+        "done": [{**_serialize_step(item.step, progress), "result": item.result} for item in done],
         "skipped": [item.step.id for item in progress.executed if item.skipped],
-        "failed": [{**_serialize_step(item.step), "error": item.error} for item in progress.failed],
-        "not_begun": [_serialize_step(item) for item in progress.not_begun],
+        "failed": [{**_serialize_step(item.step, progress), "error": item.error} for item in progress.failed],
+        "not_begun": [_serialize_step(item, progress) for item in progress.not_begun],
     }
 
 
-def _serialize_step(step: Step) -> dict[str, JsonValue]:
-    return {"id": step.id, "tool": step.tool, "arguments": step.arguments}
+def _serialize_step(step: Step, progress: PlanProgress) -> dict[str, JsonValue]:
+    return {
+        "id": step.id,
+        "tool": step.tool,
+        "arguments": mask_fields(dict(step.arguments), progress.sensitive),
+    }
 
 
 def build_response_schema(tools: Iterable[str]) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import StepFailed, get_cause_message
+from rescind.contract._sensitive import find_secrets, find_sensitive_names, mask_fields, mask_text
 from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
 from rescind.plans._payloads import (
     ExecutedStep,
@@ -61,9 +62,13 @@ class PlanExecutor:
 
     def get_progress(self, failed: Mapping[str, StepFailed]) -> PlanProgress:
         """Return the plan's progress. No step may be running."""
-        results = truncate_results([outcome.result for outcome in self.done.values()])
+        sensitive, secrets = self._find_sensitive_names(), self._find_secrets()
+        results = truncate_results(
+            [mask_fields(outcome.result, sensitive, secrets) for outcome in self.done.values()]
+        )
         completed = zip(self.done.items(), results, strict=True)
         return PlanProgress(
+            sensitive=sensitive,
             frame=PlanOptions(**{name: getattr(self._plan, name) for name in PlanOptions.model_fields}),
             executed=[
                 self._to_executed_step(self._steps[name], done, result) for (name, done), result in completed
@@ -142,6 +147,20 @@ class PlanExecutor:
         data: JsonValue = result.model_dump(mode="json")
         return data
 
+    def _find_sensitive_names(self) -> tuple[str, ...]:
+        names = sorted({name for step in self._steps.values() for _, name, _ in step.tries()})
+        tools = [tool for name in names if (tool := self._catalogue.get(name))]
+        return find_sensitive_names(
+            *(model for tool in tools for model in (tool.request_type, tool.result_type))
+        )
+
+    def _find_secrets(self) -> set[str]:
+        """Return the values of the sensitive fields in the plan's arguments and in its results so far."""
+        if not (names := self._find_sensitive_names()):
+            return set()
+        arguments = (dict(arguments) for step in self._steps.values() for _, _, arguments in step.tries())
+        return set(find_secrets([*arguments, *self._results.values()], names))
+
     def _build_request(self, step: Step, tool: AnyTool, arguments: Arguments) -> BaseModel:
         """Resolve references and build the request. Invalid arguments fail the step before it starts."""
         try:
@@ -150,7 +169,7 @@ class PlanExecutor:
         except (UnresolvedReferenceError, ValidationError) as error:
             # Do not reword: this becomes `ReplanRequest.error`, whose approval digest is recomputed on replay.
             message = f"{step.id} was not begun, since {tool.name} does not take its arguments: {error}"
-            raise StepFailed(message, step=step.id, absent=True) from None
+            raise StepFailed(mask_text(message, self._find_secrets()), step=step.id, absent=True) from None
         return request
 
 

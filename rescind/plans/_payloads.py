@@ -73,12 +73,14 @@ class PlanProgress(FrozenModel):
         frame: The plan-level options.
         executed: Finished steps in completion order. Their effects are kept.
         not_begun: Steps that have not started and will not run.
+        sensitive: The names of the arguments that the model must not see. Results are already masked.
     """
 
     frame: PlanOptions
     executed: list[ExecutedStep]
     failed: list[FailedStep]
     not_begun: list[Step]
+    sensitive: tuple[str, ...] = ()
 
 
 class Question(FrozenModel):
@@ -262,7 +264,7 @@ def redact_progress(progress: PlanProgress, redact: Callable[[JsonValue], JsonVa
         for item in progress.failed
     ]
     not_begun = [_redact_step(item, redact) for item in progress.not_begun]
-    return PlanProgress(frame=progress.frame, executed=executed, failed=failed, not_begun=not_begun)
+    return progress.model_copy(update={"executed": executed, "failed": failed, "not_begun": not_begun})
 
 
 def _redact_step(step: Step, redact: Callable[[JsonValue], JsonValue]) -> Step:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable, Sequence
 from datetime import timedelta
+from typing import cast
 
 from pydantic import JsonValue
 from pydantic_core import to_json
@@ -14,6 +15,7 @@ from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import truncate_text
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import FrozenModel
+from rescind.contract._sensitive import find_sensitive_names, mask_fields
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
 from rescind.plans._payloads import PlanProgress
@@ -170,6 +172,7 @@ class _PreviewBuilder:
 
     def _preview_step(self, step: Step, stage: int, started: Sequence[str]) -> StepPreview:
         tool = self._tools[step.tool]
+        sensitive = find_sensitive_names(*(self._tools[name].request_type for _, name, _ in step.tries()))
         undone = [step_id for step_id in reversed(started) if self._can_undo(step_id)]
         return StepPreview(
             step=step.id,
@@ -177,7 +180,7 @@ class _PreviewBuilder:
             tool=tool.name,
             tool_class=class_of(tool),
             does=tool.description,
-            arguments=_summarize_arguments(step.arguments),
+            arguments=_summarize_arguments(step.arguments, sensitive),
             needs=self._needs[step.id],
             undo=get_activity_names(tool).get("compensate") if self._can_undo(step.id) else None,
             grade=self._grade_of(tool.name) if self._can_undo(step.id) else None,
@@ -185,7 +188,7 @@ class _PreviewBuilder:
             approvals=approvals_for(tool, step.arguments),
             pre_approved=tool.name in self._pre_approved,
             is_checked=tool.check is not None,
-            otherwise=[_format_fallback(fallback) for fallback in step.on_failure],
+            otherwise=[_format_fallback(fallback, sensitive) for fallback in step.on_failure],
             undone=undone[:MAX_LISTED_UNDO_STEPS],
             undone_count=len(undone),
             left=[effect for step_id in started for effect in self._find_remaining_effects(step_id)],
@@ -210,16 +213,17 @@ class _PreviewBuilder:
             yield Left(step=name, why=f"the undo of {tool.name} leaves residue")
 
 
-def _format_fallback(alternative: object) -> str:
+def _format_fallback(alternative: object, sensitive: Collection[str]) -> str:
     if isinstance(alternative, Skip):
         return "skip the step"
     if isinstance(alternative, Retry):
-        return f"retry with {_summarize_arguments(alternative.arguments)}"
+        return f"retry with {_summarize_arguments(alternative.arguments, sensitive)}"
     tool, arguments = getattr(alternative, "tool", "?"), getattr(alternative, "arguments", {})
-    return f"use {tool} with {_summarize_arguments(arguments)}"
+    return f"use {tool} with {_summarize_arguments(arguments, sensitive)}"
 
 
-def _summarize_arguments(arguments: Arguments) -> str:
+def _summarize_arguments(arguments: Arguments, sensitive: Collection[str]) -> str:
+    arguments = cast("Arguments", mask_fields(dict(arguments), sensitive))
     summary = ", ".join(f"{name}={_format_argument(value)}" for name, value in arguments.items())
     return truncate_text(summary, _MAX_ARGUMENT_SUMMARY_CHARS)
 

@@ -75,6 +75,7 @@ def test_the_doctor_finds_what_runs(folder: Path, nothing_named: dict[str, str])
         "ledger",
         "clocks",
         "ledger role",
+        "replication",
     ]
     assert "Start a worker whose client has the RescindPlugin" in said
 

@@ -177,4 +177,4 @@ async def test_command(own: tuple[str, str], address: At) -> None:
     with socket.socket() as reserved:  # Bound but not listening, so connections fail.
         reserved.bind(("127.0.0.1", 0))
         away = run(f"postgresql://127.0.0.1:{reserved.getsockname()[1]}/x")
-    assert (away.returncode, "database is unreachable" in away.stderr) == (4, True)
+    assert (away.returncode, "Connection refused" in away.stderr) == (4, True)

@@ -8,7 +8,7 @@ import psycopg
 from psycopg import sql
 
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._install import _CREATE_VERSION_TABLE_SQL, _ROLES, _assume_owner_role, _create_role
+from rescind.ledger._install_sql import _ASSUME_OWNER_SQL
 from tests.rescind.ledger.postgres import Server
 
 VERSION = 3
@@ -18,14 +18,12 @@ def installed(server: Server, name: str) -> str:
     """Make the database with the ledger; answer with its administrator's connection string."""
     dsn = server.create_database(name)
     with psycopg.connect(dsn) as connection:
-        for role in _ROLES:
-            _create_role(connection, role, login=False)
-        _assume_owner_role(connection)
-        connection.execute(_CREATE_VERSION_TABLE_SQL)
+        connection.execute(_ASSUME_OWNER_SQL)
         connection.execute(Path(__file__).with_suffix(".sql").read_bytes())
         connection.execute("insert into rescind.installed (version, checksum) values (%s, '')", [VERSION])
         connection.execute("reset role")
-        _create_role(connection, "worker", login=True)
+        if not connection.execute("select 1 from pg_roles where rolname = 'worker'").fetchone():
+            connection.execute("create role worker login")
         connection.execute(sql.SQL("grant rescind_worker to worker"))
     return dsn
 

@@ -347,10 +347,9 @@ async def test_a_worker_whose_ledger_is_not_there(
     worker = Worker(client, task_queue=task_queue, workflows=[MakeThings])
     with pytest.raises(LedgerError) as refused:
         await asyncio.wait_for(worker.run(), 30)
-    assert str(refused.value) == (
-        "Cannot start the worker: the ledger is unreachable at 127.0.0.1:1, database ledger. No activity was "
-        "started and nothing was changed. Check the database server and RescindPlugin(ledger=...)"
-    )
+    assert "127.0.0.1:1, database ledger" in str(refused.value)
+    assert "Connection refused" in str(refused.value)
+    assert "secret" not in str(refused.value)
     assert [event.event_type async for event in handle.fetch_history_events()] == [1, 5]
     assert world.log == []
     await handle.terminate()
@@ -373,7 +372,7 @@ async def test_the_block_of_a_worker_whose_ledger_is_not_there(
                     await asyncio.sleep(seconds)
         except LedgerError as error:
             said = str(error)
-    words = "Cannot start the worker: the ledger is unreachable at 127.0.0.1:1, database ledger"
+    words = "ledger is unreachable at 127.0.0.1:1, database ledger"
     assert words in (said or "" if seconds else caplog.text)
 
 

@@ -7,7 +7,7 @@ from typing import TypeAlias
 import psycopg
 
 from rescind.ledger import Ledger
-from rescind.ledger._install import install_scripts, load_sql_scripts
+from rescind.ledger._install_sql import build_install_sql, load_sql_scripts
 from tests.rescind.ledger.postgres import Server
 
 Rule: TypeAlias = tuple[str, str, str]
@@ -22,7 +22,7 @@ async def ledger_without(server: Server, taken_out: Rule) -> AsyncGenerator[Ledg
     assert parts[file].count(rule) == 1
     parts[file] = parts[file].replace(rule, without)
     with psycopg.connect(server.create_database("broken")) as connection:
-        install_scripts(connection, parts)
+        connection.execute(build_install_sql(parts).encode())
     async with Ledger(server.dsn("broken"), connections=16) as ledger:
         yield ledger
     server.drop_database("broken")
