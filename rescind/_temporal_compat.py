@@ -7,7 +7,8 @@ worker is created. Patches that only improve speed apply to the tested SDK versi
 import asyncio
 import inspect
 import pkgutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
+from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 import temporalio
@@ -29,7 +30,14 @@ _PENDING_BY_RESOLVER = {
     "_apply_resolve_activity": "_pending_activities",
     "_apply_resolve_child_workflow_execution": "_pending_child_workflows",
 }
+_EVENT_SOURCES = ("_signals", "_pending_timers", "_pending_nexus_operations", *_PENDING_BY_RESOLVER.values())
+_THREAD_RAISER = "temporalio.worker._activity:_ThreadExceptionRaiser"
+_ACTIVITY_CONTEXT = "temporalio.activity:_Context.current"
 _PARAMETER_COUNTS = {
+    _ACTIVITY_CONTEXT: 0,
+    f"{_THREAD_RAISER}.raise_in_thread": 2,
+    f"{_THREAD_RAISER}.active_thread": 1,
+    f"{_THREAD_RAISER}.shielded": 1,
     _CURRENT_RUNTIME: 0,
     f"{_INSTANCE_CLASS}.workflow_info": 1,
     f"{_INSTANCE_CLASS}.workflow_get_query_handler": 2,
@@ -40,7 +48,7 @@ _PARAMETER_COUNTS = {
     f"{_INSTANCE_MODULE}:_ChildWorkflowHandle._resolve_failure": 2,
 }
 _INSTANCE_ATTRIBUTES = {
-    _INSTANCE_CLASS: tuple(_PENDING_BY_RESOLVER.values()),
+    _INSTANCE_CLASS: (*_EVENT_SOURCES, "_updates", "_ready"),
     "temporalio.worker:Worker": ("_shutdown_event", "_shutdown_complete_event"),
 }
 
@@ -139,6 +147,24 @@ def get_workflow_run_method(class_or_run_method: object) -> Callable[..., Any]:
     return method
 
 
+def is_dynamic_workflow(workflow_class: type) -> bool:
+    """Return whether the class is declared with `dynamic=True`. The SDK has no public accessor."""
+    return getattr(workflow_class, _WORKFLOW_DEFINITION).name is None
+
+
+def create_thread_interrupter() -> tuple[
+    Callable[[], AbstractContextManager[None]], Callable[[type[Exception]], None]
+]:
+    """Return a context manager that makes a thread interruptible, and a function that raises an exception in it.
+
+    The SDK does this only for synchronous activities, but a step's wrapper is async. The current activity's
+    `shield_thread_cancel_exception` defers the exception as usual.
+    """
+    raiser = pkgutil.resolve_name(_THREAD_RAISER)()
+    pkgutil.resolve_name(_ACTIVITY_CONTEXT)().shield_thread_cancel_exception = raiser.shielded
+    return raiser.active_thread, raiser.raise_in_thread
+
+
 def redirect_failures_to_awaiters(*, query: str, header: str) -> None:
     """Patch the current workflow instance so that two kinds of failure are raised at the pending `await`.
 
@@ -186,6 +212,18 @@ def _redirect_resolver_errors(
             handle._resolve_failure(error)  # noqa: SLF001  (handles have no public way to fail)
 
     return resolve_or_fail_awaiter
+
+
+def can_receive_events(*, ignored_updates: Container[str]) -> bool:
+    """Return whether the current workflow has a message handler or a pending command. The SDK cannot list either."""
+    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    has_updates = any(name not in ignored_updates for name in instance._updates)  # noqa: SLF001  (see the docstring)
+    return has_updates or any(getattr(instance, source) for source in _EVENT_SOURCES)
+
+
+def has_runnable_tasks() -> bool:
+    """Return whether another task of the current workflow can run now. Yielding to find out would reorder commands."""
+    return bool(pkgutil.resolve_name(_CURRENT_RUNTIME)()._ready)  # noqa: SLF001  (see the docstring)
 
 
 def mark_worker_stopped(worker: Any) -> bool:

@@ -111,14 +111,18 @@ class SagaCheckpoint(FrozenModel):
 
     def payload(self) -> Payload:
         """Serialize the checkpoint as a header, or raise `SagaRefused` if it is too large."""
-        data = self.model_dump_json(exclude_defaults=True).encode()
-        if len(data) > MAX_HEADER_BYTES:
-            raise SagaRefused(
-                f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
-                f"{MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered "
-                "automatically"
-            )
-        return Payload(metadata={"encoding": b"json/plain"}, data=data)
+        return encode_header(self)
+
+
+def encode_header(value: FrozenModel) -> Payload:
+    """Serialize checkpoints as a header, or raise `SagaRefused` if they are too large."""
+    data = value.model_dump_json(exclude_defaults=True).encode()
+    if len(data) > MAX_HEADER_BYTES:
+        raise SagaRefused(
+            f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
+            f"{MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered automatically"
+        )
+    return Payload(metadata={"encoding": b"json/plain"}, data=data)
 
 
 class BeginUnwindInput(SagaRef):

@@ -11,6 +11,7 @@ from rescind.protocol._payloads import (
     CompletedSagaIds,
     FinalStepTable,
     SagaRef,
+    SealInput,
     StoreReportInput,
     UndoInput,
 )
@@ -23,5 +24,10 @@ FIND_COMPLETED_SAGAS_ACTIVITY = ActivitySpec("rescind.done_before", SagaRef, Com
 HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
     "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
 )
+IS_KEY_USED_ACTIVITY = ActivitySpec("rescind.is_key_used", SagaRef, bool, wait_for_cancellation=False)
+FIND_UNCLAIMED_STEPS_ACTIVITY = ActivitySpec(
+    "rescind.find_unclaimed_steps", BeginUnwindInput, BeginUnwindResult
+)
 
 SEAL_ACTIVITY_NAME = "rescind.seal"
+SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)

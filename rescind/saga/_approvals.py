@@ -4,7 +4,7 @@
 
 import asyncio
 from datetime import timedelta
-from typing import NoReturn
+from typing import NoReturn, cast
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -66,16 +66,20 @@ class ApprovalCoordinator:
         self._context, self._timeout = context, within
         self._pending: dict[str, ApprovalStatus] = {}
         self._requesting: set[str] = set()
-        self._has_handlers = self._searchable = False
+        self._searchable = False
+        self._router = _DecisionRouter()
         self._decision_count = 0
 
     def register_update_handlers(self) -> None:
         """Handle the `approve` and `reject` Updates unless the workflow defines either. Adds no history event."""
-        if any(workflow.get_update_handler(verdict) is not None for verdict in Verdict):
+        owner = getattr(cast("object", workflow.get_update_handler(Verdict.APPROVE)), "__self__", None)
+        if isinstance(owner, _DecisionRouter):
+            self._router = owner
+        elif any(workflow.get_update_handler(verdict) is not None for verdict in Verdict):
             return
-        self._has_handlers = True
-        workflow.set_update_handler(Verdict.APPROVE, self._handle_approve, validator=self._validate_approve)
-        workflow.set_update_handler(Verdict.REJECT, self._handle_reject, validator=self._validate_reject)
+        else:
+            self._router.register()
+        self._context.has_approval_handlers = True
 
     async def wait_for_approval(
         self, record: Record, *, risk: Risk, approvers: int, requester: ApprovalDecision | None = None
@@ -88,6 +92,7 @@ class ApprovalCoordinator:
             asyncio.CancelledError: The step was cancelled and is marked absent.
         """
         self._requesting.add(record.step)
+        self._router.coordinators[self._context.key] = self
         task = asyncio.ensure_future(self._request_and_wait(record, risk, approvers, requester))
         try:
             status = await self._context.in_flight.wait_for_step(record.step, task)
@@ -142,7 +147,7 @@ class ApprovalCoordinator:
     def _mark_pending(
         self, record: Record, risk: Risk, params: RequestApprovalInput, status: ApprovalStatus
     ) -> None:
-        if not self._pending:
+        if not self._router.has_pending_approvals():
             self._upsert_search_attributes(
                 WAITS_FOR_ATTRIBUTE.value_set(WAITS_FOR_APPROVAL),
                 STATE_ATTRIBUTE.value_set(StateAttributeValue.WAITS),
@@ -184,8 +189,10 @@ class ApprovalCoordinator:
     def _clear_pending(self, record: Record, error: str | None = None) -> None:
         record.waits = None
         self._requesting.discard(record.step)
-        if self._pending.pop(record.step, None) and not self._pending:
+        if self._pending.pop(record.step, None) and not self._router.has_pending_approvals():
             self._upsert_search_attributes(WAITS_FOR_ATTRIBUTE.value_unset(), STATE_ATTRIBUTE.value_unset())
+        if not (self._pending or self._requesting):
+            self._router.coordinators.pop(self._context.key, None)
         if error is None:
             self._context.set_headline("running")
         else:
@@ -193,43 +200,28 @@ class ApprovalCoordinator:
 
     def require_update_handlers(self, tool: str) -> None:
         """Raise `SagaRefused` if the workflow's own Update handlers make approval impossible."""
-        if not self._has_handlers:
+        if not self._context.has_approval_handlers:
             raise SagaRefused(
                 f"{tool} needs approval, but the workflow defines its own Update handler named approve or reject. "
                 "Nothing was done. Rename that handler, or list the tool in Saga(approved=...)"
             )
 
-    def _get_pending_approvals(self) -> dict[str, PendingApproval]:
+    @property
+    def has_pending_approvals(self) -> bool:
+        """Whether a step waits for a decision."""
+        return bool(self._pending)
+
+    def get_pending_approvals(self) -> dict[str, PendingApproval]:
+        """Return the pending requests by step."""
         return {record.step: record.waits for record in self._context.records if record.waits}
 
-    def _validate_approve(self, argument: JsonValue) -> None:
-        self._validate_decision(parse_approval_decision(Verdict.APPROVE, argument))
+    def is_requesting(self, step: str | None) -> bool:
+        """Return whether the request activity of the step, or of any step, is still running."""
+        return any(step in (None, name, _qualify_step(self._context.key, name)) for name in self._requesting)
 
-    def _validate_reject(self, argument: JsonValue) -> None:
-        self._validate_decision(parse_approval_decision(Verdict.REJECT, argument))
-
-    def _validate_decision(self, decision: ApprovalDecision) -> None:
-        if not self._is_early_decision(decision):
-            match_decision_to_step(decision, self._get_pending_approvals())
-
-    def _is_early_decision(self, decision: ApprovalDecision) -> bool:
-        """Return whether the request activity is still running; approvers can see the request in the ledger first."""
-        return bool(self._requesting) if decision.step is None else decision.step in self._requesting
-
-    async def _handle_approve(self, argument: JsonValue) -> str:
-        """Approve a pending step: {"step": "...", "who": "...", "note": "..."}."""
-        return await self._handle_decision(Verdict.APPROVE, argument)
-
-    async def _handle_reject(self, argument: JsonValue) -> str:
-        """Reject a pending step, which makes it fail: {"step": "...", "who": "...", "note": "..."}."""
-        return await self._handle_decision(Verdict.REJECT, argument)
-
-    async def _handle_decision(self, verdict: Verdict, argument: JsonValue) -> str:
-        decision = parse_approval_decision(verdict, argument)
-        if self._is_early_decision(decision):
-            await workflow.wait_condition(lambda: not self._is_early_decision(decision))
-        waiting = self._get_pending_approvals()
-        step = match_decision_to_step(decision, waiting)
+    async def apply_decision(self, step: str, verdict: Verdict, decision: ApprovalDecision) -> str:
+        """Record a decision on a pending step, and return the Update's result."""
+        waiting = self.get_pending_approvals()
         record = next(candidate for candidate in self._context.records if candidate.step == step)
         info = workflow.current_update_info()
         decision_id = info.id if info else ""
@@ -255,6 +247,71 @@ class ApprovalCoordinator:
         summary = f"{verdict} by {decision.who}: {record.summary}"
         activity_id = f"{record.step}/word-{self._decision_count}"
         return start_internal_activity(RECORD_DECISION_ACTIVITY, params, activity_id, summary)
+
+
+class _DecisionRouter:
+    """Handles a workflow's approval Updates. `coordinators` holds the sagas that need a decision, by key."""
+
+    def __init__(self) -> None:
+        self.coordinators: dict[str, ApprovalCoordinator] = {}
+
+    def register(self) -> None:
+        workflow.set_update_handler(Verdict.APPROVE, self._handle_approve, validator=self._validate_approve)
+        workflow.set_update_handler(Verdict.REJECT, self._handle_reject, validator=self._validate_reject)
+
+    def has_pending_approvals(self) -> bool:
+        return any(coordinator.has_pending_approvals for coordinator in self.coordinators.values())
+
+    def _validate_approve(self, argument: JsonValue) -> None:
+        self._validate_decision(parse_approval_decision(Verdict.APPROVE, argument))
+
+    def _validate_reject(self, argument: JsonValue) -> None:
+        self._validate_decision(parse_approval_decision(Verdict.REJECT, argument))
+
+    def _validate_decision(self, decision: ApprovalDecision) -> None:
+        if not any(coordinator.is_requesting(decision.step) for coordinator in self.coordinators.values()):
+            self._find_step(decision)
+
+    async def _handle_approve(self, argument: JsonValue) -> str:
+        """Approve a pending step: {"step": "...", "who": "...", "note": "..."}."""
+        return await self._handle_decision(Verdict.APPROVE, argument)
+
+    async def _handle_reject(self, argument: JsonValue) -> str:
+        """Reject a pending step, which makes it fail: {"step": "...", "who": "...", "note": "..."}."""
+        return await self._handle_decision(Verdict.REJECT, argument)
+
+    async def _handle_decision(self, verdict: Verdict, argument: JsonValue) -> str:
+        decision = parse_approval_decision(verdict, argument)
+        # Approvers can see a request in the ledger before its activity has returned.
+        if early := [each for each in self.coordinators.values() if each.is_requesting(decision.step)]:
+            await workflow.wait_condition(
+                lambda: not any(each.is_requesting(decision.step) for each in early)
+            )
+        key, step = self._find_step(decision)
+        return await self.coordinators[key].apply_decision(step, verdict, decision)
+
+    def _find_step(self, decision: ApprovalDecision) -> tuple[str, str]:
+        """Return the saga key and step of a decision. It may omit `<key>~` if that leaves only one match."""
+        waiting = {
+            _qualify_step(key, step): (key, step, pending)
+            for key, coordinator in self.coordinators.items()
+            for step, pending in coordinator.get_pending_approvals().items()
+        }
+        matches = [
+            name
+            for name, (_, step, pending) in waiting.items()
+            if step == decision.step and pending.digest.startswith(decision.digest or "")
+        ]
+        if len(matches) > 1:
+            raise make_invalid_decision_error(
+                f"several sagas wait at {decision.step}; add the digest or name one of {', '.join(matches)}"
+            )
+        requests = {name: pending for name, (_, _, pending) in waiting.items()}
+        return waiting[matches[0] if matches else match_decision_to_step(decision, requests)][:2]
+
+
+def _qualify_step(key: str, step: str) -> str:
+    return f"{key}~{step}" if key else step
 
 
 def _format_approval_reply(step: str, approvers: int, status: ApprovalStatus) -> str:

@@ -27,7 +27,7 @@ from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind.protocol._formatting import escape_markdown
-from rescind.protocol._keys import shorten_id
+from rescind.protocol._keys import parse_saga_id, shorten_id
 from rescind.protocol._payloads import ChildWorkflowRef
 from rescind.protocol._report import SagaReport
 from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
@@ -67,7 +67,8 @@ async def run_child_saga(
     workflow_type = run if isinstance(run, str) else get_workflow_name(run)
     record = context.push_step(name or workflow_type, "", f"child saga {workflow_type}")
     record.is_saga = True
-    child_id = id or _shorten_child_id(f"{workflow.info().workflow_id}/{record.step}")
+    owner = parse_saga_id(context.saga).short_name if context.key else workflow.info().workflow_id
+    child_id = id or _shorten_child_id(f"{owner}/{record.step}")
     with context.mark_running(record):
         with context.throttle.count_running():
             child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from temporalio import workflow
 
+from rescind.contract._errors import SagaRefused
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 T = TypeVar("T")
@@ -101,6 +102,37 @@ class StepThrottle:
         return True
 
 
+class StartingSteps:
+    """Tracks steps until they have a record, to find those that a commit overtakes without the block noticing."""
+
+    def __init__(self) -> None:
+        self.has_block_exited = False
+        self._starting: list[str] = []
+        self._rejected: list[tuple[str, asyncio.Task[Any] | None]] = []
+
+    @contextmanager
+    def track(self, label: str, is_committed: Callable[[], bool]) -> Generator[None]:
+        """Count a step as starting for the duration of the block, and remember it if the commit rejects it."""
+        self._starting.append(label)
+        try:
+            yield
+        except SagaRefused as error:
+            if is_committed():
+                workflow.logger.error("%s", error.message)
+                self._rejected.append((label, None if self.has_block_exited else asyncio.current_task()))
+            raise
+        finally:
+            self._starting.remove(label)
+
+    def get_dropped(self) -> list[str]:
+        """Return the steps that are still starting, or whose rejection no code in the saga block has received."""
+        # asyncio sets this flag while a task's exception has not been retrieved.
+        unseen = (
+            label for label, task in self._rejected if task is None or getattr(task, "_log_traceback", False)
+        )
+        return [*self._starting, *unseen]
+
+
 def raise_if_evicted() -> None:
     """Raise if the workflow is being evicted from the worker's cache.
 
@@ -113,6 +145,37 @@ def raise_if_evicted() -> None:
 async def run_shielded(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to completion in its own task, ignoring cancellation of the caller."""
     return await await_shielded(asyncio.ensure_future(coroutine), lambda: None)
+
+
+async def wait_shielded(condition: Callable[[], bool]) -> None:
+    """Wait for a condition, ignoring cancellation. Do not yield if it already holds."""
+    if not condition():
+        await run_shielded(workflow.wait_condition(condition))
+
+
+@contextmanager
+def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Generator[None]:
+    """Raise a cancellation that the block ignored at the task's next `await`, so that a long-lived task still stops."""
+    task = asyncio.current_task()
+    requests = task.cancelling() if task else 0
+
+    def cancel_again() -> None:
+        if (
+            task and task.cancelling() > requests
+        ):  # an `asyncio.timeout` may have withdrawn its request by now
+            task.uncancel()
+            task.cancel()
+
+    def schedule() -> None:
+        if task and task.cancelling() > requests and when():
+            task.get_loop().call_soon(cancel_again)
+
+    try:
+        yield
+    except Exception:
+        schedule()
+        raise
+    schedule()
 
 
 async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:

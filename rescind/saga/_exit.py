@@ -1,4 +1,4 @@
-"""Handles the exit from a saga block: chooses between seal and unwind, seals, and sends failure notices."""
+"""Handles the exit from a saga block: chooses between seal and unwind, and sends failure notices."""
 
 from __future__ import annotations
 
@@ -6,22 +6,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from enum import Enum
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ActivityCancellationType
 
-from rescind.contract._errors import SagaTakenOver, get_cause_message, raise_if_taken_over
+from rescind.contract._errors import SagaTakenOver, get_cause_message, truncate_and_escape
 from rescind.contract._models import FrozenModel
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.protocol._activity_spec import truncate_summary
-from rescind.protocol._keys import provider_key, seal_digest
-from rescind.protocol._payloads import SealInput
+from rescind.protocol._keys import parse_saga_id, prefix_with_saga_key, provider_key
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.saga import _step_activities
-from rescind.saga._state import SagaContext
+
+CAUGHT_EXCEPTION_PATCH = "rescind-undoes-after-caught-exception"
 
 
 class ExitAction(Enum):
@@ -43,10 +42,35 @@ def classify_exit(error: BaseException | None, *, committed: bool) -> ExitAction
     errors = list(iter_leaf_errors(error))
     if not all(_is_failure_or_cancellation(leaf) for leaf in errors):
         return ExitAction.LEAVE
-    if any(isinstance(leaf, SagaTakenOver) for leaf in errors):
+    if is_takeover(error):
         return ExitAction.LEAVE
     failures = [leaf for leaf in errors if not isinstance(leaf, asyncio.CancelledError)]
     return (failures or errors)[0]
+
+
+def should_undo_if_caught(error: BaseException) -> bool:
+    """Return whether to undo a block in the background after an exception that is not a workflow failure.
+
+    The block cannot know whether the exception will be caught, so it lets it propagate and starts the undo alongside.
+    If nothing catches it, the workflow task fails, Temporal discards the undo's commands, and the workflow pauses.
+    """
+    if isinstance(error, workflow.ContinueAsNewError) or is_takeover(error):
+        return False
+    return workflow.patched(CAUGHT_EXCEPTION_PATCH)
+
+
+def is_takeover(error: BaseException) -> bool:
+    """Return whether the error is or contains a `SagaTakenOver`."""
+    return any(isinstance(leaf, SagaTakenOver) for leaf in iter_leaf_errors(error))
+
+
+def to_failure(error: BaseException) -> ApplicationError:
+    """Describe an exception as a failure for the report. Its message alone may be empty."""
+    leaf = next(iter(iter_leaf_errors(error)), error)
+    name = type(leaf).__name__
+    return ApplicationError(
+        truncate_and_escape(f"{name}: {leaf}".removesuffix(": ")), type=name, non_retryable=True
+    )
 
 
 def raise_takeover_from_group(error: BaseException | None) -> None:
@@ -97,7 +121,7 @@ class FailureNotice(FrozenModel):
     """The input of a saga's `on_failure` activities.
 
     Attributes:
-        reference: The saga's business reference, or the workflow ID if it has none.
+        reference: The saga's business reference, or the workflow ID, with `~` and any saga key, if it has none.
         key: An idempotency key that is stable across attempts, in the format of `Call.key`.
         report: The saga's report, without step results.
     """
@@ -112,14 +136,15 @@ FailureNotifier: TypeAlias = Callable[[FailureNotice], Awaitable[None]]
 
 
 async def send_failure_notices(
-    notifiers: Iterable[FailureNotifier], reference: str | None, report: SagaReport
+    notifiers: Iterable[FailureNotifier | str], reference: str | None, report: SagaReport
 ) -> None:
     """Run the notifiers concurrently if the saga failed. A notifier that exhausts its retries is only logged."""
     if report.outcome not in (Outcome.UNDONE, Outcome.INCOMPLETE):
         return
     steps = [step.model_copy(update={"result": None}) for step in report.steps]
+    saga = parse_saga_id(report.saga)
     notice = FailureNotice(
-        reference=reference or workflow.info().workflow_id,
+        reference=reference or (saga.short_name if saga.key else workflow.info().workflow_id),
         key=provider_key(f"{report.saga}/notice"),
         report=report.model_copy(update={"steps": steps}),
     )
@@ -127,12 +152,12 @@ async def send_failure_notices(
     await asyncio.gather(*sends)
 
 
-async def _send_failure_notice(notifier: FailureNotifier, number: int, notice: FailureNotice) -> None:
+async def _send_failure_notice(notifier: FailureNotifier | str, number: int, notice: FailureNotice) -> None:
     try:
         await workflow.execute_activity(
-            notifier,
+            cast("FailureNotifier", notifier),  # the SDK also accepts a name
             notice,
-            activity_id=f"notice-{number}",
+            activity_id=prefix_with_saga_key(notice.report.saga, f"notice-{number}"),
             summary=truncate_summary(f"send failure notice for {notice.reference}"),
             start_to_close_timeout=_NOTICE_START_TO_CLOSE,
             schedule_to_close_timeout=_NOTICE_SCHEDULE_TO_CLOSE,
@@ -141,25 +166,3 @@ async def _send_failure_notice(notifier: FailureNotifier, number: int, notice: F
         )
     except ActivityError as error:
         workflow.logger.error("failure notice %s was not delivered: %s", notice.key, get_cause_message(error))
-
-
-async def seal_saga(context: SagaContext) -> ExitAction | BaseException:
-    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error."""
-    await context.local_activities.end_task_if_required()
-    keys = context.get_applied_keys()
-    context.set_headline("done")
-    params = SealInput(
-        saga=context.saga,
-        epoch=context.epoch,
-        digest=seal_digest(keys),
-        table=context.render_table("done"),
-        final=context.final,
-    )
-    context.closed = True
-    try:
-        await _step_activities.start_seal_activity(params, f"done: {len(keys)} steps applied")
-    # A local activity's failure is not wrapped in an ActivityError.
-    except (ActivityError, ApplicationError) as error:
-        raise_if_taken_over(error)
-        return error
-    return ExitAction.LEAVE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
@@ -16,6 +17,7 @@ from temporalio.worker import (
     ExecuteWorkflowInput,
     HandleQueryInput,
     HandleSignalInput,
+    HandleUpdateInput,
     WorkflowInboundInterceptor,
     WorkflowInterceptorClassInput,
     WorkflowOutboundInterceptor,
@@ -24,11 +26,14 @@ from temporalio.worker import (
 from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
 from rescind.contract._catalogue import Catalogue
 from rescind.protocol._checkpoint import SAGA_HEADER
+from rescind.protocol._open_saga_query import OPEN_SAGA_MARKER, OPEN_SAGA_QUERY
 from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
-from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga, workflow_has_saga
-from rescind.saga._saga import QUERY
+from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga
+from rescind.saga._registry import QUERY, find_registry, owns_saga
+from rescind.saga._saga import Saga
 from rescind.saga._ui_details import LazyStepTable, current_live_details
 from rescind.saga._undoable_interceptor import UndoableCallInterceptor
+from rescind.saga._workflow_end import run_signal_handler, run_update_handler
 
 
 def describe_argument_mismatch(name: str, run: Callable[..., Any], args: Sequence[Any]) -> str:
@@ -80,12 +85,12 @@ def get_worker_catalogue() -> Catalogue:
 class SagaInterceptor(worker.Interceptor):
     """Keeps bad input and bad signals from blocking or abandoning a saga, and carries it across continue-as-new.
 
-    A workflow with `failure_exception_types=[ValidationError]` also fails on missing, extra or null arguments, for
-    which Temporal would retry the first workflow task indefinitely.
+    A workflow that uses `Saga` and sets `failure_exception_types=[ValidationError]` also fails on missing, extra or
+    null arguments, for which Temporal would retry the first workflow task indefinitely.
 
     Temporal closes a workflow without running its `finally` blocks after a failure in a signal handler, in a
     `wait_condition` predicate or while decoding a result. That would leave the saga neither sealed nor undone, so the
-    first is logged and dropped, and the other two are raised at the pending `await`.
+    first is delayed until the sagas are undone, and the other two are raised at the pending `await`.
 
     Args:
         catalogue: Returns the worker's tools, for workflows that select tools by name.
@@ -117,16 +122,26 @@ class EnableQuickStepsInterceptor(worker.Interceptor):
 class _SagaInboundInterceptor(WorkflowInboundInterceptor):
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
         self._details = LazyStepTable()
+        self._run_task: asyncio.Task[Any] | None = None
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
         super().init(UndoableCallInterceptor(SagaHeaderInterceptor(outbound)))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         current_live_details.set(self._details)
+        self._run_task = asyncio.current_task()
         return await run_with_inherited_saga(lambda: self._validate_and_execute(input))
 
     async def _validate_and_execute(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if _is_validation_error_fatal() and (
-            mismatch := describe_argument_mismatch(workflow.info().workflow_type, input.run_fn, input.args)
+        if (registry := find_registry()) and registry.has_handler_failed:  # before the run method could start
+            raise asyncio.CancelledError
+        if (
+            _is_validation_error_fatal()
+            and _uses_saga(input.type)
+            and (
+                mismatch := describe_argument_mismatch(
+                    workflow.info().workflow_type, input.run_fn, input.args
+                )
+            )
         ):
             raise ApplicationError(
                 f"{mismatch}. Nothing was started and nothing has changed. Start the workflow again with valid input.",
@@ -136,26 +151,51 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         return await super().execute_workflow(input)
 
     async def handle_query(self, input: HandleQueryInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        if input.query == OPEN_SAGA_QUERY and list(input.args[:1]) == [OPEN_SAGA_MARKER]:
+            return owns_saga(input.args[1])
         result = await super().handle_query(input)
         if isinstance(result, WorkflowMetadata):
-            self._details.add_to(result)
+            self._add_details(result)
         elif input.query == METADATA_QUERY and isinstance(result, RawValue):  # pre-encoded in temporalio 1.38
             metadata: WorkflowMetadata = PayloadConverter.default.from_payload(
                 result.payload, WorkflowMetadata
             )
-            self._details.add_to(metadata)
+            self._add_details(metadata)
             return RawValue(PayloadConverter.default.to_payload(metadata))
         return result
 
+    def _add_details(self, metadata: WorkflowMetadata) -> None:
+        registry = find_registry()
+        self._details.add_to(metadata, registry.render_keyed_sagas() if registry else "")
+
     async def handle_signal(self, input: HandleSignalInput) -> None:  # noqa: A002  (Temporal's own parameter name)
-        try:
-            await super().handle_signal(input)
-        except Exception as error:
-            if not workflow_has_saga() or not workflow.is_failure_exception(error):
-                raise
-            workflow.logger.error(
-                "signal %s failed and was dropped; the saga continues: %s", input.signal, error
-            )
+        current_live_details.set(self._details)
+        await run_signal_handler(
+            lambda: self.next.handle_signal(input), lambda: self._run_task and self._run_task.cancel()
+        )
+
+    async def handle_update_handler(self, input: HandleUpdateInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        current_live_details.set(self._details)
+        return await run_update_handler(lambda: self.next.handle_update_handler(input))
+
+
+def _uses_saga(cls: type) -> bool:
+    """Return whether the workflow is Rescind's, or `Saga` is named in its methods or the functions that they call.
+
+    Input is validated before the workflow runs, so only its code can show whether it has a saga.
+    """
+    pending = [method for base in cls.__mro__ for method in vars(base).values() if inspect.isfunction(method)]
+    seen = set(pending)
+    while pending:
+        function = inspect.unwrap(pending.pop())
+        for name in function.__code__.co_names if inspect.isfunction(function) else ():
+            value = function.__globals__.get(name)
+            if name == Saga.__name__ or value is Saga:
+                return True
+            if inspect.isfunction(value) and value not in seen:
+                seen.add(value)
+                pending.append(value)
+    return cls.__module__.startswith("rescind.")
 
 
 def _is_validation_error_fatal() -> bool:

@@ -42,6 +42,7 @@ class LocalActivityPolicy:
     """Tracks which activities may run locally and when the current workflow task must end."""
 
     def __init__(self) -> None:
+        self.was_used = False
         self._is_enabled: bool | None = None
         self._activity_count = self._bytes = 0
         self._seconds = 0.0
@@ -62,7 +63,9 @@ class LocalActivityPolicy:
 
     def require_regular_activity(self) -> None:
         """Make the next activity a regular one, because its effect would break a retry of this workflow task."""
-        self._must_end_task = self._activity_count > 0
+        self._must_end_task = self._activity_count > 0 or (
+            self.was_used and workflow.patched("rescind-records-before-quick-undo")
+        )
 
     async def yield_workflow_task(self, *, force: bool) -> None:
         """End the workflow task if it has run long, or if forced, to receive any cancellation before the next step."""
@@ -99,6 +102,7 @@ class LocalActivityPolicy:
 
     async def _await_local_activity(self, handle: Awaitable[ResultT], name: str) -> ResultT:
         self._activity_count += 1
+        self.was_used = True
         try:
             result = await handle
         except (ActivityError, ApplicationError, asyncio.CancelledError) as error:

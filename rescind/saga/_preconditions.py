@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from uuid import UUID
 
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
@@ -12,13 +13,19 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import Request
 from rescind.contract._serialization import dump_request, has_only_finite_numbers
+from rescind.protocol._keys import escape_saga_key
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, SagaRef
-from rescind.protocol._saga_activities import FIND_COMPLETED_SAGAS_ACTIVITY
+from rescind.protocol._saga_activities import FIND_COMPLETED_SAGAS_ACTIVITY, IS_KEY_USED_ACTIVITY
 from rescind.saga._start_activity import start_internal_activity
-from rescind.saga._state import SagaContext, get_inherited_header, is_savepoint_rolled_back
+from rescind.saga._state import (
+    SagaContext,
+    get_inherited_checkpoint,
+    get_inherited_header,
+    is_savepoint_rolled_back,
+)
 
 
-def validate_workflow_for_saga(*, had_saga: bool) -> None:
+def validate_workflow_for_saga(*, has_key: bool, had_saga: bool) -> None:
     """Reject a saga whose keys could not be stored, or would collide with those of another run or saga."""
     info = workflow.info()
     if "\0" in info.workflow_id:
@@ -26,19 +33,57 @@ def validate_workflow_for_saga(*, had_saga: bool) -> None:
             "a saga can't run in a workflow whose ID contains a NUL, which the ledger can't store. Nothing was done. "
             "Use another workflow ID"
         )
+    if has_key:
+        _require_root_workflow()
+        return
     if info.cron_schedule or info.retry_policy:
         raise SagaRefused(
             "a saga can't run in a workflow with a cron schedule or a workflow retry policy: its runs would share "
-            "their idempotency keys. Nothing was done. Use a Temporal Schedule, and let the steps be retried"
+            "their idempotency keys. Nothing was done. Use `Saga(key=...)` or a Temporal Schedule"
         )
     if info.continued_run_id and get_inherited_header() is None:
         raise SagaRefused(
             "a saga can't begin after continue-as-new: its steps would share idempotency keys with the previous run. "
-            "Nothing was done. Continue as new inside the saga block, or start a child workflow for each saga"
+            "Nothing was done. Continue as new inside the saga block, or use `Saga(key=...)`"
         )
     if had_saga:
-        message = "this workflow already had a saga; put all steps into one `async with Saga()` block"
-        raise SagaRefused(message)
+        raise SagaRefused(
+            "this workflow already had a saga; put all steps into one `async with Saga()` block, or give each saga a "
+            "key with `Saga(key=...)`"
+        )
+
+
+def _require_root_workflow() -> None:
+    checkpoint = get_inherited_checkpoint()
+    if checkpoint and checkpoint.under:
+        raise SagaRefused(
+            "a child saga can't have a key: it would commit on its own and not be undone with its parent. Nothing was "
+            "done. Use `Saga()`, or start this workflow as an ordinary child workflow"
+        )
+
+
+def parse_saga_key(key: object) -> str:
+    """Return the escaped key. Other types are rejected because their text may differ on replay."""
+    if not isinstance(key, str | int | UUID) or key == "":
+        raise SagaRefused(
+            "a saga's key must be a non-empty string, such as an order number. Nothing was done"
+        )
+    return escape_saga_key(str(key))
+
+
+def make_used_key_error(key: str) -> SagaRefused:
+    """Build the error for a second saga with the same key."""
+    return SagaRefused(
+        f"this workflow already had a saga with the key {key!r}. Nothing was done. To repeat the work, use another "
+        "key, for example with an attempt number"
+    )
+
+
+async def require_unused_key(context: SagaContext) -> None:
+    """Reject a key that the workflow used before it continued as new."""
+    ref = SagaRef(saga=context.saga, epoch=context.epoch)
+    if await start_internal_activity(IS_KEY_USED_ACTIVITY, ref, "check-key", "check that the key is unused"):
+        raise make_used_key_error(context.key)
 
 
 async def require_no_completed_saga(context: SagaContext) -> None:
@@ -169,6 +214,8 @@ def _find_step_name_problem(context: SagaContext, name: str) -> str | None:
 
 def validate_commit(context: SagaContext) -> None:
     """Reject a commit while a step may still be rolled back or has an unknown outcome."""
+    if context.closed and not context.committed:
+        raise SagaRefused("the saga can't be committed: it is rolled back. Leave its block")
     if context.open_savepoints or context.undo_lock.locked():
         raise SagaRefused("the saga can't be committed inside a savepoint's block; commit after it")
     if context.stop_reason:
@@ -189,7 +236,7 @@ def validate_continue_as_new(context: SagaContext) -> None:
 def _find_step_blocker(context: SagaContext) -> str | None:
     if context.closed or context.committed:
         return "the saga is committed or is being undone"
-    if is_savepoint_rolled_back():
+    if is_savepoint_rolled_back(context.saga):
         return "its savepoint has been rolled back"
     return context.stop_reason
 

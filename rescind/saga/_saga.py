@@ -1,39 +1,49 @@
 """`Saga`: records steps on a stack and undoes them in a `finally` unless they are committed."""
 
-# No `from __future__ import annotations`: Temporal would recompile the query's annotations in every run.
-
-import sys
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Self, cast
+from typing import Any, Self
 
-from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
-from temporalio.exceptions import ActivityError, ChildWorkflowError
 
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
-from rescind.contract._errors import SagaRefused, StepFailed, truncate_and_escape
+from rescind.contract._errors import SagaRefused, truncate_and_escape
 from rescind.contract._models import RequestT, ToolResultT
+from rescind.contract._stored_models import parse_stored_model
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._payloads import ForwardInput, build_undo_spec
-from rescind.protocol._report import Outcome, SagaReport
+from rescind.protocol._report import SagaReport
 from rescind.saga import _exit, _preconditions, _step_activities
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
+from rescind.saga._block import SagaBlock
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
-from rescind.saga._concurrency import raise_if_evicted, run_shielded
-from rescind.saga._failure_messages import raise_unwind_outcome
-from rescind.saga._savepoint import Mark, Savepoint, roll_back_to_mark, undo_abandoned_steps
+from rescind.saga._registry import (
+    QUERY,
+    SagaRegistry,
+    current_handler,
+    enclosing_blocks,
+    ensure_registry,
+    find_unkeyed_block,
+)
+from rescind.saga._savepoint import (
+    Mark,
+    Savepoint,
+    roll_back_to_mark,
+    undo_abandoned_steps,
+    wait_for_rollbacks,
+)
 from rescind.saga._state import SagaContext, get_inherited_checkpoint
-from rescind.saga._step import execute_step, get_default_step_name, raise_if_cancelled
-from rescind.saga._unwind import unwind_child_saga, unwind_saga
+from rescind.saga._step import get_default_step_name, raise_if_cancelled
+from rescind.saga._tool_approval import execute_step_with_approvals
 
-QUERY = "rescind_report"
-"""The name of the query that returns the current `SagaReport`. It needs a running worker."""
+__all__ = ["QUERY", "Saga", "get_current_saga", "saga_of_this_workflow"]
+
+_SCOPE_PATCH = "rescind-scopes-calls-to-block"
 
 _MAX_CHILD_INPUT_BYTES = 2_000_000
 """Temporal rejects payloads of 2 MiB."""
@@ -50,13 +60,18 @@ class Saga:
 
     If the block fails, is cancelled or exits without a commit, its steps are undone in reverse order. It then raises
     `SagaUndone`, or `UndoIncomplete` if any effect may remain. A cancellation propagates if everything was undone
-    without residue. An exception that only fails the workflow task undoes nothing: the workflow waits for fixed code.
-    Keep all work that can fail inside the block, because the saga is sealed when the block exits.
+    without residue. Keep all work that can fail inside the block, because the saga is sealed when the block exits.
+
+    An exception that is not a workflow failure propagates immediately. If the workflow catches it, the steps are undone
+    in the background. If not, nothing is undone: the workflow waits for fixed code.
 
     A long saga can call `workflow.continue_as_new(...)` between two steps. The saga stays open, and the next run
     resumes it with `async with Saga()`.
 
     Args:
+        key: Names one of several sagas in a workflow, for example by an order number. Keyed sagas can run in sequence,
+            concurrently, in handlers, after continue-as-new, and under a cron schedule or workflow retry policy. Their
+            commits are final. A workflow can use each key once.
         approved: Names of pre-approved tools; the journal records the pre-approval. Other irreversible steps, and
             requests that match `Tool.loses_if`, wait for an `approve` or `reject` Update. A tool with critical risk
             needs two different approvers.
@@ -72,13 +87,14 @@ class Saga:
             and are listed in `SagaReport.beside`.
 
     Raises:
-        SagaRefused: On entry, if the workflow has a retry policy or cron schedule (its runs would share idempotency
-            keys), if this or a previous run already had a saga, or if `once` finds a completed saga.
+        SagaRefused: On entry, if the key was already used or `once` finds a completed saga. Without a key, also if the
+            workflow has a retry policy or cron schedule, or if this or a previous run already had a saga.
     """
 
     def __init__(
         self,
         *,
+        key: str | None = None,
         approved: Iterable[str] = (),
         approval_within: timedelta = timedelta(days=1),
         reference: str | None = None,
@@ -90,26 +106,40 @@ class Saga:
         if on_failure and tell:
             raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
+        self._once = once
+        if key is None:
+            self._context = SagaContext(earlier=get_inherited_checkpoint())
+        else:
+            self._context = ensure_registry().make_keyed_context(_preconditions.parse_saga_key(key))
         # Callers may pass a number.
-        self._reference = None if reference is None else truncate_and_escape(str(reference))
-        self._on_failure, self._once = tuple(on_failure or tell), once
-        self._context = SagaContext(earlier=get_inherited_checkpoint())
-        self._context.reference = self._reference
+        self._context.reference = None if reference is None else truncate_and_escape(str(reference))
         self._approvals = ApprovalCoordinator(self._context, approval_within)
         self._context.undoable_only |= undoable_only
-        self._has_exited = self._has_read_only_step = False
-        self._unwind_report: SagaReport | None = None
-        self._block: AbstractAsyncContextManager[Self] | None = None
+        self._block = SagaBlock(self._context, tuple(on_failure or tell))
+        self._scope: AbstractAsyncContextManager[Self] | None = None
 
     async def __aenter__(self) -> Self:
-        """Open the saga. This writes nothing, and reads the ledger only if `once` is set."""
-        _preconditions.validate_workflow_for_saga(had_saga=workflow.get_query_handler(QUERY) is not None)
-        if self._once and not workflow.info().continued_run_id and self._context.parent is None:
-            await _preconditions.require_no_completed_saga(self._context)
-        workflow.set_query_handler(QUERY, self.report)
+        """Open the saga."""
+        registry = ensure_registry()
+        await self._check_entry(registry)
+        self._context.task, self._block.owner = asyncio.current_task(), self
+        registry.add(self._block)
         self._approvals.register_update_handlers()
-        self._block = self._scope()
-        return await self._block.__aenter__()
+        self._scope = self._run_block()
+        return await self._scope.__aenter__()
+
+    async def _check_entry(self, registry: SagaRegistry) -> None:
+        context, key = self._context, self._context.key
+        if earlier := registry.get_background_undos():
+            await workflow.wait_condition(lambda: all(block.has_ended for block in earlier))
+        _preconditions.validate_workflow_for_saga(has_key=bool(key), had_saga=registry.unkeyed is not None)
+        is_resumed = key in registry.inherited.resumable if key else get_inherited_checkpoint() is not None
+        if key and registry.reserve_key(key):
+            await _preconditions.require_unused_key(context)
+        if self._once and not is_resumed:
+            await _preconditions.require_no_completed_saga(context)
+        if registry.is_closing and (key or not is_resumed):
+            raise SagaRefused("a saga can't begin while its workflow is closing. Nothing was done")
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -117,15 +147,23 @@ class Saga:
         """Seal or unwind."""
         if kind is GeneratorExit:  # garbage-collected with its worker; the generator may already be closed
             return None
-        assert self._block is not None  # noqa: S101  (set by __aenter__)
-        return await self._block.__aexit__(kind, error, trace)
+        assert self._scope is not None  # noqa: S101  (set by __aenter__)
+        return await self._scope.__aexit__(kind, error, trace)
 
     @asynccontextmanager
-    async def _scope(self) -> AsyncGenerator[Self]:
+    async def _run_block(self) -> AsyncGenerator[Self]:
+        outer = enclosing_blocks.get()
+        enclosing_blocks.set((*(block for block in outer if not block.has_exited), self._block))
+        error: BaseException | None = None
         try:
             yield self
+        except BaseException as raised:  # `sys.exception()` would also return one that the caller is handling
+            error = raised
+            raise
         finally:
-            await self._seal_or_unwind(sys.exception())
+            if not isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
+                enclosing_blocks.set(outer)
+                await self._block.exit(error)
 
     async def step(
         self,
@@ -153,20 +191,22 @@ class Saga:
             asyncio.CancelledError: The workflow was cancelled. The step is settled first.
         """
         approvers = count_required_approvers(tool, request)
-        if not tool.read_only:
-            await undo_abandoned_steps(self._context, before="a-step")
-            await self._context.local_activities.yield_workflow_task(force=approvers > 0)
         name = name or get_default_step_name(tool.name)
-        request_json = await _preconditions.admit_and_serialize_step(self._context, tool, request, name)
+        with self._context.starting_steps.track(name, lambda: self._context.committed):
+            await wait_for_rollbacks(self._context)
+            if not tool.read_only:
+                await undo_abandoned_steps(self._context, before="a-step")
+                await self._context.local_activities.yield_workflow_task(force=approvers > 0)
+            request_json = await _preconditions.admit_and_serialize_step(self._context, tool, request, name)
         summary = format_step_summary(tool.name, request)
         if tool.read_only:
-            self._has_read_only_step = True
+            self._context.has_read_only_step = True
             ref = self._context.make_read_only_ref(name, tool.name)
             with self._context.throttle.count_running():
                 step_result = await _step_activities.start_read_only_activity(
                     tool, ForwardInput(**ref.model_dump(), request=request_json), summary
                 )
-            return tool.result_type.model_validate_json(to_json(step_result.result))
+            return parse_stored_model(tool.result_type, step_result.result)
         needs_approval = ask or (approvers > 0 and tool.name not in self._approved)
         if needs_approval:
             self._approvals.require_update_handlers(tool.name)
@@ -182,10 +222,11 @@ class Saga:
                 await self._approvals.wait_for_approval(record, risk=tool.risk, approvers=approvers or 1)
                 raise_if_cancelled()
                 await _preconditions.check_size_and_throttle(self._context, tool.name, request_json)
-            with self._context.throttle.count_running():
-                await execute_step(self._context, tool, record, approval=approval, asked=needs_approval)
+            await execute_step_with_approvals(
+                self._context, self._approvals, tool, record, approval=approval, asked=needs_approval
+            )
             raise_if_cancelled()
-            return tool.result_type.model_validate_json(to_json(record.result))
+            return parse_stored_model(tool.result_type, record.result)
 
     async def child(
         self,
@@ -221,12 +262,15 @@ class Saga:
         name: str | None,
         child_id: str | None,
     ) -> ChildResultT:
-        await undo_abandoned_steps(self._context, before="a-step")
-        _preconditions.require_open_saga(self._context, str(name or "a child saga"))
-        _preconditions.validate_step_name(self._context, name or "")
-        _preconditions.validate_child_id(child_id or "")
         label = str(name or "a child saga")
-        await _preconditions.check_size_and_throttle(self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES)
+        with self._context.starting_steps.track(label, lambda: self._context.committed):
+            await undo_abandoned_steps(self._context, before="a-step")
+            _preconditions.require_open_saga(self._context, label)
+            _preconditions.validate_step_name(self._context, name or "")
+            _preconditions.validate_child_id(child_id or "")
+            await _preconditions.check_size_and_throttle(
+                self._context, label, arg, limit=_MAX_CHILD_INPUT_BYTES
+            )
         return await run_child_saga(self._context, run, arg, name=name, id=child_id)
 
     async def commit(self, *, final: bool = False) -> None:
@@ -236,7 +280,7 @@ class Saga:
 
         Args:
             final: Keep the effects even if the workflow fails or is terminated after the block, which by default undoes
-                them. In a child saga, the parent's commit decides.
+                them. Always True for a keyed saga. In a child saga, the parent's commit decides.
 
         Raises:
             SagaRefused: A step is still running or has an unknown outcome.
@@ -245,7 +289,26 @@ class Saga:
         raise_if_cancelled()
         await undo_abandoned_steps(self._context, before="a-commit")
         _preconditions.validate_commit(self._context)
-        self._context.committed, self._context.final = True, final
+        self._context.committed, self._context.final = True, final or bool(self._context.key)
+
+    async def rollback(self, reason: str = "rolled back by the workflow") -> SagaReport:
+        """Undo all steps now, so that the block can exit without a commit and without an error.
+
+        Running steps are cancelled first. Later steps and a commit are rejected. A child saga undoes only its own
+        steps. The `on_failure` activities run only if the undo is incomplete.
+
+        Args:
+            reason: The report's `error`.
+
+        Returns:
+            The final report.
+
+        Raises:
+            UndoIncomplete: An effect may remain. A reconciliation is opened for it.
+            SagaRefused: The block is not open.
+            SagaTakenOver: This run no longer owns the saga.
+        """
+        return await self._block.roll_back(truncate_and_escape(str(reason)))
 
     def savepoint(self) -> Savepoint:
         """Return a block that undoes only its own steps on failure, so that the saga can try an alternative.
@@ -284,48 +347,26 @@ class Saga:
         return [record.step for record in await roll_back_to_mark(self._context, mark)]
 
     def report(self) -> SagaReport:
-        """Return the saga's current report. This method also handles the `rescind_report` query."""
-        return self._unwind_report or self._context.build_report(Outcome.RUNNING)
+        """Return the saga's current report. The `rescind_report` query returns the same."""
+        return self._block.report()
 
     def hand_on(self) -> Payload | None:
-        """Return the checkpoint header for continue-as-new, or None if the saga has ended. Called by the plugin.
+        """Return the checkpoint header for continue-as-new, or None if the saga has ended.
 
         Raises:
             SagaRefused: The workflow cannot continue as new at this point. The saga is unchanged.
             asyncio.CancelledError: The workflow has a cancellation request, which the next run would not receive.
         """
-        if self._has_exited and self._context.parent is None:
+        if not self._block.can_continue:
             return None
-        raise_if_cancelled()
-        _preconditions.validate_continue_as_new(self._context)
-        header = self._context.make_checkpoint().payload()
-        self._context.stop_reason = "the workflow has continued as new"
+        header = self._block.make_next_checkpoint().payload()
+        self._block.mark_continued()
         return header
-
-    async def _seal_or_unwind(self, error: BaseException | None) -> None:
-        """Seal a committed saga or unwind a failed one. Do nothing on a bug, an eviction or continue-as-new."""
-        if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
-            return
-        raise_if_evicted()
-        action = _exit.classify_exit(error, committed=self._context.committed)
-        if action is _exit.ExitAction.SEAL:
-            action = await run_shielded(self._seal_if_root())
-        if isinstance(action, _exit.ExitAction):
-            self._has_exited = True
-            _exit.raise_takeover_from_group(error)
-            return
-        self._context.closed = True
-        report = self._unwind_report = await run_shielded(self._unwind(action))
-        self._has_exited = True
-        await run_shielded(_exit.send_failure_notices(self._on_failure, self._reference, report))
-        if report.outcome is Outcome.UNDONE and error is action and self._should_keep_original_error(action):
-            return  # callers see the same error as without a saga
-        raise_unwind_outcome(report, action, error)
 
     @property
     def takes_steps(self) -> bool:
         """Whether the saga block has not yet exited."""
-        return not self._has_exited
+        return not self._block.has_exited
 
     def is_done_at(self, queue: str, step: str) -> None:
         """Record the task queue that runs a step, so that it is settled and undone there. Called by the plugin."""
@@ -342,52 +383,35 @@ class Saga:
             )
         self._context.add_untracked_calls([name])
 
-    def _should_keep_original_error(self, error: BaseException) -> bool:
-        """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
-        if (
-            self._context.parent is not None
-            or isinstance(error, StepFailed)
-            or _exit.is_agent_stop_error(error)
-        ):
-            return False
-        tools = [record.tool for record in self._context.records if not record.is_saga]
-        is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
-        made_no_step = not (tools or self._has_read_only_step)
-        return are_all_undoable_activities(tools) or (
-            made_no_step and is_call_error and bool(UNDOABLE_ACTIVITIES)
-        )
-
     def part(self) -> SagaCheckpoint:
         """Return a child saga's checkpoint for its parent. Called by the plugin."""
-        return self._context.make_checkpoint()
+        return self._block.make_parent_checkpoint()
 
     async def undo_after(self, error: BaseException) -> None:
         """Unwind a child saga whose workflow failed after the block, and raise the outcome. Called by the plugin."""
-        action = _exit.classify_exit(error, committed=False)
-        if isinstance(action, _exit.ExitAction) or not self._has_exited or self._context.closed:
-            return
-        self._context.closed = True
-        raise_unwind_outcome(await run_shielded(self._unwind(action)), action, error)
-
-    async def _unwind(self, error: BaseException) -> SagaReport:
-        unwind = unwind_saga if self._context.parent is None else unwind_child_saga
-        return await unwind(self._context, error)
-
-    async def _seal_if_root(self) -> _exit.ExitAction | BaseException:
-        """Seal a root saga. A child saga is sealed with its root."""
-        if self._context.parent is None:
-            return await _exit.seal_saga(self._context)
-        self._context.set_headline("done, as a child saga")
-        return _exit.ExitAction.LEAVE
+        await self._block.undo_after(error)
 
 
 def saga_of_this_workflow() -> Saga | None:
-    """Return the saga that this workflow run has entered, or None. Works in any task or handler."""
-    owner = getattr(cast("object", workflow.get_query_handler(QUERY)), "__self__", None)
-    return owner if isinstance(owner, Saga) else None
+    """Return the saga whose block the current task is in, else the run's saga without a key, else None."""
+    blocks = enclosing_blocks.get()
+    return _get_owner(blocks[-1] if blocks else find_unkeyed_block())
 
 
 def get_current_saga() -> Saga | None:
-    """Return the saga that an activity, child workflow or Nexus call of the current task joins, or None."""
-    saga = saga_of_this_workflow()
-    return saga if saga and saga.takes_steps else None
+    """Return the saga that an activity, child workflow or Nexus call of the current task joins, or None.
+
+    A task that outlives an undone block still gets that saga, which rejects its steps: nothing would undo them.
+    """
+    for block in reversed(enclosing_blocks.get()):
+        if not block.has_exited or (not block.is_sealed and workflow.patched(_SCOPE_PATCH)):
+            return _get_owner(block)
+    unkeyed = find_unkeyed_block()
+    if unkeyed is None or unkeyed.has_exited:
+        return None
+    is_related = unkeyed.handler is current_handler.get() or not workflow.patched(_SCOPE_PATCH)
+    return _get_owner(unkeyed) if is_related else None
+
+
+def _get_owner(block: SagaBlock | None) -> Saga | None:
+    return block.owner if block and isinstance(block.owner, Saga) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Literal, Self
@@ -15,9 +15,8 @@ from rescind.contract._errors import RollbackIncomplete
 from rescind.protocol._report import sort_newest_first
 from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
-from rescind.saga import _unwind
+from rescind.saga import _exit, _unwind
 from rescind.saga._concurrency import raise_if_evicted, run_shielded
-from rescind.saga._exit import classify_exit
 from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
 
@@ -27,7 +26,10 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
 
     Catch the failure outside the block to try an alternative; later steps get new idempotency keys. Steps of concurrent
     tasks outside the block are unaffected. An enclosing `asyncio.timeout` also rolls the block back. Workflow
-    cancellation undoes the whole saga instead, and an exception that only fails the workflow task undoes nothing.
+    cancellation undoes the whole saga instead.
+
+    An exception that is not a workflow failure propagates immediately. If it is caught, the steps are undone in the
+    background, and the saga's next step or commit waits for that. If not, the workflow pauses and nothing is undone.
 
     Raises:
         RollbackIncomplete: A step could not be undone or has an unknown outcome, so the saga cannot continue. The cause
@@ -42,7 +44,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
 
     async def __aenter__(self) -> Self:
         """Open the savepoint. Nothing is scheduled or written."""
-        self._scope = SavepointScope()
+        self._scope = SavepointScope(self._context.saga)
         set_savepoint_scope(self._scope)
         self._context.open_savepoints += 1
         return self
@@ -56,16 +58,31 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
             return
         raise_if_evicted()
-        cause = None if error is None else classify_exit(error, committed=False)
+        cause = None if error is None else _exit.classify_exit(error, committed=False)
         self._context.open_savepoints -= 1
-        set_savepoint_scope(scope.outer)
+        set_savepoint_scope(scope.previous)
         if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
             scope.rolled_back = True
             await self._roll_back(scope, cause)
+            raise_if_cancelled()
+        elif error is not None and cause is _exit.ExitAction.LEAVE and _exit.should_undo_if_caught(error):
+            scope.rolled_back = True
+            self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope)))
         else:
             scope.exited = True
+            if isinstance(cause, BaseException) and asyncio.current_task() is self._context.task:
+                asyncio.get_running_loop().call_soon(self._roll_back_if_cancellation_caught, scope, cause)
 
-    async def _roll_back(self, scope: SavepointScope, cause: BaseException) -> None:
+    def _roll_back_if_cancellation_caught(self, scope: SavepointScope, cause: BaseException) -> None:
+        """Runs at the task's next `await`. If the cancellation has propagated, the whole saga is being undone."""
+        if not self._context.closed and _exit.should_undo_if_caught(cause):
+            self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope)))
+
+    async def _roll_back_quietly(self, scope: SavepointScope) -> None:
+        with suppress(RollbackIncomplete):  # it has stopped the saga, so the next step or commit reports it
+            await self._roll_back(scope, None)
+
+    async def _roll_back(self, scope: SavepointScope, cause: BaseException | None) -> None:
         rollback = _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
         unresolved = await run_shielded(rollback)
         if unresolved:
@@ -73,7 +90,6 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             failure = RollbackIncomplete(states)
             self._context.stop_reason = failure.message
             raise failure from cause
-        raise_if_cancelled()
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +111,20 @@ async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     return sort_newest_first(records)
 
 
+async def wait_for_rollbacks(context: SagaContext) -> None:
+    """Wait for the savepoints that are being rolled back in the background, and raise a takeover that they met."""
+    while not all(task.done() for task in context.rollbacks):
+        await workflow.wait_condition(lambda: all(task.done() for task in context.rollbacks))
+    while context.rollbacks:
+        context.rollbacks.pop().result()
+
+
 async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step", "a-commit"]) -> None:
     """Undo steps that took effect although their caller saw a failure, timeout or cancellation.
 
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
     """
+    await wait_for_rollbacks(context)
     if context.committed or not context.get_abandoned_steps() or workflow.cancellation_reason() is not None:
         return
     if not workflow.patched(f"rescind-undoes-before-{before}"):  # older runs did not undo at this point

@@ -7,7 +7,7 @@ import contextvars
 from collections import Counter
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
-from typing import Self
+from typing import Any, Self
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -15,12 +15,13 @@ from temporalio.api.common.v1 import Payload
 
 from rescind.protocol import _report
 from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSagaPosition, SagaCheckpoint
+from rescind.protocol._keys import SagaId
 from rescind.protocol._payloads import StepRef, UndoSpec
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.saga import _ui_details
-from rescind.saga._concurrency import InFlightTasks, StepThrottle
+from rescind.saga._concurrency import InFlightTasks, StartingSteps, StepThrottle
 from rescind.saga._local_activities import LocalActivityPolicy
 from rescind.saga._ui_details import current_live_details
 
@@ -46,13 +47,17 @@ class SavepointScope:
         records: The scope's steps, including those of nested scopes.
         rolled_back: True once the rollback has begun. No further step may start in the scope.
         exited: True once the block has exited without a rollback. Later steps belong to the outer scope.
+        outer: The enclosing scope of the same saga.
+        previous: The enclosing scope of any saga.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, saga: str) -> None:
+        self.saga = saga
         self.records: list[Record] = []
         self.rolled_back = False
         self.exited = False
-        self.outer = get_savepoint_scope()
+        self.outer = get_savepoint_scope(saga)
+        self.previous = _current_scope.get()
 
     def push(self, record: Record) -> None:
         """Add a step to this scope and all outer scopes."""
@@ -74,11 +79,11 @@ class SavepointScope:
 _current_scope = contextvars.ContextVar[SavepointScope | None]("rescind_part", default=None)
 
 
-def get_savepoint_scope() -> SavepointScope | None:
-    """Return the current task's innermost scope that has not exited."""
+def get_savepoint_scope(saga: str) -> SavepointScope | None:
+    """Return the current task's innermost scope of the saga that has not exited."""
     scope = _current_scope.get()
-    while scope is not None and scope.exited:
-        scope = scope.outer
+    while scope is not None and (scope.exited or scope.saga != saga):
+        scope = scope.previous
     return scope
 
 
@@ -87,9 +92,9 @@ def set_savepoint_scope(scope: SavepointScope | None) -> None:
     _current_scope.set(scope)
 
 
-def is_savepoint_rolled_back() -> bool:
+def is_savepoint_rolled_back(saga: str) -> bool:
     """Return whether a rollback of the caller's scope has begun."""
-    scope = get_savepoint_scope()
+    scope = get_savepoint_scope(saga)
     return scope is not None and scope.is_rolled_back
 
 
@@ -104,7 +109,13 @@ class SagaContext:
         inherited: The checkpoint from earlier runs or the parent.
         unlisted_counts: Counts of the steps that are not in `records`.
         child_checkpoints: The checkpoints of completed child sagas, by step.
-        saga: The saga ID, `workflow_id/first_execution_run_id`. It survives a reset.
+        saga: The saga ID. It survives a reset.
+        key: The escaped key. Empty for a saga without a key, a child saga and a claimed saga.
+        task: The task that entered the saga block.
+        rollbacks: Savepoint rollbacks that run in the background.
+        abort_cause: Why the workflow is closing before the saga has ended, or None.
+        has_recorded_seal: Whether the seal is a regular activity.
+        has_approval_handlers: Whether Rescind, rather than the workflow, handles the approval Updates.
         epoch: The ownership epoch; 0 for the workflow that started the saga.
         is_full_undo: False if an unwind covers only a child saga or some steps of a committed saga.
         committed: True once the workflow has called `commit`.
@@ -120,9 +131,10 @@ class SagaContext:
         has_state_attribute: Whether the namespace has `RescindState`. Known after an approval request or unwind begins.
     """
 
-    def __init__(self, *, earlier: SagaCheckpoint | None = None) -> None:
+    def __init__(self, *, earlier: SagaCheckpoint | None = None, key: str = "", execution: str = "") -> None:
         info = workflow.info()
-        self.saga = f"{info.workflow_id}/{info.first_execution_run_id}"
+        self.saga = str(SagaId(info.workflow_id, info.first_execution_run_id, execution, key))
+        self.key = key
         self.epoch, self.is_full_undo = 0, True
         self._step_prefix, self._seq_prefix = "", tuple[int, ...]()
         self.task_queue: str | None = info.task_queue
@@ -135,6 +147,11 @@ class SagaContext:
         self.records: list[Record] = []
         self._abandoned: list[Record] = []
         self.committed = self.final = self.closed = False
+        self.has_recorded_seal = self.has_approval_handlers = self.has_read_only_step = False
+        self.task: asyncio.Task[Any] | None = None
+        self.rollbacks: list[asyncio.Task[None]] = []
+        self.abort_cause: BaseException | None = None
+        self.starting_steps = StartingSteps()
         self.in_flight = InFlightTasks()
         self.throttle = StepThrottle()
         self.local_activities = LocalActivityPolicy()
@@ -183,7 +200,7 @@ class SagaContext:
             started=workflow.now(),
         )
         self.records.append(record)
-        if scope := get_savepoint_scope():
+        if scope := get_savepoint_scope(self.saga):
             scope.push(record)
         self.set_headline("running")
         return record
@@ -254,8 +271,8 @@ class SagaContext:
     def set_headline(self, headline: str) -> None:
         """Show the step table under this headline in the workflow's current details."""
         self._headline = headline
-        if details := current_live_details.get():
-            details.render = self._render_details
+        if not self.key and (details := current_live_details.get()):  # the registry renders keyed sagas
+            details.render = self.render_details
 
     @property
     def can_set_state_attribute(self) -> bool:
@@ -263,16 +280,17 @@ class SagaContext:
         return self.has_state_attribute and workflow.patched(STATE_ATTRIBUTE_PATCH)
 
     def set_state_attribute(self, value: StateAttributeValue) -> None:
-        """Set the `RescindState` search attribute if it is available."""
-        if self.can_set_state_attribute:
+        """Set the `RescindState` search attribute if it is available. One undone keyed saga does not set it."""
+        if not (self.key and value is StateAttributeValue.UNDONE) and self.can_set_state_attribute:
             workflow.upsert_search_attributes([STATE_ATTRIBUTE.value_set(value)])
 
-    def _render_details(self) -> str:
+    def render_details(self) -> str:
+        """Render the step table under the current headline."""
         return "\n".join(self.render_table(self._headline))
 
     def render_table(self, headline: str) -> list[str]:
         """Render the steps as the lines of a Markdown table."""
-        return _ui_details.render_step_table(headline, self.records, self.unlisted_counts)
+        return _ui_details.render_step_table(headline, self.records, self.unlisted_counts, key=self.key)
 
     def build_report(
         self,

@@ -15,6 +15,8 @@ from rescind.protocol._formatting import (
     format_code_block,
     table_row,
 )
+from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._report import SagaReport
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import PendingApproval, Record, StepCounts, has_no_outstanding_effect
 
@@ -32,12 +34,16 @@ _STATE_SYMBOLS = {
 }
 
 
-def render_step_table(headline: str, records: Sequence[Record], unlisted: StepCounts) -> list[str]:
+def render_step_table(
+    headline: str, records: Sequence[Record], unlisted: StepCounts, *, key: str = ""
+) -> list[str]:
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted."""
     shown = records[-MAX_TABLE_ROWS:]
     waiting = [record.step for record in shown if record.waits]
     if waiting:
         headline = f"waits for approval: {', '.join(waiting)}"
+    if key:
+        headline = f"saga {key}: {headline}"
     lines = [f"**{escape_markdown(headline)}**", ""]
     steps = unlisted.steps + len(records)
     if steps > len(shown):
@@ -47,11 +53,27 @@ def render_step_table(headline: str, records: Sequence[Record], unlisted: StepCo
     lines += [_render_step_row(record) for record in shown]
     for record in shown:
         if record.waits:
-            lines += _render_approval_request(record, record.waits)
+            lines += _render_approval_request(
+                record, record.waits, f"{key}~{record.step}" if key else record.step
+            )
     return lines
 
 
-def _render_approval_request(record: Record, pending: PendingApproval) -> list[str]:
+def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
+    """Render one row for each of a run's last keyed sagas, newest first."""
+    lines = [
+        f"**ended sagas: the last {len(reports)} of {total}**",
+        "",
+        "| saga | outcome | details |",
+        "|---|---|---|",
+    ]
+    for report in reversed(reports):
+        details = report.error or f"{report.tally.steps} steps"
+        lines.append(table_row((parse_saga_id(report.saga).key, report.outcome.value, details)))
+    return "\n".join(lines)
+
+
+def _render_approval_request(record: Record, pending: PendingApproval, step: str) -> list[str]:
     fields = record.request.items() if isinstance(record.request, dict) else [("request", record.request)]
     values = [
         (name, value if isinstance(value, str) else to_json(value).decode())
@@ -66,7 +88,7 @@ def _render_approval_request(record: Record, pending: PendingApproval) -> list[s
         ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
         ("digest", pending.digest),
     ]
-    example = to_json({"step": record.step, "who": "your name", "note": "why"}).decode()
+    example = to_json({"step": step, "who": "your name", "note": "why"}).decode()
     lines = ["", f"**{escape_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"]
     lines += [table_row(fact) for fact in facts]
     for name, text in values:
@@ -102,14 +124,13 @@ class LazyStepTable:
     def __init__(self) -> None:
         self.render: Callable[[], str] | None = None
 
-    def add_to(self, metadata: WorkflowMetadata) -> None:
-        """Append the table to the details that the workflow has set itself."""
-        if self.render:
-            own = metadata.current_details
-            metadata.current_details = f"{own}\n\n{self.render()}" if own else self.render()
+    def add_to(self, metadata: WorkflowMetadata, keyed_sagas: str) -> None:
+        """Append the table and the rendered keyed sagas to the details that the workflow has set itself."""
+        sections = (metadata.current_details, self.render() if self.render else "", keyed_sagas)
+        metadata.current_details = "\n\n".join(filter(None, sections))
 
 
 current_live_details: contextvars.ContextVar[LazyStepTable | None] = contextvars.ContextVar(
     "rescind_live_details", default=None
 )
-"""Set by the interceptor. Visible to the workflow's tasks, but not to signal and Update handlers."""
+"""Set by the interceptor for the run method and for signal and Update handlers."""

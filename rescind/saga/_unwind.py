@@ -18,6 +18,7 @@ from rescind.contract._errors import (
     raise_if_taken_over,
 )
 from rescind.protocol._checkpoint import BeginUnwindInput
+from rescind.protocol._keys import prefix_with_saga_key
 from rescind.protocol._payloads import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._saga_activities import (
@@ -70,7 +71,7 @@ async def begin_child_unwind(context: SagaContext, step: str, seq: tuple[int, ..
         raise SagaTakenOver(get_cause_message(error)) from error
     context.local_activities.reset_task_counters()
     context.has_state_attribute = result.shown
-    return [_make_record_from_effect(effect, f"from {step}") for effect in result.standing]
+    return [make_record_from_effect(effect, f"from {step}") for effect in result.standing]
 
 
 def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[OutstandingEffect]) -> None:
@@ -89,7 +90,7 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
                 if is_expected
                 else "in the ledger, but not in this run's history"
             )
-            context.records.append(_make_record_from_effect(effect, origin))
+            context.records.append(make_record_from_effect(effect, origin))
     steps = {effect.step for effect in outstanding}
     listed_counts = StepCounts(steps=len(inherited & steps))
     context.unlisted_counts = StepCounts(steps=context.inherited.steps) - listed_counts
@@ -114,7 +115,7 @@ def _mark_missing_from_ledger(context: SagaContext, record: Record | None, step:
     record.error = "the step was applied, but the ledger has no record of it; was an older backup restored?"
 
 
-def _make_record_from_effect(effect: OutstandingEffect, origin: str) -> Record:
+def make_record_from_effect(effect: OutstandingEffect, origin: str) -> Record:
     """Build a record for an effect of another run, such as one that ran different code before a reset."""
     return Record(
         step=effect.step,
@@ -293,7 +294,8 @@ def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:
     if isinstance(error, RollbackIncomplete):
         error = error.__cause__ or error
     if isinstance(error, ActivityError):  # from a call to an `undoable` activity
-        return next((record.step for record in context.records if record.step == error.activity_id), None)
+        step = error.activity_id.removeprefix(prefix_with_saga_key(context.saga, ""))
+        return next((record.step for record in context.records if record.step == step), None)
     return error.step if isinstance(error, StepFailed) else None
 
 

@@ -1,0 +1,257 @@
+"""The ways in which a saga ends: by leaving its block, by `rollback`, or because its workflow closes."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+
+from temporalio import workflow
+from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError
+
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
+from rescind.contract._errors import SagaRefused, SagaTakenOver, StepFailed
+from rescind.protocol._checkpoint import SagaCheckpoint
+from rescind.protocol._report import Outcome, SagaReport
+from rescind.saga import _exit, _preconditions
+from rescind.saga._concurrency import raise_if_evicted, redeliver_cancellation, run_shielded, wait_shielded
+from rescind.saga._failure_messages import raise_unwind_outcome
+from rescind.saga._seal import seal_saga
+from rescind.saga._state import SagaContext
+from rescind.saga._step import raise_if_cancelled
+from rescind.saga._unwind import unwind_child_saga, unwind_saga
+
+
+class SagaBlock:
+    """Ends one saga, exactly once.
+
+    Attributes:
+        owner: The `Saga`, or None if this run never entered the block.
+        handler: The signal or Update that entered the block, or None for the workflow's run method.
+        on_ended: Called when the saga has ended.
+        has_exited: Whether the code has left the block.
+        is_ending: Whether a seal or unwind has begun.
+        has_ended: Whether it has finished, or the saga was taken over.
+        is_sealed: Whether the saga ended successfully.
+    """
+
+    def __init__(self, context: SagaContext, on_failure: Sequence[_exit.FailureNotifier | str] = ()) -> None:
+        self.context, self.on_failure = context, on_failure
+        self.owner: object = None
+        self.handler: object = None
+        self.on_ended: list[Callable[[], None]] = []
+        self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
+        self._unwound: tuple[SagaReport, BaseException] | None = None
+        self._background_undo: asyncio.Task[None] | None = None
+        self._has_own_rollback = False
+
+    def report(self) -> SagaReport:
+        """Return the saga's current report."""
+        if self._unwound:
+            return self._unwound[0]
+        return self.context.build_report(Outcome.COMPLETED if self.is_sealed else Outcome.RUNNING)
+
+    async def exit(self, error: BaseException | None) -> None:
+        """Seal a committed saga or unwind a failed one. Do nothing on an eviction or continue-as-new."""
+        raise_if_evicted()
+        context = self.context
+        context.starting_steps.has_block_exited = True
+        if (
+            error is None
+            and sys.exception()
+            and not context.key
+            and not workflow.patched(_exit.CAUGHT_EXCEPTION_PATCH)
+        ):
+            error = (
+                sys.exception()
+            )  # earlier releases mistook an exception being handled around the block for its own
+        action = _exit.classify_exit(error, committed=context.committed)
+        try:
+            with redeliver_cancellation(
+                when=lambda: bool(context.key) or (context.has_recorded_seal and self.is_sealed)
+            ):
+                if action is _exit.ExitAction.LEAVE:
+                    self._leave(error)
+                elif self.is_ending:
+                    await self._exit_after_undo(error)
+                else:
+                    await self._seal_or_unwind(action, error)
+        finally:
+            self.has_exited = True
+
+    def _leave(self, error: BaseException | None) -> None:
+        if error is not None and not self.is_ending:
+            if _exit.is_takeover(error):
+                with self._ending():
+                    self.context.set_headline("taken over by another workflow")
+            elif _exit.should_undo_if_caught(error):
+                self.undo_in_background(_exit.to_failure(error))
+        _exit.raise_takeover_from_group(error)
+
+    async def _seal_or_unwind(
+        self, action: _exit.ExitAction | BaseException, error: BaseException | None
+    ) -> None:
+        with self._ending():
+            cause = (
+                action if isinstance(action, BaseException) else await run_shielded(seal_saga(self.context))
+            )
+            if cause is None:
+                self.is_sealed = True
+                return
+            await self._unwind(cause)
+            self.has_exited = True
+            await self._send_notices()
+        self.raise_outcome(error)
+
+    async def _exit_after_undo(self, error: BaseException | None) -> None:
+        """Leave the block of a saga that was rolled back or aborted. Raise the outcome unless it is expected."""
+        await self.wait_until_ended()
+        is_expected = self._has_own_rollback or (error is None and not self.context.committed)
+        if self.context.abort_cause or not is_expected:
+            self.raise_outcome(error)
+
+    @contextmanager
+    def _ending(self) -> Generator[None]:
+        self.is_ending = True
+        try:
+            yield
+        finally:
+            self.has_ended = True
+            while self.on_ended:
+                self.on_ended.pop()()
+
+    async def _unwind(self, cause: BaseException) -> None:
+        self.context.closed = True
+        unwind = unwind_saga if self.context.parent is None else unwind_child_saga
+        self._unwound = await run_shielded(unwind(self.context, cause)), cause
+
+    async def _send_notices(self) -> None:
+        await run_shielded(_exit.send_failure_notices(self.on_failure, self.context.reference, self.report()))
+
+    def undo_in_background(self, cause: BaseException, *, is_failure: bool = True) -> None:
+        """Start the unwind in a task of its own. Its commands are discarded if the current workflow task fails."""
+
+        async def undo() -> None:
+            with self._ending():
+                await self._unwind(cause)
+                if is_failure or self.is_incomplete:
+                    await self._send_notices()
+
+        self.is_ending = self.context.closed = True
+        self.has_ended = self.is_sealed = False
+        self._background_undo = asyncio.ensure_future(undo())
+
+    @property
+    def is_undoing_in_background(self) -> bool:
+        """Whether an unwind is running for which the block did not wait."""
+        return self._background_undo is not None and self.has_exited and not self.has_ended
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the unwind has left steps for an operator."""
+        return self._unwound is not None and self._unwound[0].outcome is Outcome.INCOMPLETE
+
+    async def wait_until_ended(self) -> None:
+        """Wait for the seal or unwind, ignoring cancellation. Raise the error of an unwind in the background."""
+        await wait_shielded(lambda: self.has_ended)
+        if self._background_undo:
+            self._background_undo.result()
+
+    async def roll_back(self, reason: str) -> SagaReport:
+        """Implement `Saga.rollback`."""
+        if self._background_undo is None:
+            if self.context.task is None or self.has_exited or self.is_ending:
+                raise SagaRefused(
+                    "the saga can't be rolled back outside its block; nothing was changed. Use `rescind undo` for a "
+                    "committed saga"
+                )
+            self.undo_in_background(
+                ApplicationError(reason, type="RolledBack", non_retryable=True), is_failure=False
+            )
+        if asyncio.current_task() is self.context.task:
+            self._has_own_rollback, self.context.committed = True, False
+        with redeliver_cancellation():
+            await self.wait_until_ended()
+            if self.is_incomplete:
+                self.raise_outcome(None)
+        return self.report()
+
+    def abort(self, cause: BaseException) -> None:
+        """Cancel the code in the block and start the unwind, unless the saga is already ending."""
+        self.context.abort_cause = cause
+        if not self.is_ending:
+            workflow.logger.warning("undoing the saga %s, because its workflow is closing", self.context.saga)
+            self.undo_in_background(cause)
+            if self.context.task and not self.has_exited:
+                self.context.task.cancel()
+
+    async def undo_after(self, error: BaseException) -> None:
+        """Unwind a child saga whose workflow failed after the block, and raise the outcome."""
+        cause = _exit.classify_exit(error, committed=False)
+        if isinstance(cause, _exit.ExitAction) or not self.has_exited:
+            return
+        if not self.context.closed:
+            await self._unwind(cause)
+            self.raise_outcome(error)
+        elif self._background_undo and self._unwound:  # the parent must learn that the steps are undone
+            raise_unwind_outcome(self.report(), cause, error)
+
+    @property
+    def can_continue(self) -> bool:
+        """Whether a continue-as-new concerns this saga. A child saga always does, because its root is still open."""
+        return self.context.parent is not None or not (self.has_exited or self.has_ended)
+
+    def make_next_checkpoint(self) -> SagaCheckpoint:
+        """Return the checkpoint for the next run. See `Saga.hand_on` for the errors."""
+        raise_if_cancelled()
+        _preconditions.validate_continue_as_new(self.context)
+        return self.context.make_checkpoint()
+
+    def mark_continued(self) -> None:
+        """Reject further steps, which the next run would not know."""
+        self.context.stop_reason = "the workflow has continued as new"
+
+    def make_parent_checkpoint(self) -> SagaCheckpoint:
+        """Return a child saga's checkpoint for its parent."""
+        if self._unwound and not self.is_incomplete:
+            return SagaCheckpoint(beside=tuple(self.context.untracked_calls))
+        return self.context.make_checkpoint()
+
+    def raise_outcome(self, raised: BaseException | None) -> None:
+        """Raise the outcome of the unwind. Return if there was none, or if `raised` should propagate instead."""
+        if self._unwound is None:
+            return
+        report, cause = self._unwound
+        if report.outcome is Outcome.UNDONE and raised is cause and self._should_keep_original_error(cause):
+            return  # callers see the same error as without a saga
+        raise_unwind_outcome(report, cause, raised)
+
+    def _should_keep_original_error(self, error: BaseException) -> bool:
+        """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
+        if (
+            self.context.parent is not None
+            or isinstance(error, StepFailed)
+            or _exit.is_agent_stop_error(error)
+        ):
+            return False
+        tools = [record.tool for record in self.context.records if not record.is_saga]
+        is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
+        made_no_step = not (tools or self.context.has_read_only_step)
+        return are_all_undoable_activities(tools) or (
+            made_no_step and is_call_error and bool(UNDOABLE_ACTIVITIES)
+        )
+
+
+async def wait_for_blocks(blocks: Sequence[SagaBlock]) -> None:
+    """Wait until the sagas have ended. One that was taken over is left to its new owner."""
+    for block in blocks:
+        with suppress(SagaTakenOver):
+            await block.wait_until_ended()
+
+
+def raise_if_incomplete(blocks: Sequence[SagaBlock]) -> None:
+    """Raise `UndoIncomplete` for the first saga that needs an operator."""
+    for block in blocks:
+        if block.is_incomplete:
+            block.raise_outcome(None)

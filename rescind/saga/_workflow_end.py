@@ -1,0 +1,200 @@
+"""Ends a run's sagas before the workflow closes, and a handler's unwinds before the handler returns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from temporalio import workflow
+from temporalio.exceptions import ApplicationError, is_cancelled_exception
+
+from rescind.contract._errors import SagaRefused, SagaUndone, UndoIncomplete
+from rescind.protocol._keyed_sagas import KEYED_SAGAS_HEADER
+from rescind.saga._block import SagaBlock, raise_if_incomplete, wait_for_blocks
+from rescind.saga._concurrency import raise_if_evicted, wait_shielded
+from rescind.saga._registry import (
+    SagaRegistry,
+    current_handler,
+    enclosing_blocks,
+    ensure_registry,
+    find_registry,
+)
+from rescind.saga._savepoint import wait_for_rollbacks
+from rescind.saga._state import (
+    SagaContext,
+    get_inherited_checkpoint,
+    get_inherited_header,
+    set_savepoint_scope,
+)
+
+
+def undo_interrupted_sagas() -> None:
+    """Start undoing the keyed sagas that the previous run left when it continued as new."""
+    if KEYED_SAGAS_HEADER not in workflow.info().headers:
+        return
+    registry = ensure_registry()
+    inherited = registry.inherited
+    for key, saga in inherited.interrupted.items():
+        context = SagaContext(earlier=saga.checkpoint, key=key, execution=inherited.execution)
+        registry.add(block := SagaBlock(context, saga.on_failure))
+        block.has_exited = True
+        block.undo_in_background(_make_unfinished_error("continued as new"))
+    inherited.interrupted.clear()
+
+
+async def run_and_end_sagas(run: Callable[[], Awaitable[Any]]) -> Any:
+    """Run the workflow's run method, and then end the sagas that are left. A bug propagates immediately."""
+    try:
+        result = await run()
+    except workflow.ContinueAsNewError:
+        await _prepare_continue_as_new()
+        raise
+    except (Exception, asyncio.CancelledError) as error:
+        if (registry := find_registry()) and _is_failure(error):
+            await _close_workflow(registry, error)
+        raise
+    if registry := find_registry():
+        not_resumed = ", ".join(registry.inherited.resumable)
+        await _close_workflow(registry, _make_unfinished_error("returned"))
+        if not_resumed:
+            raise SagaRefused(
+                f"this run inherited the saga {not_resumed} but never entered it, so the saga is undone. Enter `async "
+                "with Saga(key=...)` with the same key in the next run"
+            )
+    return result
+
+
+async def run_update_handler(run: Callable[[], Awaitable[Any]]) -> Any:
+    """Run an Update handler outside every open saga, and respond only once the sagas that it left are undone."""
+    _enter_handler()
+    try:
+        result = await run()
+    except Exception as error:
+        if find_registry() and _is_failure(error):
+            raise_if_incomplete(await _wait_for_background_undos())
+        raise
+    raise_if_incomplete(await _wait_for_background_undos())
+    return result
+
+
+async def run_signal_handler(
+    run: Callable[[], Awaitable[None]], cancel_run_method: Callable[[], object]
+) -> None:
+    """Run a signal handler outside every open saga. Its failure closes the workflow, so undo the sagas first."""
+    _enter_handler()
+    try:
+        await run()
+    except workflow.ContinueAsNewError:
+        await _prepare_continue_as_new()
+        raise
+    except (Exception, asyncio.CancelledError) as error:
+        if not _has_saga() or not _is_failure(error):
+            raise
+        registry = ensure_registry()
+        if registry.has_handler_failed or (registry.is_closing and _is_caused_by_closing(error)):
+            workflow.logger.error("a signal handler failed while the workflow was closing: %s", error)
+        elif workflow.patched("rescind-signal-failure-fails-workflow"):
+            registry.has_handler_failed = True
+            cancel_run_method()
+            await _undo_after_handler_failure(registry, error)
+            raise
+        elif isinstance(error, asyncio.CancelledError):  # earlier releases dropped every other failure
+            raise
+    else:
+        await _wait_for_background_undos()
+
+
+def _enter_handler() -> None:
+    # A buffered signal inherits the context of the task that registers its handler.
+    current_handler.set(object())
+    enclosing_blocks.set(())
+    set_savepoint_scope(None)
+
+
+async def _wait_for_background_undos() -> list[SagaBlock]:
+    registry = find_registry()
+    blocks = registry.get_background_undos() if registry else []
+    await wait_for_blocks(blocks)
+    return blocks
+
+
+async def _close_workflow(registry: SagaRegistry, cause: BaseException) -> None:
+    blocks = await _abort_sagas(registry, cause)
+    await _yield_to_failed_handler(registry)
+    raise_if_incomplete(blocks)
+
+
+async def _yield_to_failed_handler(registry: SagaRegistry) -> None:
+    """Never return after a signal handler has failed, because that handler closes the workflow."""
+    await wait_shielded(lambda: not registry.has_handler_failed)
+
+
+async def _abort_sagas(registry: SagaRegistry, cause: BaseException) -> list[SagaBlock]:
+    """Undo the open sagas, wait for those that are already ending, and return both."""
+    undo_interrupted_sagas()
+    for key in list(registry.inherited.resumable):
+        registry.add(SagaBlock(registry.make_keyed_context(key)))
+    blocks = registry.get_unfinished()
+    if not blocks or not workflow.patched("rescind-ends-sagas-with-workflow"):
+        return []
+    registry.is_closing = True
+    for block in blocks:
+        block.abort(cause)
+    await wait_for_blocks(blocks)
+    return blocks
+
+
+async def _undo_after_handler_failure(registry: SagaRegistry, error: BaseException) -> None:
+    """Undo every saga that is not finally committed. Raise the outcome, or return to let `error` propagate."""
+    registry.is_closing = True
+    if registry.unkeyed is None and (checkpoint := get_inherited_checkpoint()):
+        registry.add(SagaBlock(SagaContext(earlier=checkpoint)))
+    blocks = await _abort_sagas(registry, error)
+    unkeyed = registry.unkeyed
+    if unkeyed and unkeyed.is_sealed and (unkeyed.context.parent or not unkeyed.context.final):
+        unkeyed.undo_in_background(error)
+        blocks.append(unkeyed)
+        await wait_for_blocks(blocks)
+    raise_if_incomplete(blocks)
+    if unkeyed and unkeyed in blocks:
+        unkeyed.raise_outcome(error)
+
+
+async def _prepare_continue_as_new() -> None:
+    """Finish the rollbacks that the next run cannot take over."""
+    registry = find_registry()
+    if registry is None:
+        return
+    if registry.unkeyed and registry.unkeyed.is_undoing_in_background:
+        await wait_for_blocks([registry.unkeyed])
+    if registry.add_delayed_headers:
+        try:
+            for block in registry.get_unfinished():
+                await wait_for_rollbacks(block.context)
+            registry.add_delayed_headers()
+        except (ApplicationError, asyncio.CancelledError) as error:
+            raise_if_evicted()
+            await _close_workflow(registry, error)
+            raise
+    await _yield_to_failed_handler(registry)
+
+
+def _has_saga() -> bool:
+    has_header = get_inherited_header() is not None or KEYED_SAGAS_HEADER in workflow.info().headers
+    return has_header or find_registry() is not None
+
+
+def _is_failure(error: BaseException) -> bool:
+    """Return whether Temporal treats the error as a failure or cancellation rather than a bug. Raise on eviction."""
+    raise_if_evicted()
+    return isinstance(error, asyncio.CancelledError) or workflow.is_failure_exception(error)
+
+
+def _is_caused_by_closing(error: BaseException) -> bool:
+    return isinstance(error, SagaUndone | UndoIncomplete | SagaRefused) or is_cancelled_exception(error)
+
+
+def _make_unfinished_error(event: str) -> ApplicationError:
+    message = f"the workflow {event} before the saga had ended"
+    return ApplicationError(message, type="NotCommitted", non_retryable=True)
