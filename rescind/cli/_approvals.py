@@ -17,19 +17,20 @@ from rescind.approvals import Verdict
 from rescind.approvals._decisions import parse_approval_decision
 from rescind.cli._connection import Server, ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import open_ledger
+from rescind.cli._find_saga import get_short_name, is_named, open_ledger
 from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._reconciliation import require_valid_utf8
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_cause_message
 from rescind.ledger import OpenGate
-from rescind.ledger._report import strip_namespace, workflow_id_from_ledger_id
+from rescind.ledger._report import strip_namespace
 from rescind.protocol._formatting import (
     escape_control_characters,
     fits_in_summary,
     format_approver_count,
     format_step_summary,
 )
+from rescind.protocol._keys import parse_saga_id
 
 StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
 ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
@@ -85,7 +86,7 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
         return
     console = Console()
     for approval in pending:
-        heading = f"{_get_approval_workflow_id(approval)} {_get_pending_step_name(approval)}"
+        heading = f"{_get_approval_target(approval)} {_get_pending_step_name(approval)}"
         console.print(Text(heading, "bold"), soft_wrap=True)
         console.print(Text(_format_approval_details(approval, command)), soft_wrap=True)
 
@@ -99,7 +100,7 @@ def format_pending_approval(approval: OpenGate, command: str) -> str:
 def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    target = (_get_approval_workflow_id(approval), "--step", _get_pending_step_name(approval))
+    target = (_get_approval_target(approval), "--step", _get_pending_step_name(approval))
     lines = [
         _summarize_pending_step(approval),
         *_format_unsummarized_fields(_get_approval_details(approval)["request"]),
@@ -168,6 +169,9 @@ def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> Op
     matches = [candidate for candidate in in_saga if step in (None, _get_pending_step_name(candidate))]
     if len(matches) == 1:
         return matches[0]
+    if len({parse_saga_id(match.saga).key for match in matches}) > 1:
+        sagas = ", ".join(dict.fromkeys(map(_get_approval_target, matches)))
+        raise Stopped(f"Several sagas match. Nothing was sent. Name one of: {sagas}", ExitCode.BAD_INPUT)
     names = ", ".join(_get_pending_step_name(candidate) for candidate in in_saga) or "none"
     problem = "Several steps match; choose with --step" if matches else f"{saga} has no such pending approval"
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
@@ -208,8 +212,13 @@ def _get_pending_step_name(approval: OpenGate) -> str:
 
 
 def _belongs_to_saga(approval: OpenGate, identifier: str) -> bool:
-    saga_ids = (approval.saga, strip_namespace(approval.saga), workflow_id_from_ledger_id(approval.saga))
-    return identifier in saga_ids or identifier == _get_approval_workflow_id(approval)
+    return is_named(approval.saga, identifier) or identifier == _get_approval_workflow_id(approval)
+
+
+def _get_approval_target(approval: OpenGate) -> str:
+    """Return the argument that selects this approval's saga in `approve` and `reject`."""
+    has_key = parse_saga_id(approval.saga).key
+    return get_short_name(approval.saga) if has_key else _get_approval_workflow_id(approval)
 
 
 def _summarize_pending_step(approval: OpenGate) -> str:

@@ -1,15 +1,19 @@
 """Finds sagas in the ledger by workflow ID or saga ID."""
 
+import re
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerError, SagaSummary, SagaView
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
+from rescind.protocol._keys import escape_saga_key, parse_saga_id
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import SagaState
 
 _MAX_SAGAS_SEARCHED = 10_000
+_MAX_SAGAS_SUGGESTED = 20
 
 
 @asynccontextmanager
@@ -28,19 +32,75 @@ async def open_ledger(dsn: str | None) -> AsyncGenerator[Ledger]:
 async def find_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
     """Return the newest saga that matches `identifier`, or None.
 
-    `identifier` is a workflow ID or `[NAMESPACE_ID/]WORKFLOW_ID/FIRST_RUN_ID`. If `namespace_id` is None, all
-    namespaces are searched.
+    `identifier` is `WORKFLOW_ID[~KEY]` or `[NAMESPACE_ID/]SAGA_ID`. If `namespace_id` is None, all namespaces are
+    searched.
+
+    Raises:
+        Stopped: `identifier` has no key, and the workflow has several keyed sagas.
     """
-    exact_match = await ledger.show(identifier)
-    if exact_match is not None:
+    if exact_match := await ledger.show(identifier):
         return exact_match
-    for workflow_id in (identifier, workflow_id_from_ledger_id(f"/{identifier}")):
-        for summary in await ledger.sagas_of(workflow_id, _MAX_SAGAS_SEARCHED) if workflow_id else ():
-            in_namespace = namespace_id is None or summary.id.startswith(f"{namespace_id}/")
-            saga_ids = (workflow_id_from_ledger_id(summary.id), strip_namespace(summary.id))
-            if in_namespace and identifier in saga_ids:
-                return await ledger.show(summary.id)
+    if sagas := await _list_sagas(ledger, identifier, namespace_id):
+        return await ledger.show(_choose_default_saga(sagas))
+    if namespace_id and (exact_match := await ledger.show(f"{namespace_id}/{identifier}")):
+        return exact_match
+    for saga in await _list_sagas(ledger, parse_saga_id(identifier).workflow_id, namespace_id):
+        if strip_namespace(saga) == identifier:
+            return await ledger.show(saga)
+    return await _find_keyed_saga(ledger, identifier, namespace_id)
+
+
+async def _list_sagas(ledger: Ledger, workflow_id: str, namespace_id: str | None) -> list[str]:
+    """Return the ledger IDs of a workflow ID's sagas, newest first."""
+    summaries = await ledger.sagas_of(workflow_id, _MAX_SAGAS_SEARCHED) if workflow_id else []
+    prefix = "" if namespace_id is None else f"{namespace_id}/"
+    return [
+        saga.id
+        for saga in summaries
+        if saga.id.startswith(prefix) and workflow_id_from_ledger_id(saga.id) == workflow_id
+    ]
+
+
+def _choose_default_saga(sagas: list[str]) -> str:
+    """Return the latest execution's saga without a key, or its only one. Guessing could undo the wrong saga."""
+    unkeyed = _replace_key(sagas[0], "")
+    if unkeyed in sagas:
+        return unkeyed
+    siblings = [saga for saga in sagas if _replace_key(saga, "") == unkeyed]
+    if len(siblings) == 1:
+        return siblings[0]
+    names = ", ".join(map(get_short_name, siblings[:_MAX_SAGAS_SUGGESTED]))
+    message = f"This workflow has several sagas. Nothing was changed. Name one as WORKFLOW_ID~KEY; the newest: {names}"
+    raise Stopped(message, ExitCode.BAD_INPUT)
+
+
+async def _find_keyed_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
+    for separator in re.finditer("~(?=.)", identifier):  # both the workflow ID and the key may contain one
+        workflow_id, key = identifier[: separator.start()], identifier[separator.end() :]
+        sagas = await _list_sagas(ledger, workflow_id, namespace_id)
+        for escaped in dict.fromkeys((key, escape_saga_key(key))) if sagas else ():
+            unlisted = _replace_key(sagas[-1], escaped)  # a long-lived workflow can outgrow the listing
+            match = next((saga for saga in sagas if parse_saga_id(saga).key == escaped), unlisted)
+            if view := await ledger.show(match):
+                return view
     return None
+
+
+def _replace_key(saga: str, key: str) -> str:
+    return str(replace(parse_saga_id(saga), key=key))
+
+
+def get_short_name(ledger_id: str) -> str:
+    """Return `WORKFLOW_ID[~KEY]` for a saga's ledger ID."""
+    return parse_saga_id(strip_namespace(ledger_id)).short_name
+
+
+def is_named(ledger_id: str, identifier: str) -> bool:
+    """Return whether `identifier` names the saga or its workflow."""
+    saga = parse_saga_id(strip_namespace(ledger_id))
+    key = identifier.removeprefix(f"{saga.workflow_id}~")
+    has_unescaped_key = key not in ("", identifier) and escape_saga_key(key) == saga.key
+    return has_unescaped_key or identifier in (ledger_id, str(saga), saga.short_name, saga.workflow_id)
 
 
 async def load_saga_report(dsn: str | None, named: str) -> SagaReport | None:

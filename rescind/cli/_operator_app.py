@@ -14,7 +14,7 @@ from typer.core import TyperGroup
 from rescind.cli._approvals import add_approval_commands, format_pending_approval
 from rescind.cli._connection import RPC_TIMEOUT, Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, open_ledger
+from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._journal_format import format_journal_json, render_journal
 from rescind.cli._ledger_resync import add_restored_command
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
@@ -23,10 +23,10 @@ from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_saga_status, render_report, render_saga_list
 from rescind.cli._terminal import Text
 from rescind.cli._undo import add_undo_command
-from rescind.cli._watch import follow_saga
+from rescind.cli._watch import follow_keyed_saga, follow_saga
 from rescind.ledger import OpenGate, SagaSummary, SagaView
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
-from rescind.protocol._keys import split_saga_id
+from rescind.protocol._keys import parse_saga_id, split_saga_id
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import SagaState
 
@@ -83,7 +83,7 @@ def create_operator_app(
 
     def watch(saga: SagaArgument) -> None:
         """Follow a saga until it ends. The exit code reports its outcome."""
-        raise typer.Exit(asyncio.run(_watch_saga(connect, saga, command)))
+        raise typer.Exit(asyncio.run(_watch_saga(connect, ledger(), saga, command)))
 
     def list_sagas(
         *,
@@ -142,16 +142,30 @@ def _print_saga(view: SagaView, waiting: list[OpenGate], command: str, *, as_jso
         typer.echo(json.dumps(report.model_dump(mode="json"), indent=2))
         return
     console = Console()
-    console.print(Text(workflow_id_from_ledger_id(view.id)), soft_wrap=True)
+    console.print(Text(get_short_name(view.id)), soft_wrap=True)
     console.print(render_report(report))
     for approval in waiting:
         console.print(Text(f"\n{format_pending_approval(approval, command)}", "yellow"), soft_wrap=True)
 
 
-async def _watch_saga(connect: ServerConnector, saga: str, command: str) -> ExitCode:
+async def _watch_saga(connect: ServerConnector, dsn: str | None, saga: str, command: str) -> ExitCode:
     server = await connect()
+    if keyed := await _find_keyed_saga_id(server, dsn, saga):
+        return await follow_keyed_saga(dsn, keyed, Console(), command)
     handle = await _resolve_workflow_handle(server, saga)
     return await follow_saga(server, handle, Console(), format_watch_command(command, saga), command=command)
+
+
+async def _find_keyed_saga_id(server: Server, dsn: str | None, saga: str) -> str | None:
+    """Return the ledger ID if `saga` names a keyed saga. Other sagas can be watched without a ledger."""
+    try:
+        async with open_ledger(dsn) as ledger:
+            view = await find_saga(ledger, saga, await _try_fetch_namespace_id(server))
+    except Stopped as error:
+        if error.code is not ExitCode.UNREACHABLE:
+            raise
+        return None
+    return view.id if view and parse_saga_id(view.id).key else None
 
 
 async def _resolve_workflow_handle(server: Server, saga: str) -> WorkflowHandle[Any, Any]:
@@ -203,13 +217,13 @@ def _is_in_other_namespace(saga: SagaSummary, namespace: str | None) -> bool:
 
 
 def _choose_display_ids(sagas: Sequence[SagaSummary], namespace: str | None) -> list[str]:
-    """Return the ID that selects each saga in commands: the workflow ID for its newest saga, otherwise the saga ID."""
+    """Return the ID that selects each saga in commands: the short name for its newest saga, otherwise the saga ID."""
     names, seen = list[str](), set[str]()
     for saga in sagas:
-        workflow_id = workflow_id_from_ledger_id(saga.id)
+        name = get_short_name(saga.id)
         if _is_in_other_namespace(saga, namespace):
-            names.append(f"{workflow_id} *")
+            names.append(f"{name} *")
             continue
-        names.append(strip_namespace(saga.id) if workflow_id in seen else workflow_id)
-        seen.add(workflow_id)
+        names.append(strip_namespace(saga.id) if name in seen else name)
+        seen.update((name, workflow_id_from_ledger_id(saga.id)))
     return names

@@ -22,12 +22,15 @@ from temporalio.exceptions import ApplicationError, CancelledError, FailureError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.agents._payloads import AGENT_REFUSED
+from rescind.cli._approvals import format_pending_approval
 from rescind.cli._connection import RPC_TIMEOUT, Server, fetch_namespace_id, find_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
 from rescind.cli._tables import format_step_line, format_step_note, render_report, render_steps
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_cause_message
+from rescind.encryption._failures import decode_failure_messages
+from rescind.ledger import Ledger
 from rescind.ledger._report import build_report_from_ledger
 from rescind.plans._payloads import PLAN_REFUSED
 from rescind.protocol._report import (
@@ -37,7 +40,7 @@ from rescind.protocol._report import (
     StepReport,
     get_step_undo_status,
 )
-from rescind.protocol._states import OUTSTANDING_STATES
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.recovery._history import read_steps_from_history, root_failure_message
 from rescind.saga._saga import QUERY
 
@@ -91,7 +94,14 @@ async def wait_for_saga_result(server: Server, handle: WorkflowHandle[Any, Any])
     except WorkflowFailureError as error:
         return await _build_failure_result(server, handle, error.cause)
     report = await _load_merged_report(server, handle)
-    return FinishedSaga(report.model_copy(update={"outcome": Outcome.COMPLETED}), result)
+    if report.outcome is Outcome.RUNNING and any(
+        step.state is not RecordState.APPLIED for step in report.steps
+    ):
+        report = (await _query_report(handle))[
+            0
+        ] or report  # without a ledger, only the workflow knows of a rollback
+    outcome = Outcome.COMPLETED if report.outcome is Outcome.RUNNING else report.outcome
+    return FinishedSaga(report.model_copy(update={"outcome": outcome}), result)
 
 
 async def _build_failure_result(
@@ -193,6 +203,34 @@ async def follow_saga(
     return result.code
 
 
+async def follow_keyed_saga(dsn: str | None, ledger_id: str, console: Console, command: str) -> ExitCode:
+    """Like `follow_saga`, but poll the ledger, because a keyed saga ends independently of its workflow."""
+    try:
+        async with open_ledger(dsn) as ledger:
+            report = await _poll_ledger(ledger, ledger_id, console, command)
+    except asyncio.CancelledError:
+        console.print("\nThe saga keeps running.")
+        return ExitCode.INTERRUPTED
+    console.print(render_report(report))
+    return EXIT_CODES_BY_OUTCOME[report.outcome]
+
+
+async def _poll_ledger(ledger: Ledger, ledger_id: str, console: Console, command: str) -> SagaReport:
+    started_at, announced = time.monotonic(), set[str]()
+    with open_progress_display(console) as display:
+        while view := await ledger.show(ledger_id):
+            report = build_report_from_ledger(view)
+            if report.outcome is not Outcome.RUNNING and view.state is not SagaState.SEALED:
+                return report
+            display.show(SagaProgress(report, from_query=False, picked_up=True))
+            for approval in await ledger.gates(ledger_id):
+                if approval.digest not in announced:
+                    announced.add(approval.digest)
+                    console.print(Text(format_pending_approval(approval, command), "yellow"), soft_wrap=True)
+            await asyncio.sleep(_choose_poll_interval(time.monotonic() - started_at))
+    raise Stopped(f"The ledger no longer has the saga {ledger_id!r}.", ExitCode.BAD_INPUT)
+
+
 async def _watch_until_closed(
     server: Server,
     handle: WorkflowHandle[Any, Any],
@@ -289,6 +327,8 @@ def _build_watch_error(error: RPCError, workflow_id: str, server: Server, watch_
 async def poll_progress(server: Server, handle: WorkflowHandle[Any, Any]) -> SagaProgress:
     """Query the saga's progress, falling back to its history. Polling adds no history events."""
     description = await handle.describe(rpc_timeout=RPC_TIMEOUT)
+    for pending in description.raw_description.pending_activities:
+        await decode_failure_messages(pending.last_failure, server.client.data_converter)
     picked_up = _has_worker_started(description)
     report, responded = await _query_report(handle) if picked_up else (None, False)
     stall_reason = None if responded else await _diagnose_stall(server, description)

@@ -122,6 +122,7 @@ class ApprovalCoordinator:
             request=record.request,
             people=approvers,
             seconds=self._timeout.total_seconds(),
+            sensitive=record.reversal.sensitive if record.reversal else (),
         )
         status = await start_internal_activity(
             REQUEST_APPROVAL_ACTIVITY, params, f"{params.step}/ask", f"request approval: {record.summary}"

@@ -23,6 +23,7 @@ from rescind.protocol._step_record import Record, StepCounts
 from rescind.saga import _ui_details
 from rescind.saga._concurrency import InFlightTasks, StartingSteps, StepThrottle
 from rescind.saga._local_activities import LocalActivityPolicy
+from rescind.saga._step_queues import StepQueues
 from rescind.saga._ui_details import current_live_details
 
 
@@ -112,6 +113,7 @@ class SagaContext:
         saga: The saga ID. It survives a reset.
         key: The escaped key. Empty for a saga without a key, a child saga and a claimed saga.
         task: The task that entered the saga block.
+        min_version: The ledger version that workers need for this saga, or 0 for any. Known once an unwind begins.
         rollbacks: Savepoint rollbacks that run in the background.
         abort_cause: Why the workflow is closing before the saga has ended, or None.
         has_recorded_seal: Whether the seal is a regular activity.
@@ -152,6 +154,8 @@ class SagaContext:
         self.rollbacks: list[asyncio.Task[None]] = []
         self.abort_cause: BaseException | None = None
         self.starting_steps = StartingSteps()
+        self.step_queues = StepQueues()
+        self.min_version = 0
         self.in_flight = InFlightTasks()
         self.throttle = StepThrottle()
         self.local_activities = LocalActivityPolicy()

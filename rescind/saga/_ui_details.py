@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from pydantic_core import to_json
 from temporalio.api.sdk.v1 import WorkflowMetadata
 
+from rescind.contract._sensitive import mask_fields
 from rescind.protocol._formatting import (
     escape_markdown,
     fits_in_table_cell,
@@ -74,7 +75,8 @@ def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
 
 
 def _render_approval_request(record: Record, pending: PendingApproval, step: str) -> list[str]:
-    fields = record.request.items() if isinstance(record.request, dict) else [("request", record.request)]
+    request = mask_fields(record.request, record.reversal.sensitive if record.reversal else ())
+    fields = request.items() if isinstance(request, dict) else [("request", request)]
     values = [
         (name, value if isinstance(value, str) else to_json(value).decode())
         for name, value in list(fields)[:MAX_TABLE_ROWS]

@@ -17,9 +17,16 @@ from rescind.contract._errors import (
     get_cause_message,
     raise_if_taken_over,
 )
+from rescind.contract._sensitive import find_secrets, mask_text
 from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._keys import prefix_with_saga_key
-from rescind.protocol._payloads import BeginChildUnwindInput, OutstandingEffect, StoreReportInput, UndoInput
+from rescind.protocol._payloads import (
+    BeginChildUnwindInput,
+    OutstandingEffect,
+    StoreReportInput,
+    UndoInput,
+    UndoSpec,
+)
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._saga_activities import (
     BEGIN_CHILD_UNWIND_ACTIVITY,
@@ -50,7 +57,7 @@ async def begin_unwind(context: SagaContext, params: BeginUnwindInput) -> bool:
     except ActivityError as error:
         raise SagaTakenOver(get_cause_message(error)) from error
     context.local_activities.reset_task_counters()
-    context.has_state_attribute = result.shown
+    context.has_state_attribute, context.min_version = result.shown, result.min_version
     by_step = {record.step: record for record in context.records}
     for step in result.lost:
         _mark_missing_from_ledger(context, by_step.get(step), step)
@@ -192,12 +199,24 @@ async def cancel_steps_and_wait(context: SagaContext, records: Sequence[Record])
 
 async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> None:
     """Settle and undo one step. On failure, mark it stuck or in doubt."""
-    try:
+
+    async def settle_and_undo(undo: UndoSpec | None) -> None:
+        record.reversal = undo
         if record.state is RecordState.INTENDED:
             await settle_step(context, record)
         if _needs_undo(record, whole=whole):
             params = UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
             await _run_compensation(context, record, params)
+
+    try:
+        if (undo := record.reversal) is None:
+            await settle_and_undo(None)
+        elif escalated := await context.step_queues.run_or_escalate(
+            context.make_step_ref(record), undo, settle_and_undo
+        ):
+            context.set_state(record, escalated.state, error=escalated.why)
+            if context.step_queues.is_unserved(context.task_queue):
+                context.task_queue = None  # store the report on this workflow's queue
     except ActivityError as error:
         raise_if_taken_over(error)
         context.set_state(record, _state_after_failed_undo(record), error=get_cause_message(error))
@@ -278,7 +297,12 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
     except ActivityError as failure:
         raise SagaTakenOver(get_cause_message(failure)) from failure
     if outcome is Outcome.INCOMPLETE:
-        await open_reconciliation(context.saga, task_queue=context.task_queue, reference=context.reference)
+        await open_reconciliation(
+            context.saga,
+            task_queue=context.task_queue,
+            reference=context.reference,
+            min_version=context.min_version,
+        )
     return report
 
 
@@ -286,7 +310,20 @@ def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaRepo
     message = "cancelled" if is_cancelled_exception(error) else get_cause_message(error)
     outcome = _determine_outcome(context, error)
     failed_at = _find_failed_step(context, error)
-    return context.build_report(outcome, failed_at=failed_at, error=message, unwound=True)
+    return context.build_report(
+        outcome, failed_at=failed_at, error=_mask_secrets(context, message), unwound=True
+    )
+
+
+def _mask_secrets(context: SagaContext, message: str) -> str:
+    """Mask the steps' sensitive values, which the workflow's own error may quote."""
+    secrets = {
+        secret
+        for record in context.records
+        if record.reversal and record.reversal.sensitive
+        for secret in find_secrets([record.request, record.result], record.reversal.sensitive)
+    }
+    return mask_text(message, secrets)
 
 
 def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:
