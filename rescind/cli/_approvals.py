@@ -106,10 +106,16 @@ def _format_approval_details(approval: OpenGate, command: str) -> str:
         *_format_unsummarized_fields(_get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
+        *_format_blocked_sagas(approval),
         format_command(command, "approve", *target),
         format_command(command, "reject", *target, "--note", "REASON"),
     ]
     return "\n".join(f"  {line}" for line in lines)
+
+
+def _format_blocked_sagas(approval: OpenGate) -> list[str]:
+    names = ", ".join(map(get_short_name, approval.blocked))
+    return [f"waiting for this saga's locks: {names}"] if names else []
 
 
 def _format_unsummarized_fields(request: JsonValue) -> list[str]:
@@ -136,6 +142,7 @@ def _approval_to_json(approval: OpenGate) -> dict[str, Any]:
         "digest": approval.digest,
         "people": approval.people,
         "approved_by": votes,
+        "blocked": [strip_namespace(saga) for saga in approval.blocked],
         "since": approval.asked.isoformat(),
         "until": approval.until.isoformat(),
     }
@@ -159,7 +166,8 @@ async def _submit_approval_decision(
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
     server = await connect()
     console = Console()
-    console.print(Text(_summarize_pending_step(approval), "dim"), soft_wrap=True)
+    for line in (_summarize_pending_step(approval), *_format_blocked_sagas(approval)):
+        console.print(Text(line, "dim"), soft_wrap=True)
     console.print(Text(await _send_approval_update(server, verdict, approval, decision)), soft_wrap=True)
 
 

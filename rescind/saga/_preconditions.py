@@ -15,7 +15,7 @@ from rescind.contract._models import Request
 from rescind.contract._serialization import dump_request, has_only_finite_numbers
 from rescind.protocol._keys import escape_saga_key
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, SagaRef
-from rescind.protocol._saga_activities import FIND_COMPLETED_SAGAS_ACTIVITY, IS_KEY_USED_ACTIVITY
+from rescind.protocol._saga_activities import IS_KEY_USED_ACTIVITY
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import (
     SagaContext,
@@ -84,21 +84,6 @@ async def require_unused_key(context: SagaContext) -> None:
     ref = SagaRef(saga=context.saga, epoch=context.epoch)
     if await start_internal_activity(IS_KEY_USED_ACTIVITY, ref, "check-key", "check that the key is unused"):
         raise make_used_key_error(context.key)
-
-
-async def require_no_completed_saga(context: SagaContext) -> None:
-    """Reject the saga if another with the same workflow ID has completed and was not undone."""
-    ref = SagaRef(saga=context.saga, epoch=context.epoch)
-    summary = "check for a completed saga"
-    completed = await start_internal_activity(FIND_COMPLETED_SAGAS_ACTIVITY, ref, "done-before", summary)
-    if completed.sagas:
-        raise SagaRefused(
-            f"a saga with this workflow ID has already completed: {', '.join(completed.sagas[:_MAX_LISTED_SAGAS])}. "
-            "Nothing was done. To repeat the work, undo that saga first or use another workflow ID"
-        )
-
-
-_MAX_LISTED_SAGAS = 3
 
 
 async def admit_and_serialize_step(

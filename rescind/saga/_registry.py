@@ -119,12 +119,12 @@ class SagaRegistry:
         """Return the report of the saga with this key. By default, of the saga without a key or else the newest."""
         if key is None and (newest := self.unkeyed or next(reversed(self.keyed.values()), None)):
             return newest.report()
-        escaped = None if key is None else escape_saga_key(key)
-        if block := self.keyed.get(escaped or ""):
-            return block.report()
-        for report in reversed(self._ended):
-            if escaped in (None, parse_saga_id(report.saga).key):
-                return report
+        for escaped in (None,) if key is None else (escape_saga_key(key), key):  # saga IDs show it escaped
+            if block := self.keyed.get(escaped or ""):
+                return block.report()
+            for report in reversed(self._ended):
+                if escaped in (None, parse_saga_id(report.saga).key):
+                    return report
         raise ApplicationError(
             f"this run has no such saga that is open or among the last {_MAX_ENDED_REPORTS} to end. Read it from the "
             "ledger with `rescind show`"

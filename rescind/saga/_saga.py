@@ -16,12 +16,14 @@ from rescind.contract._stored_models import parse_stored_model
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
+from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT, ResourceName
 from rescind.protocol._payloads import ForwardInput, build_undo_spec
 from rescind.protocol._report import SagaReport
 from rescind.saga import _exit, _preconditions, _step_activities
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
 from rescind.saga._block import SagaBlock
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
+from rescind.saga._locks import acquire_declared_locks, require_first_execution, validate_locks
 from rescind.saga._registry import (
     QUERY,
     SagaRegistry,
@@ -81,10 +83,14 @@ class Saga:
         on_failure: Activities that receive a `FailureNotice` if the saga fails, even if it is fully undone. Each runs
             once, with a few retries, after the report is stored. They never change the outcome.
         tell: The earlier name of `on_failure`. Passing both raises `TypeError`.
-        once: Reject the saga if another with the same workflow ID has completed and was not undone. Costs one activity.
-            Ignored in a child saga.
+        once: Reject the saga if one with the same workflow ID and key has completed or was not fully undone. Costs one
+            activity. Ignored in a child saga.
         undoable_only: Reject calls to activities and child workflows that have no undo. By default they run normally
             and are listed in `SagaReport.beside`.
+        locks: Resources to lock on entry, such as `crm/o-17`, until the saga is committed or undone. If they are
+            unavailable, the saga fails with a `StepFailed` as its cause.
+        lock_timeout: How long each wait for locks, or for an earlier saga with this workflow ID, may last. Zero fails
+            without waiting.
 
     Raises:
         SagaRefused: On entry, if the key was already used or `once` finds a completed saga. Without a key, also if the
@@ -102,6 +108,8 @@ class Saga:
         tell: Iterable[_exit.FailureNotifier] = (),
         once: bool = False,
         undoable_only: bool = False,
+        locks: Iterable[ResourceName] = (),
+        lock_timeout: timedelta = DEFAULT_LOCK_TIMEOUT,
     ) -> None:
         if on_failure and tell:
             raise TypeError("on_failure and tell are the same option; pass only one")
@@ -115,6 +123,8 @@ class Saga:
         self._context.reference = None if reference is None else truncate_and_escape(str(reference))
         self._approvals = ApprovalCoordinator(self._context, approval_within)
         self._context.undoable_only |= undoable_only
+        self._locks = validate_locks(locks, lock_timeout)
+        self._context.lock_timeout = lock_timeout
         self._block = SagaBlock(self._context, tuple(on_failure or tell))
         self._scope: AbstractAsyncContextManager[Self] | None = None
 
@@ -137,7 +147,7 @@ class Saga:
         if key and registry.reserve_key(key):
             await _preconditions.require_unused_key(context)
         if self._once and not is_resumed:
-            await _preconditions.require_no_completed_saga(context)
+            await require_first_execution(context)
         if registry.is_closing and (key or not is_resumed):
             raise SagaRefused("a saga can't begin while its workflow is closing. Nothing was done")
 
@@ -156,6 +166,7 @@ class Saga:
         enclosing_blocks.set((*(block for block in outer if not block.has_exited), self._block))
         error: BaseException | None = None
         try:
+            await acquire_declared_locks(self._context, self._locks)
             yield self
         except BaseException as raised:  # `sys.exception()` would also return one that the caller is handling
             error = raised

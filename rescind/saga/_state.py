@@ -16,6 +16,7 @@ from temporalio.api.common.v1 import Payload
 from rescind.protocol import _report
 from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSagaPosition, SagaCheckpoint
 from rescind.protocol._keys import SagaId
+from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT
 from rescind.protocol._payloads import StepRef, UndoSpec
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
@@ -156,6 +157,7 @@ class SagaContext:
         self.starting_steps = StartingSteps()
         self.step_queues = StepQueues()
         self.min_version = 0
+        self.lock_timeout = DEFAULT_LOCK_TIMEOUT
         self.in_flight = InFlightTasks()
         self.throttle = StepThrottle()
         self.local_activities = LocalActivityPolicy()
