@@ -44,7 +44,7 @@ async def test_s3_conforms_on_minio(
         objects = Objects(s3, versions=case == "versioned")
         report = await check_tool(PUT_OBJECT, objects.put, objects)
     assert not report.failed
-    assert report.grade is (Grade.EQUIVALENT if case == "overwrite" else Grade.EXACT)
+    assert report.grade == ("equivalent" if case == "overwrite" else "exact")
 
 
 @pytest.fixture

@@ -27,12 +27,15 @@ git push origin main
 
 
 @pytest.mark.slow
-def test_branch_bucket_and_table_are_restored(wheel: Path, project: Path, database: str) -> None:
+def test_branch_bucket_and_table_are_restored(
+    wheel: Path, project: Path, database: str, stack_environment: dict[str, str]
+) -> None:
     """Only the clients' own settings are used, and the workflow imports the tools inside the sandbox."""
     installation = VirtualEnv(project)
     installation.install(f"rescind[aws] @ {wheel.as_uri()}")
     write_files(PAGE, project)
     variables = isolated(CLEAN_ENVIRONMENT, project)
+    variables |= {name: stack_environment[name] for name in ("TEMPORAL_ADDRESS", "RESCIND_LEDGER_DSN")}
     for name, value in conninfo_to_dict(database).items():
         variables["PGDATABASE" if name == "dbname" else f"PG{name.upper()}"] = str(value)
     run_command("sh", "-ec", CREATE_REPOSITORY, cwd=project, env=variables)
