@@ -24,10 +24,21 @@ MAY_IMPORT = {
 """What each top-level package may import of the others; `--embedded` is wiring, so the two programs may start them."""
 
 OURS = {*MAY_IMPORT, "tests", "demo", "benchmarks"}
-LIBRARIES = {"temporalio", "pydantic", "pydantic_core", "psycopg", "psycopg_pool", "stamina", "typer", "rich"}
-"""What the wheel declares, by the names of the modules; `typing_extensions` comes with Pydantic."""
+LIBRARIES = {
+    "google",
+    "temporalio",
+    "pydantic",
+    "pydantic_core",
+    "psycopg",
+    "psycopg_pool",
+    "stamina",
+    "typer",
+    "rich",
+}
+"""What the wheel declares, by module name; Pydantic brings `typing_extensions`, and temporalio `google`."""
 
 EXTRAS = {
+    "rescind/encryption/_keys.py": {"cryptography"},
     "rescind/evidence/_http_status.py": {"httpx"},
     "rescind/evidence/aws.py": {"botocore"},
     "rescind/evidence/docker.py": {"docker", "requests", "urllib3"},
@@ -68,6 +79,7 @@ PROVIDERS = {
 }
 
 LAYERS = (
+    "encryption",
     "evidence",
     "contract",
     "adapters",

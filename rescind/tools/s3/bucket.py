@@ -8,7 +8,7 @@ from email.utils import parsedate_to_datetime
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, ParamValidationError
 from pydantic import BaseModel, ConfigDict, Field
 from temporalio import activity
 
@@ -281,6 +281,12 @@ def _parse_response_date(error: ClientError) -> datetime | None:
     return timestamp if timestamp.tzinfo else None
 
 
+def _is_tagging_rejected(error: ClientError | ParamValidationError) -> bool:
+    if isinstance(error, ParamValidationError):
+        return "Tags" in str(error)  # older versions of boto3 do not know the parameter
+    return get_error_code(error) in _CREATE_TAGS_UNSUPPORTED_CODES or "s3:TagResource" in str(error)
+
+
 def _send_create_bucket(s3: S3Client, target: Bucket, key: str) -> None:
     """Create the bucket, tagging it in the same request if the server and the permissions allow that."""
     location: Any = {} if target.region == _LEGACY_REGION else {"LocationConstraint": target.region}
@@ -288,10 +294,8 @@ def _send_create_bucket(s3: S3Client, target: Bucket, key: str) -> None:
     try:
         try:
             s3.create_bucket(Bucket=target.bucket, CreateBucketConfiguration=tagged)
-        except ClientError as error:
-            if get_error_code(error) not in _CREATE_TAGS_UNSUPPORTED_CODES and "s3:TagResource" not in str(
-                error
-            ):
+        except (ClientError, ParamValidationError) as error:
+            if not _is_tagging_rejected(error):
                 raise
             require_enough_time_left()
             s3.create_bucket(
