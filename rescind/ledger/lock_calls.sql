@@ -35,7 +35,7 @@ end $$;
 -- What `acquire` would wait for. This function writes nothing, so that waiters can poll it.
 create or replace function poll_request(saga_id text, request_id text) returns jsonb language sql stable as $$
     select coalesce(
-        case when nothing_stands(saga_id) and (select state from saga where id = saga_id) = 'open'
+        case when nothing_stands(saga_id) and not exists (select from saga where id = saga_id and state <> 'open')
             then find_predecessor(saga_id) end,
         find_lock_blocker(
             saga_id, request_id, array(select path from lock_request where saga = saga_id and request = request_id)))

@@ -97,8 +97,9 @@ begin
 end $$;
 
 -- For `once`: the predecessors with the same key whose effects remain, newest first.
-create or replace function earlier_outcomes(saga_id text) returns jsonb language plpgsql stable as $$
+create or replace function earlier_outcomes(saga_id text) returns jsonb language plpgsql as $$
 begin
+    perform admit_writer(saga_id, null);
     return jsonb_build_object('sagas', (
         select coalesce(jsonb_agg(found order by started desc), '[]')
         from (

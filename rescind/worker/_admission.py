@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from datetime import timedelta
 from typing import TypeVar
 
@@ -45,6 +46,12 @@ _BLOCKER_MESSAGES = {
 }
 
 
+def build_step_isolation(tool: AnyTool, request: JsonValue) -> StepIsolation:
+    """Return a step's resources and how they are protected."""
+    detects_conflicts = True if tool.lock and tool.detect_conflicts is None else tool.detect_conflicts
+    return StepIsolation(render_resources(tool, request), tool.lock, detects_conflicts)
+
+
 async def admit_step(
     runtime: WorkerRuntime,
     tool: AnyTool,
@@ -53,11 +60,11 @@ async def admit_step(
     begin: Callable[[StepIsolation], Awaitable[T | Blocked]],
 ) -> T:
     """Call `begin` with the step's resources, and fail the activity without using an attempt if it is blocked."""
-    resources = render_resources(tool, request)
-    detects_conflicts = tool.lock or None if tool.detect_conflicts is None else tool.detect_conflicts
+    isolation = build_step_isolation(tool, request)
+    resources = isolation.resources
 
     def begin_as_owner(replaces: str | None) -> Awaitable[T | Blocked]:
-        return begin(StepIsolation(resources, tool.lock, detects_conflicts, replaces))
+        return begin(replace(isolation, replaces=replaces))
 
     result = await _outwait_running_call(lambda: call_as_current_execution(params.saga, begin_as_owner))
     if not isinstance(result, Blocked):

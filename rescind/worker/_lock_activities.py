@@ -15,6 +15,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind.ledger import EffectAddress, LedgerError, TakenOver
+from rescind.ledger._locks import EarlierOutcome
 from rescind.ledger._report import strip_namespace
 from rescind.ledger._results import Blocked, BlockReason
 from rescind.protocol._keys import make_effect_key
@@ -73,7 +74,7 @@ class _LockWaiter:
     def __init__(self, runtime: WorkerRuntime, request: LockRequest) -> None:
         self._runtime, self._request = runtime, request
         key = make_effect_key(request.saga, request.requester)
-        self._address = EffectAddress(runtime.ledger_saga_id(request.saga), request.epoch, key, ())
+        self.address = EffectAddress(runtime.ledger_saga_id(request.saga), request.epoch, key, ())
         info = activity.info()
         self._started = time.monotonic()
         self._scheduled = self._started - (info.started_time - info.scheduled_time).total_seconds()
@@ -88,7 +89,7 @@ class _LockWaiter:
         if blocked is None:
             return
         if blocked.reason in _REMEDIES or self.has_timed_out:
-            await self._runtime.ledger.withdraw_request(self._address)
+            await self._runtime.ledger.withdraw_request(self.address)
             raise permanent_error(self._format_refusal(blocked), type="LockUnavailable")
         task = asyncio.create_task(self._complete_later(blocked, poll_slot))
         self._runtime.background_tasks.add(task)
@@ -111,7 +112,7 @@ class _LockWaiter:
             return await call_as_current_execution(
                 request.saga,
                 lambda replaces: ledger.acquire(
-                    self._address, request.resources, take=request.take, replaces=replaces
+                    self.address, request.resources, take=request.take, replaces=replaces
                 ),
             )
         except TakenOver as error:
@@ -138,12 +139,12 @@ class _LockWaiter:
             interval = min(_MIN_POLL_SECONDS + (now - moved) / 20, _MAX_POLL_SECONDS)
             await asyncio.sleep(min(interval + blocked.ahead * _POLL_SECONDS_PER_SAGA_AHEAD, end - now))
             async with poll_slot:
-                current = await self._runtime.ledger.poll_request(self._address)
+                current = await self._runtime.ledger.poll_request(self.address)
             is_due = now - recovered > _RECOVERY_INTERVAL_SECONDS
             if current and not current.ahead and (is_due or current.state is SagaState.SEALED):
                 recovered = now
                 await recover_blocker(self._runtime, current)
-                current = await self._runtime.ledger.poll_request(self._address)
+                current = await self._runtime.ledger.poll_request(self.address)
             current = current or await self._acquire()
             if current is None:
                 return None
@@ -164,18 +165,26 @@ class _LockWaiter:
 
 
 async def _check_once(runtime: WorkerRuntime, params: OnceInput) -> OnceResult:
-    request = LockRequest(**params.model_dump(), requester="once", resources=(), take=True)
-    waiter = _LockWaiter(runtime, request)
-    blocked = await waiter.acquire_after_recovery()
-    undecided = (
-        strip_namespace(blocked.saga) if blocked and blocked.reason is BlockReason.PREDECESSOR else None
+    """Check without writing first, so that a rejected saga does not appear as the workflow ID's newest."""
+    waiter = _LockWaiter(
+        runtime, LockRequest(**params.model_dump(), requester="once", resources=(), take=True)
     )
-    saga_id = runtime.ledger_saga_id(params.saga)
-    outcomes = await runtime.ledger.earlier_outcomes(saga_id)
-    sagas = [strip_namespace(outcome.saga) for outcome in outcomes]
-    undecided = undecided or await _find_running_undo(sagas)
-    if sagas and not undecided and outcomes != await runtime.ledger.earlier_outcomes(saga_id):
-        undecided = sagas[0]  # its undo has just ended
+    result = await _find_earlier_effects(runtime, waiter)
+    if result.sagas:
+        return result
+    await waiter.acquire_after_recovery()  # from now on, a predecessor's delayed first step is rejected
+    return await _find_earlier_effects(runtime, waiter)
+
+
+async def _find_earlier_effects(runtime: WorkerRuntime, waiter: _LockWaiter) -> OnceResult:
+    ledger, address = runtime.ledger, waiter.address
+    if blocked := await ledger.poll_request(address):
+        await recover_blocker(runtime, blocked)
+        blocked = await ledger.poll_request(address)
+    if blocked and blocked.reason is BlockReason.PREDECESSOR:
+        undecided: str | None = strip_namespace(blocked.saga)
+    else:
+        undecided = await _find_running_undo(await ledger.earlier_outcomes(address.saga))
     if undecided:
         reason = f"the earlier saga {undecided} with this workflow ID is being undone, or may still be"
         if not waiter.has_timed_out:
@@ -183,6 +192,8 @@ async def _check_once(runtime: WorkerRuntime, params: OnceInput) -> OnceResult:
         return OnceResult(
             sagas=[undecided], reason=f"{reason}. Nothing was done. Start again once it has ended"
         )
+    outcomes = await ledger.earlier_outcomes(address.saga)  # again, because an undo may just have ended
+    sagas = [strip_namespace(outcome.saga) for outcome in outcomes]
     completed = [strip_namespace(outcome.saga) for outcome in outcomes if outcome.completed]
     if completed or not sagas:
         return OnceResult(sagas=completed)
@@ -193,9 +204,9 @@ async def _check_once(runtime: WorkerRuntime, params: OnceInput) -> OnceResult:
     )
 
 
-async def _find_running_undo(sagas: Sequence[str]) -> str | None:
+async def _find_running_undo(outcomes: Sequence[EarlierOutcome]) -> str | None:
     """Find an undo that the ledger may not show yet, for example because it waits for approval."""
-    for saga in sagas:
+    for saga in (strip_namespace(outcome.saga) for outcome in outcomes):
         undo = await describe_workflow_or_none(activity.client(), undo_id(saga))
         if undo is not None and undo.status is WorkflowExecutionStatus.RUNNING:
             return saga

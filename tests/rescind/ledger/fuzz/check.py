@@ -52,7 +52,7 @@ async def many(ledger: Ledger, one: One, *, seed: int, sagas: int, stop_at_first
     prefix = f"fuzz/{seed}-{random.SystemRandom().getrandbits(40):x}"
 
     async def in_turn(number: int, own_seed: float) -> None:
-        saga_id = f"{prefix}/{number}"
+        saga_id = f"{prefix}/{number}/run"
         async with room:
             if stop_at_first and findings.bad:
                 return

@@ -1,0 +1,148 @@
+"""The `locks` command, which lists the holders and waiters of resource locks and can force a release."""
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from datetime import UTC
+from typing import Annotated
+
+import typer
+from rich.box import SIMPLE_HEAD
+from rich.console import Console
+from rich.table import Table
+from temporalio.service import RPCError
+
+from rescind.cli._connection import ServerConnector, fetch_namespace_id
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._find_saga import open_ledger
+from rescind.cli._options import HelpPanel, JsonOption, NoteOption, WhoOption, get_login_name
+from rescind.cli._terminal import Text
+from rescind.ledger import Ledger
+from rescind.ledger._locks import LockEntry
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._formatting import escape_control_characters
+from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._locks import normalize_resource_names
+from rescind.protocol._states import SagaState
+
+
+def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:
+    """Add the `locks` command to `app`."""
+
+    @app.command(rich_help_panel=HelpPanel.INSPECT)
+    def locks(
+        resource: Annotated[
+            str | None, typer.Argument(help="Only this resource, its parents and children.")
+        ] = None,
+        *,
+        release: Annotated[
+            str | None,
+            typer.Option(metavar="SAGA", help="Take RESOURCE's locks from this holder. Needs --note."),
+        ] = None,
+        note: NoteOption = None,
+        who: WhoOption = None,
+        limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of rows.")] = 1000,
+        as_json: JsonOption = False,
+    ) -> None:
+        """List the sagas that hold or wait for resource locks.
+
+        A forced release is journaled. It neither stops nor undoes the holder, so prefer cancelling the workflow or
+        resolving the step. Exits with 2 if the saga holds no such lock.
+        """
+        name = None if resource is None else _parse_resource(resource)
+        if release is not None and not (name and note and note.strip()):
+            raise Stopped("--release needs a RESOURCE and --note. Nothing was released.", ExitCode.BAD_INPUT)
+
+        async def run() -> None:
+            namespace_id = await _fetch_namespace(connect)
+            async with open_ledger(ledger()) as opened:
+                if release is not None:
+                    entries = await opened.locks(namespace_id, name, limit)
+                    await _release_locks(
+                        opened, entries, release, who=who or get_login_name(), note=note or ""
+                    )
+                _print_locks(await opened.locks(namespace_id, name, limit + 1), limit, as_json=as_json)
+
+        asyncio.run(run())
+
+
+def _parse_resource(resource: str) -> str:
+    try:
+        return normalize_resource_names([resource])[0]
+    except ValueError as error:
+        raise Stopped(f"Invalid RESOURCE: {error}. Nothing was changed.", ExitCode.BAD_INPUT) from None
+
+
+async def _fetch_namespace(connect: ServerConnector) -> str:
+    server = await connect()
+    try:
+        return await fetch_namespace_id(server.client)
+    except RPCError as error:
+        message = f"The request to Temporal at {server.where} failed: {error.message}. Nothing was changed."
+        raise Stopped(message, ExitCode.UNREACHABLE) from None
+
+
+async def _release_locks(
+    ledger: Ledger, entries: Sequence[LockEntry], holder: str, *, who: str, note: str
+) -> None:
+    """Release only the named holder's locks, because a lock may have passed on since the operator listed it."""
+    released = False
+    for entry in entries:
+        saga = strip_namespace(entry.saga)
+        is_holder = entry.state != "waiting" and holder in (entry.saga, saga, parse_saga_id(saga).short_name)
+        if is_holder and await ledger.force_release(entry, who=who, why=note):
+            typer.echo(escape_control_characters(f"Released {entry.resource} from {saga}."), err=True)
+            released = True
+    if not released:
+        message = f"{holder} holds no lock on that resource. Nothing was released. List the holders without --release."
+        raise Stopped(message, ExitCode.BAD_INPUT)
+
+
+def _print_locks(entries: Sequence[LockEntry], limit: int, *, as_json: bool) -> None:
+    if as_json:
+        typer.echo(json.dumps([_dump_entry(entry) for entry in entries[:limit]], indent=2))
+    elif entries:
+        Console().print(_render_locks(entries[:limit]))
+    else:
+        typer.echo("No saga holds or waits for a lock.")
+    if len(entries) > limit:
+        typer.echo(f"Only the first {limit} rows are shown. Raise --limit or name a resource.", err=True)
+
+
+def _dump_entry(entry: LockEntry) -> dict[str, str | None]:
+    return {
+        "resource": entry.resource,
+        "state": entry.state,
+        "saga": strip_namespace(entry.saga),
+        "saga_state": entry.saga_state.value,
+        "since": entry.since.isoformat(),
+        "blocked_by": entry.blocked_by and strip_namespace(entry.blocked_by),
+    }
+
+
+def _render_locks(entries: Sequence[LockEntry]) -> Table:
+    table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
+    for name in ("resource", "state", "saga", "since (UTC)", "details"):
+        table.add_column(name, overflow="fold")
+    for entry in sorted(entries, key=lambda entry: entry.resource):  # stable: holder first, then the queue
+        since = f"{entry.since.astimezone(UTC):%m-%d %H:%M:%S}"
+        table.add_row(*map(Text, (entry.resource, entry.state, _shorten(entry.saga), since, _explain(entry))))
+    return table
+
+
+def _shorten(saga: str) -> str:
+    return parse_saga_id(strip_namespace(saga)).short_name
+
+
+def _explain(entry: LockEntry) -> str:
+    match entry.state:
+        case "waiting":
+            return f"for {_shorten(entry.blocked_by)}" if entry.blocked_by else ""
+        case "quarantined":
+            return "a step needs an operator"
+        case "draining":
+            return "an attempt may be in flight"
+        case "held" if entry.saga_state is SagaState.SEALED:
+            return "available once its workflow completes"
+        case "held":
+            return "" if entry.saga_state is SagaState.OPEN else "being undone"
