@@ -6,10 +6,10 @@ from base64 import b64decode, b64encode
 from contextlib import suppress
 from typing import Any, cast
 
-from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, JsonValue, TypeAdapter
+from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, JsonValue, PydanticUserError, TypeAdapter
 from pydantic_core import CoreSchema, from_json, to_json
 from pydantic_core.core_schema import no_info_plain_validator_function
-from temporalio import activity
+from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadConverter, value_to_type
 
@@ -20,7 +20,9 @@ _PAYLOAD_WRAPPER_KEY = "rescind.payload"
 def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
     """Encode a value as JSON for the ledger and for reports."""
     payload = converter.to_payload(value)
-    match payload.metadata["encoding"]:
+    match (
+        payload.metadata["encoding"] if len(payload.metadata) == 1 else None
+    ):  # JSON cannot keep other metadata
         case b"json/plain":
             with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
                 return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
@@ -28,6 +30,11 @@ def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
             return None
         case _:
             pass
+    return wrap_payload(payload)
+
+
+def wrap_payload(payload: Payload) -> JsonValue:
+    """Encode a payload as an opaque JSON value."""
     return {_PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
 
 
@@ -49,7 +56,9 @@ def _get_wrapped_payload(value: object) -> str | None:
 
 
 def get_payload_converter() -> PayloadConverter:
-    """Return the worker's payload converter, or the default one outside an activity."""
+    """Return the worker's payload converter, or the default one outside a worker."""
+    if workflow.in_workflow():
+        return workflow.payload_converter()
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
@@ -73,8 +82,15 @@ class DecodableAs:
     def _validate_value(self, value: object) -> object:
         if value is None or self._hint is Any or _get_wrapped_payload(value) is not None:
             return value
-        try:
+        with suppress(Exception):
             value_to_type(self._hint, value)
-        except Exception:  # noqa: BLE001  (Pydantic may decode what Temporal's converter cannot)
+            return value
+        with suppress(Exception):
+            decode_value(cast("JsonValue", value), self._hint, get_payload_converter())
+            return value
+        try:
             TypeAdapter(self._hint).validate_json(to_json(value))
+        except PydanticUserError:  # only the application's converter knows this type
+            if activity.in_activity():
+                raise ValueError(f"the payload converter cannot read this value as {self._hint}") from None
         return value

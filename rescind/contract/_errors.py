@@ -14,6 +14,7 @@ from temporalio.exceptions import (
     TemporalError,
 )
 
+from rescind.contract._sensitive import mask_text
 from rescind.evidence._exception_utils import error_message, iter_causes
 
 TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
@@ -147,7 +148,8 @@ _MAX_CAUSE_DEPTH = 50
 
 
 def truncate_and_escape(message: str) -> str:
-    """Truncate a message and escape lone surrogates so that it can be serialized and stored."""
+    """Mask and truncate a message, and escape lone surrogates so that it can be serialized and stored."""
+    message = mask_text(message)
     excess = len(message) - _MAX_MESSAGE_CHARS
     if excess > _MAX_TRUNCATION_NOTE_CHARS:
         message = (

@@ -19,8 +19,8 @@ class FrozenModel(BaseModel):
 class Request(FrozenModel, extra="forbid", strict=True):
     """Base class of tool requests. Validation is strict, and unknown fields are rejected.
 
-    Requests are stored in the workflow history and the ledger, so they must not contain secrets. Name a connection
-    instead, and configure its address and credentials on the worker.
+    Requests are stored in the workflow history and the ledger, in plain text unless encryption is on. Mark personal
+    data with `Sensitive[...]`. Do not pass credentials: name a connection, and configure it on the worker.
     """
 
 

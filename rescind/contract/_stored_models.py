@@ -9,6 +9,8 @@ from typing import TypeAlias, TypeVar
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import to_json
 
+from rescind.contract._sensitive import track_secrets
+
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _Problem: TypeAlias = tuple[tuple[int | str, ...], str]
@@ -23,6 +25,7 @@ def parse_stored_model(model: type[ModelT], value: JsonValue) -> ModelT:
     Raises:
         pydantic.ValidationError: The value is invalid for another reason.
     """
+    track_secrets(model, value)
     try:
         return model.model_validate_json(to_json(value))
     except ValidationError as error:

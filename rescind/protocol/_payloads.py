@@ -120,6 +120,8 @@ class ForwardInput(StepRef):
         asked: Whether approval was requested. If so, starting the step consumes the approval in the ledger.
         tries: The call's own maximum attempts: 0 for unlimited, None for the tool's setting.
         beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
+        has_total_timeout: Whether the call sets a Schedule-To-Close timeout.
+        cancellable: False if the call's cancellation type is `ABANDON`.
     """
 
     request: JsonValue
@@ -127,6 +129,14 @@ class ForwardInput(StepRef):
     asked: bool = False
     tries: int | None = None
     beats_itself: bool = False
+    has_total_timeout: bool = False
+    cancellable: bool = True
+
+
+class SettleInput(StepRef):
+    """The input of a settle activity. If the step has `failed` definitely, any effect is undone instead of used."""
+
+    failed: bool = False
 
 
 class UndoInput(StepRef):
@@ -136,11 +146,19 @@ class UndoInput(StepRef):
         whole: False during a partial rollback.
         last_try: The number of the last attempt allowed, or None for the tool's setting.
         look_first: Run the lookup first, and skip the undo if the effect is gone. The attempt may take twice as long.
+        arguments: The encoded arguments, if the workflow called an `undoable` activity's compensation itself.
     """
 
     whole: bool = True
     last_try: int | None = None
     look_first: bool = False
+    arguments: list[JsonValue] | None = None
+
+
+class ExplicitUndoResult(Restoration):
+    """The result of a compensation that the workflow called itself, with its encoded return `value`."""
+
+    value: JsonValue = None
 
 
 class BeginChildUnwindInput(SagaRef):
@@ -157,7 +175,7 @@ class StepResult(FrozenModel):
         result: The tool's result, or None if it is missing or too large for a payload.
         changed: False for a no-op.
         recovered: True if the result came from the lookup.
-        why: The reason, if the step did not succeed.
+        why: The reason, if the step did not succeed or may have taken effect twice.
         seconds: The duration, for a local activity.
         order: The step's identity, for a local activity, whose input is not in the history.
     """
@@ -172,10 +190,18 @@ class StepResult(FrozenModel):
 
 
 class FailedAttempt(FrozenModel):
-    """The failure details of a step activity: the state in which it left the step."""
+    """The failure details of a step activity.
+
+    Attributes:
+        state: The state in which the attempt left the step.
+        definite: Whether the step has failed even if it took effect.
+        retry_state: The reason for not retrying that the caller should see, if it is not the usual one.
+    """
 
     state: RecordState | None
     restoration: Restoration | None = None
+    definite: bool = False
+    retry_state: int | None = None
 
 
 class OutstandingEffect(FrozenModel):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any, NoReturn
 
 from temporalio import workflow
@@ -10,7 +11,13 @@ from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import StepFailed, get_cause_message, get_failure_type, raise_if_taken_over
-from rescind.protocol._payloads import UNKNOWN_TOOL_UNDO_SPEC, ForwardInput, StepResult
+from rescind.protocol._payloads import (
+    UNKNOWN_TOOL_UNDO_SPEC,
+    FailedAttempt,
+    ForwardInput,
+    SettleInput,
+    StepResult,
+)
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
@@ -51,13 +58,15 @@ async def execute_step(
     except ActivityError as error:
         await _handle_forward_failure(context, record, error)
     else:
+        record.error = result.why
         _mark_applied(context, record, result)
 
 
-async def settle_step(context: SagaContext, record: Record) -> StepResult:
-    """Determine whether an `intended` step took effect, and update its record."""
+async def settle_step(context: SagaContext, record: Record, *, failed: bool = False) -> StepResult:
+    """Determine whether an `intended` step took effect, and update its record. See `SettleInput` for `failed`."""
     record.settlings += 1
     reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
+    ref = SettleInput(**ref.model_dump(), failed=True) if failed else ref
     handle = _step_activities.start_settle_activity(
         record, reversal, ref, record.settlings, context.task_queue
     )
@@ -75,7 +84,7 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
     message = get_cause_message(error)
     record.error = message
     raise_if_taken_over(error)
-    if _get_state_from_failure(error) in CLEARED_STATES:
+    if read_failed_attempt(error).state in CLEARED_STATES:
         context.set_state(record, RecordState.ABSENT, error=message)
         _raise_step_failure(record, error)
     result = await _settle_after_failure(context, record, error)
@@ -89,7 +98,7 @@ async def _handle_forward_failure(context: SagaContext, record: Record, error: A
 
 async def _settle_after_failure(context: SagaContext, record: Record, error: ActivityError) -> StepResult:
     try:
-        return await settle_step(context, record)
+        return await settle_step(context, record, failed=read_failed_attempt(error).definite)
     except ActivityError as settle_error:
         raise_if_taken_over(settle_error)
         _raise_step_failure(record, error)
@@ -118,10 +127,12 @@ def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> N
     context.set_state(record, RecordState.APPLIED)
 
 
-def _get_state_from_failure(error: ActivityError) -> RecordState | None:
+def read_failed_attempt(error: ActivityError) -> FailedAttempt:
+    """Return the details of a step activity's failure. Other failures, such as timeouts, have no state."""
     details: Any = error.cause.details if isinstance(error.cause, ApplicationError) else ()
-    state = details[0].get("state") if details and isinstance(details[0], dict) else None
-    return RecordState(state) if state else None
+    with suppress(IndexError, ValueError):
+        return FailedAttempt.model_validate(details[0])
+    return FailedAttempt(state=None)
 
 
 def _is_contract_violation(error: ActivityError) -> bool:

@@ -36,6 +36,7 @@ from rescind.protocol._payloads import ForwardInput
 from rescind.saga._child import pending_child_header
 from rescind.saga._saga import Saga, get_current_saga
 from rescind.saga._start_activity import make_activity_error
+from rescind.saga._step import read_failed_attempt
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
 
@@ -74,7 +75,7 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
             handle.started.set_result(started := await super().start_child_workflow(call))
             return started
         is_child_saga = pending_child_header.get() is not None
-        if is_child_saga or _is_internal_call(input) or (saga := get_current_saga()) is None:
+        if is_child_saga or is_internal_call(input) or (saga := get_current_saga()) is None:
             return await super().start_child_workflow(input)
         if input.workflow not in CHILD_SAGA_WORKFLOWS:
             saga.run_beside(input.workflow)
@@ -87,7 +88,7 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
 
     def _start_as_step(self, call: ActivityCallInput) -> Any:
         """Return a task that runs the call as a step, or None if the call should proceed unchanged."""
-        if _is_internal_call(call) or (saga := get_current_saga()) is None:
+        if is_internal_call(call) or (saga := get_current_saga()) is None:
             return None
         activity = UNDOABLE_ACTIVITIES.get(call.activity)
         request = activity.build_request(call.args, workflow.payload_converter()) if activity else None
@@ -171,7 +172,7 @@ def _unwrap_child_cause(original: ChildWorkflowError) -> BaseException | None:
     return cause.cause if isinstance(cause, ApplicationError) and cause.type == "SagaUndone" else cause
 
 
-def _is_internal_call(call: ActivityCallInput | StartChildWorkflowInput) -> bool:
+def is_internal_call(call: ActivityCallInput | StartChildWorkflowInput) -> bool:
     """Recognize Rescind's own calls by the module of their argument types."""
     modules = (type(arg).__module__ for arg in call.args)
     return any(name.startswith("rescind.") and not name.startswith("rescind.tools.") for name in modules)
@@ -181,7 +182,12 @@ def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> St
     """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
     policy = call.retry_policy or RetryPolicy()
     heartbeat = getattr(call, "heartbeat_timeout", None)
-    overrides = {"tries": policy.maximum_attempts, "beats_itself": heartbeat is not None}
+    overrides = {
+        "tries": policy.maximum_attempts,
+        "beats_itself": heartbeat is not None,
+        "has_total_timeout": call.schedule_to_close_timeout is not None,
+        "cancellable": call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
+    }
     params: ForwardInput = step.args[0].model_copy(update=overrides)
     options: dict[str, Any] = {
         "args": [params],
@@ -231,7 +237,9 @@ def _rebuild_activity_error(original: ActivityError, call: ActivityCallInput) ->
         types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()
         is_final = isinstance(cause, ApplicationError) and (cause.non_retryable or cause.type in types)
         if state is RetryState.NON_RETRYABLE_FAILURE and not is_final and not is_cancelled_exception(cause):
-            state = RetryState.MAXIMUM_ATTEMPTS_REACHED
+            state = RetryState(
+                read_failed_attempt(original).retry_state or RetryState.MAXIMUM_ATTEMPTS_REACHED
+            )
     error = ActivityError(
         original.message,
         scheduled_event_id=original.scheduled_event_id,

@@ -8,11 +8,18 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from pydantic import JsonValue
+from pydantic import BaseModel, JsonValue
 
 from rescind.contract._models import BeforeImageT
+from rescind.contract._sensitive import track_secrets
 from rescind.contract._serialization import dump_request
 from rescind.contract._stored_models import parse_stored_model
+from rescind.evidence import Unproven
+
+LOST_BEFORE_IMAGE: JsonValue = {"$rescind": "before-image lost"}
+"""The before-image of a step that was rebuilt from its workflow's history, and may or may not have stored one."""
+
+LOST_BEFORE_IMAGE_MESSAGE = "the before-image was lost in a database failover"
 
 
 @dataclass(slots=True)
@@ -60,8 +67,8 @@ async def remember(before: BeforeImageT) -> BeforeImageT:
     attempt = _current_attempt.get()
     if attempt is None:
         return before
-    attempt.before = await attempt.store_before_image(dump_request(before))
-    return _parse_before_image(attempt.before, before)
+    attempt.before = await attempt.store_before_image(_dump_before_image(before))
+    return _parse_before_image(attempt.before, type(before))
 
 
 def remember_blocking(before: BeforeImageT) -> BeforeImageT:
@@ -69,10 +76,10 @@ def remember_blocking(before: BeforeImageT) -> BeforeImageT:
     attempt = _current_attempt.get()
     if attempt is None:
         return before
-    store = _store_before_image(attempt, dump_request(before))
+    store = _store_before_image(attempt, _dump_before_image(before))
     stored = asyncio.run_coroutine_threadsafe(store, attempt.loop)
     attempt.before = stored.result()
-    return _parse_before_image(attempt.before, before)
+    return _parse_before_image(attempt.before, type(before))
 
 
 def remembered(model: type[BeforeImageT]) -> BeforeImageT | None:
@@ -84,7 +91,7 @@ def remembered(model: type[BeforeImageT]) -> BeforeImageT | None:
     attempt = _current_attempt.get()
     if attempt is None or attempt.before is None:
         return None
-    return parse_stored_model(model, attempt.before)
+    return _parse_before_image(attempt.before, model)
 
 
 def time_left(default: float = 10.0) -> float:
@@ -101,8 +108,16 @@ async def _store_before_image(attempt: AttemptContext, image: JsonValue) -> Json
     return await attempt.store_before_image(image)
 
 
-def _parse_before_image(stored: JsonValue, template: BeforeImageT) -> BeforeImageT:
-    return parse_stored_model(type(template), stored)
+def _dump_before_image(before: BaseModel) -> JsonValue:
+    dumped = dump_request(before)
+    track_secrets(type(before), dumped)
+    return dumped
+
+
+def _parse_before_image(stored: JsonValue, model: type[BeforeImageT]) -> BeforeImageT:
+    if stored == LOST_BEFORE_IMAGE:
+        raise Unproven(LOST_BEFORE_IMAGE_MESSAGE)
+    return parse_stored_model(model, stored)
 
 
 async def forbid_before_image(_: JsonValue) -> JsonValue:

@@ -1,17 +1,24 @@
-"""Builds the `Call` passed to a tool and runs the tool's precondition check."""
+"""Builds the `Call` passed to a tool and runs the checks that precede the call."""
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import time
+from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
+from rescind.adapters._declaration import get_adapter
+from rescind.adapters._lookup import Baseline, dump_baseline
+from rescind.adapters._value_encoding import get_payload_converter
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import Call
+from rescind.contract._sensitive import track_secrets
+from rescind.contract._serialization import dump_request
 from rescind.evidence import NothingHappened, Refused, classify_error
 from rescind.protocol._keys import provider_key, provider_undo_key
 from rescind.protocol._payloads import ForwardInput
@@ -28,6 +35,7 @@ def parse_json_as_model(model: type[ModelT], value: JsonValue) -> ModelT:
     Raises:
         ValueError: The value is invalid, or a validator crashed, for example on a string where it expects a date.
     """
+    track_secrets(model, value)
     try:
         return model.model_validate_json(to_json(value))
     except ValueError:
@@ -60,6 +68,50 @@ def build_call_from_input(tool: AnyTool, params: ForwardInput) -> Call[Any]:
     except ValueError as error:
         message = f"{tool.name}: invalid request; the tool was not called: {truncated_message(error)}"
         raise contract_broken_error(message, state=None) from None
+
+
+def add_defaults(tool: AnyTool, request: JsonValue, call: Call[Any]) -> JsonValue:
+    """Return the request with the defaults that this worker applies, so that a later release undoes the same call."""
+    adapter = get_adapter(tool)
+    defaults = (
+        adapter.signature.encode_defaults(get_payload_converter()) if adapter else dump_request(call.request)
+    )
+    if adapter and isinstance(request, dict) and isinstance(defaults, dict):
+        return defaults | request
+    return _add_missing_fields(request, defaults, call.request)
+
+
+def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:
+    """Keep the values that were sent, because validators may already have changed those in `complete`."""
+    if isinstance(sent, list) and isinstance(complete, list) and isinstance(parsed, list | tuple):
+        items = cast("Sequence[object]", parsed)
+        is_aligned = len(sent) == len(complete) == len(items)
+        return list(map(_add_missing_fields, sent, complete, items)) if is_aligned else sent
+    if isinstance(sent, dict) and isinstance(complete, dict) and isinstance(parsed, BaseModel):
+        unset = type(parsed).model_fields.keys() - parsed.model_fields_set
+        return {name: value for name, value in complete.items() if name in unset} | {
+            name: _add_missing_fields(value, complete.get(name), getattr(parsed, name, None))
+            for name, value in sent.items()
+        }
+    return sent
+
+
+async def record_baseline(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> None:
+    """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
+    adapter = get_adapter(tool)
+    lookup = adapter and adapter.lookup
+    if lookup is None or lookup.is_keyed:
+        return
+    observe = lookup.observe if lookup.is_async else lookup.observe_blocking
+    limit = min(limit / 2, tool.undo_timeout)
+    try:
+        async with asyncio.timeout(limit.total_seconds()):
+            baseline = (await runtime.run_tool_function(observe, call, attempt, limit=limit)).to_baseline()
+    except Exception:  # noqa: BLE001  (a failing lookup must not prevent the call)
+        baseline = Baseline(lookup="unavailable")
+    attempt.before = await attempt.store_before_image(dump_baseline(baseline))
 
 
 async def run_precondition_check(

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
 from rescind.evidence import Evidence, NothingHappened
@@ -105,11 +105,21 @@ def _describe_blank_error(error: BaseException) -> str:
     return type(current).__name__
 
 
-def to_application_error(error: BaseException, evidence: Evidence, state: RecordState) -> ApplicationError:
+def to_application_error(
+    error: BaseException,
+    evidence: Evidence,
+    state: RecordState,
+    *,
+    definite: bool = False,
+    retry_state: int | None = None,
+) -> ApplicationError:
     """Build the activity failure for a classified error, keeping the provider's message."""
     return ApplicationError(
         truncated_message(error),
-        FailedAttempt(state=state),
+        FailedAttempt(state=state, definite=definite, retry_state=retry_state),
+        category=error.category
+        if isinstance(error, ApplicationError)
+        else ApplicationErrorCategory.UNSPECIFIED,
         type=get_tool_error_type(error),
         non_retryable=not evidence.try_again,
         next_retry_delay=None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after),

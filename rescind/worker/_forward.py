@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn, assert_never
 
 import stamina
 from pydantic import JsonValue
 from temporalio import activity
+from temporalio.exceptions import RetryState, TimeoutType
 
+from rescind.adapters._declaration import get_adapter
+from rescind.adapters._lookup import Baseline, dump_baseline
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
 from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
@@ -33,13 +37,19 @@ from rescind.protocol._approval_reason import add_approval_reason
 from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
-from rescind.worker import _failures, _runtime
+from rescind.worker import _duplicates, _failures, _receipts, _runtime
+from rescind.worker._activity_info import override_info
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_call_from_input, run_precondition_check
-from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted
-from rescind.worker._origin import build_origin
+from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
+from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
+from rescind.worker._cancellation import CallCancelled, CancellationRelay
+from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted, watch_own_heartbeats
+from rescind.worker._origin import build_origin, current_origin
 from rescind.worker._require_approval import approved_reason
-from rescind.worker._result import SerializedResult, serialize_result
+from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
+
+_FREE_LOOKUP_SECONDS = 1.0
+"""A lookup before the call takes this much from the attempt's overhead, and the rest from the call's timeout."""
 
 _retry_ledger_call = stamina.AsyncRetryingCaller(attempts=5, timeout=ATTEMPT_OVERHEAD).on(LedgerUnavailable)
 
@@ -49,13 +59,17 @@ def create_forward_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> A
 
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def forward(params: ForwardInput) -> StepResult:
-        attempt = _ForwardAttempt(tool, runtime, params)
-        return await _runtime.shield_attempt(attempt.run(), manual_heartbeat=params.beats_itself)
+        attempt = ForwardAttempt(tool, runtime, params)
+        return await _runtime.shield_attempt(
+            attempt.run(), manual_heartbeat=params.beats_itself, on_cancel=attempt.cancellation.on_cancel
+        )
 
     return forward
 
 
-class _ForwardAttempt:
+class ForwardAttempt:
+    """One attempt of a step's forward activity."""
+
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput) -> None:
         self.tool, self.runtime, self.params = tool, runtime, params
         self.address = runtime.effect_address(params)
@@ -64,17 +78,43 @@ class _ForwardAttempt:
         self.attempt_number = self.counted_attempts = 0
         default_limit = 0 if tool.retriable else tool.retries.tries
         self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
+        self.repeat = _duplicates.choose_repeat(tool, has_own_heartbeats=params.beats_itself)
+        self.may_duplicate = _duplicates.can_duplicate(tool, self.repeat)
+        self.cancellation = CancellationRelay(tool, params)
+        self._adapter, self._options = get_adapter(tool), CallOptions(params)
+        self._is_intercepted = self._adapter is not None and params.tries is not None
+        self._warning: str | None = None
+        self._step_version, self._call_ends_at = tool.version, math.inf
 
     async def run(self) -> StepResult:
+        """Record the attempt, call the tool and record the outcome."""
         call = build_call_from_input(self.tool, self.params)
+        if self._is_intercepted:
+            await self._raise_if_timed_out()
         async with self.runtime.reserve_thread(self.tool):
             return await self._begin_and_execute(call)
 
+    async def _raise_if_timed_out(self) -> None:
+        """Fail as Temporal would if the call has run out of time, or its last allowed attempt never reported."""
+        if self._options.seconds_left <= 0:
+            raise timeout_error(TimeoutType.SCHEDULE_TO_CLOSE, None)
+        allowed = 1 if self.repeat is Repeat.NEVER else self.max_attempts
+        if activity.info().attempt <= allowed:
+            return
+        recorded = await self.runtime.ledger.fetch_step(self.address)
+        if (
+            recorded
+            and recorded.state is RecordState.INTENDED
+            and recorded.unproven
+            and recorded.tries >= allowed
+        ):
+            raise timeout_error(await self._options.fetch_timeout_type(), None)
+
     async def _begin_and_execute(self, call: Call[Any]) -> StepResult:
-        admission = await self._record_begin()
+        admission = await self._record_begin(call)
         match admission:
             case Replay():
-                return self._build_step_result(serialize_result(self.tool, admission.result))
+                return self._build_step_result(serialize_result(self.tool, admission.result, stored=True))
             case Busy():
                 raise _failures.attempt_in_flight_error(admission.wait)
             case Refused():
@@ -83,20 +123,20 @@ class _ForwardAttempt:
                 return await self._execute_and_record(call, admission)
         assert_never(admission)
 
-    async def _record_begin(self) -> Go | Replay | Busy | Refused:
+    async def _record_begin(self, call: Call[Any]) -> Go | Replay | Busy | Refused:
         params = self.params
         try:
             return await self.runtime.ledger.begin(
                 self.address,
                 tool=self.tool.name,
                 version=self.tool.version,
-                repeat=self.tool.repeats,
+                repeat=self.repeat,
                 digest=request_digest(self.tool.name, params.request),
-                request=params.request,
+                request=add_defaults(self.tool, params.request, call),
                 ttl=(self.timeout + ATTEMPT_OVERHEAD + self.tool.late_for).total_seconds(),
                 owner=activity.info().workflow_run_id or "",
                 approval=self._get_approval(),
-                origin=build_origin(self.tool).model_dump(mode="json"),
+                origin=build_origin(self.tool, may_duplicate=self.may_duplicate).model_dump(mode="json"),
                 min_version=5
                 if parse_saga_id(params.saga).key or params.tool.startswith("remote.")
                 else None,
@@ -122,34 +162,91 @@ class _ForwardAttempt:
             result, recovered = await self._call_or_recover(call, attempt, admission)
         except Exception as error:  # noqa: BLE001  (every tool error is classified, recorded and re-raised)
             await self._handle_failure(error)
-        return await self._handle_success(result, recovered=recovered)
+        has_timed_out = self._has_timed_out()  # a synchronous activity cannot be stopped in time
+        step_result = await self._handle_success(result, recovered=recovered)
+        is_last = self.counted_attempts >= self.max_attempts or self._options.seconds_left <= 0
+        if has_timed_out and is_last and self.tool.lookup is None:
+            raise timeout_error(self._get_timeout_type(), RecordState.APPLIED)
+        return step_result
 
     async def _call_or_recover(
         self, call: Call[Any], attempt: AttemptContext, admission: Go
     ) -> tuple[Any, bool]:
         """Return the result and whether the lookup recovered it from an earlier attempt."""
         approved_reason.set(self.params.approval if self.params.asked else None)
-        untouched, limit = admission.proven, self.timeout
-        if admission.ask:
+        untouched, started = admission.proven, time.monotonic()
+        if untouched:
+            await record_baseline(self.tool, self.runtime, call, attempt, limit=self.timeout)
+        else:
+            call = await self._load_first_call(attempt) or call
+        if admission.ask or (not untouched and self.tool.repeats is Repeat.LOOKED_UP):
             lookup_result = await self._look_up_earlier_attempts(call, attempt)
             if isinstance(lookup_result, Applied) and not lookup_result.partial:
                 return lookup_result.result, True
-            untouched = isinstance(lookup_result, Absent)
+            untouched = admission.ask and isinstance(lookup_result, Absent)
+        lookup_time = timedelta(seconds=max(0, time.monotonic() - started - _FREE_LOOKUP_SECONDS))
+        limit = max(self.timeout - lookup_time, self.timeout / 2)
         if untouched and self.tool.check:
             limit -= await run_precondition_check(self.tool, self.runtime, call, attempt, limit=limit)
-        forward = _runtime.with_fault_injection(self.tool.forward)
-        return await self.runtime.run_tool_function(forward, call, attempt, limit=limit), False
+        if self.may_duplicate and not admission.proven:
+            self._warning = _duplicates.POSSIBLE_DUPLICATE_MESSAGE
+        return await self._call_forward(call, attempt, limit), False
+
+    async def _call_forward(self, call: Call[Any], attempt: AttemptContext, limit: timedelta) -> Any:
+        forward = self.cancellation.wrap(_runtime.with_fault_injection(self.tool.forward))
+        seconds = min(limit.total_seconds(), self._options.seconds_left)
+        if seconds <= 0:
+            raise _failures.TooLate("no time was left for the call, so it was not made")
+        self._call_ends_at = time.monotonic() + seconds
+        with (
+            override_info(
+                self._options.get_info_overrides(self.counted_attempts) if self._is_intercepted else {}
+            ),
+            watch_own_heartbeats(self.cancellation.on_heartbeat, manual=self.params.beats_itself),
+        ):
+            return await self.runtime.run_tool_function(
+                forward, call, attempt, limit=timedelta(seconds=seconds)
+            )
+
+    async def _load_first_call(self, attempt: AttemptContext) -> Call[Any] | None:
+        """Return the call as the first attempt made it, which may have run an earlier release with other defaults."""
+        try:
+            recorded = await self.runtime.ledger.fetch_step(self.address)
+            if recorded is None or recorded.request is None:
+                return None
+            stored = _receipts.to_stored_step(self.params.key, recorded)
+            current_origin.set(stored.origin)
+            upgraded = _receipts.upgrade_step(self.tool, stored)
+            self._step_version, attempt.before = stored.version, upgraded.before
+            return _receipts.read_call(self.tool, upgraded)
+        except LedgerUnavailable as error:
+            raise _failures.TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
+        except _receipts.UnreadableStepError as error:
+            raise Unproven(str(error)) from None
 
     async def _look_up_earlier_attempts(
         self, call: Call[Any], attempt: AttemptContext
-    ) -> Applied[Any] | Absent:
+    ) -> _runtime.LookupResult:
+        """Run the lookup. Only an idempotent call may be repeated without a conclusive result."""
         limit = min(self.timeout, self.tool.undo_timeout)
+        if _duplicates.is_idempotent(self.tool):
+            with suppress(Exception):
+                return await self.runtime.run_lookup(self.tool, call, attempt, limit=limit / 2)
+            return Unknown(why="the lookup failed")
         lookup_result = await self.runtime.run_lookup(self.tool, call, attempt, limit=limit)
         if isinstance(lookup_result, Unknown):
             raise Unproven(
                 f"an earlier attempt may have taken effect, and the lookup was inconclusive: {lookup_result.why}"
             )
         return lookup_result
+
+    def _has_timed_out(self) -> bool:
+        return self._is_intercepted and time.monotonic() >= self._call_ends_at
+
+    def _get_timeout_type(self) -> TimeoutType:
+        return (
+            TimeoutType.SCHEDULE_TO_CLOSE if self._options.seconds_left <= 0 else TimeoutType.START_TO_CLOSE
+        )
 
     async def _store_before_image(self, before: JsonValue) -> JsonValue:
         return await self.runtime.ledger.remember(self.address, self.attempt_number, before)
@@ -159,19 +256,25 @@ class _ForwardAttempt:
         serialized = serialize_result(self.tool, result)
         changed = not isinstance(result, Result) or result.changed
         try:
-            await self._report_applied(serialized, changed=changed, found=recovered)
+            finished = await self._report_applied(serialized, changed=changed, found=recovered)
         except LedgerUnavailable:
             raise  # the outcome stays unknown until a lookup settles it
         except LedgerError as error:
             problem = f"returned a value that the ledger cannot store: {_failures.truncated_message(error)}"
             serialized = SerializedResult(None, problem)
-            await self._report_applied(serialized, changed=changed, found=recovered)
-        return self._build_step_result(serialized, changed=changed, recovered=recovered)
+            finished = await self._report_applied(serialized, changed=changed, found=recovered)
+        step_result = self._build_step_result(serialized, changed=changed, recovered=recovered)
+        return (
+            step_result.model_copy(update={"why": self._warning})
+            if self._warning and finished.unproven
+            else step_result
+        )
 
-    async def _report_applied(self, serialized: SerializedResult, *, changed: bool, found: bool) -> None:
-        reason = serialized.error if serialized.value is None else None
-        await self._record_outcome(
-            AttemptOutcome.APPLIED, result=serialized.value, changed=changed, found=found, error=reason
+    async def _report_applied(self, serialized: SerializedResult, *, changed: bool, found: bool) -> Finished:
+        reason = serialized.error if serialized.value is None else self._warning
+        result = tag_result_version(self.tool, serialized.value, self._step_version)
+        return await self._record_outcome(
+            AttemptOutcome.APPLIED, result=result, changed=changed, found=found, error=reason
         )
 
     def _build_step_result(
@@ -198,14 +301,35 @@ class _ForwardAttempt:
     async def _handle_failure(self, error: Exception) -> NoReturn:
         evidence = REFUSED if isinstance(error, EffectFenced) else classify_error(error, self.tool.proves)
         not_sent = isinstance(error, _failures.TooLate)
-        is_last = not not_sent and (not evidence.try_again or self._is_last_attempt(evidence))
-        evidence = Evidence(evidence.nothing_happened, not is_last, evidence.retry_after)
+        has_timed_out = self._has_timed_out() and not not_sent
+        was_called = math.isfinite(self._call_ends_at)
+        is_definite = self._adapter is not None and was_called and is_definite_failure(error)
+        is_last = not not_sent and (is_definite or not evidence.try_again or self._is_last_attempt(evidence))
+        is_out_of_time = not is_last and not self._options.has_time_for_retry(evidence.retry_after)
+        evidence = Evidence(evidence.nothing_happened, not (is_last or is_out_of_time), evidence.retry_after)
+        if is_definite and not evidence.nothing_happened:
+            await self._distrust_lookup()
         outcome = AttemptOutcome.UNMADE if not_sent else evidence.outcome
         reason = f"{type(error).__name__}: {_failures.truncated_message(error)}"
         finished = await self._record_outcome(outcome, error=reason)
-        raise _failures.to_application_error(error, evidence, finished.state) from error_if_serializable(
-            error
-        )
+        if isinstance(error, CallCancelled):
+            raise asyncio.CancelledError
+        if has_timed_out and not is_definite:
+            kind = TimeoutType.SCHEDULE_TO_CLOSE if is_out_of_time else self._get_timeout_type()
+            raise timeout_error(kind, finished.state, is_last=not evidence.try_again)
+        raise _failures.to_application_error(
+            error,
+            evidence,
+            finished.state,
+            definite=is_definite,
+            retry_state=RetryState.TIMEOUT if is_out_of_time else None,
+        ) from error_if_serializable(error)
+
+    async def _distrust_lookup(self) -> None:
+        """Record that the activity failed, so that no recovery path adopts an effect that a concurrent call made."""
+        if self._adapter and self._adapter.lookup and not self._adapter.lookup.is_keyed:
+            with suppress(LedgerError, _failures.TooLate):
+                await self._store_before_image(dump_baseline(Baseline(lookup="contradicted")))
 
     def _require_attempts_left(self) -> None:
         """Enforce the attempt limit when the last allowed attempt died without failing the step.

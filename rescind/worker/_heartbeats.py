@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -22,13 +22,16 @@ class _HeartbeatState:
     """The event loop that sends an attempt's heartbeats, and the tool's latest details."""
 
     loop: asyncio.AbstractEventLoop
-    details: Sequence[Any] = ()
+    details: Sequence[Any]
+    is_paused: bool = False
 
 
 _heartbeat_state: ContextVar[_HeartbeatState | None] = ContextVar("rescind_beating", default=None)
 
 _uncounted_attempts: ContextVar[int] = ContextVar("rescind_idle", default=0)
 """Number of earlier attempts in which the worker did not call the tool."""
+
+_on_heartbeat: ContextVar[Callable[[], None] | None] = ContextVar("rescind_on_heartbeat", default=None)
 
 _UNCOUNTED_ATTEMPTS_KEY = "rescind_idle"
 
@@ -50,13 +53,16 @@ def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
     """Send heartbeats while the block runs, if the activity has a heartbeat timeout.
 
     Args:
-        manual: The tool sends its own heartbeats and should time out if it stops, so send none.
+        manual: The tool sends its own heartbeats. The first automatic one is delayed, or it would throttle them.
     """
-    _heartbeat_state.set(_HeartbeatState(asyncio.get_running_loop()))
+    state = _HeartbeatState(asyncio.get_running_loop(), activity.info().heartbeat_details)
+    _heartbeat_state.set(state)
     interval = activity.info().heartbeat_timeout
     task = None
-    if interval and not manual:
-        task = asyncio.ensure_future(_heartbeat_forever(interval.total_seconds() / 3))
+    if interval:
+        task = asyncio.ensure_future(
+            _heartbeat_forever(state, interval.total_seconds() / 3, delay_first=manual)
+        )
     try:
         yield
     finally:
@@ -64,10 +70,35 @@ def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
             task.cancel()
 
 
-async def _heartbeat_forever(seconds: float) -> NoReturn:
-    while True:
-        activity.heartbeat()
+async def _heartbeat_forever(state: _HeartbeatState, seconds: float, *, delay_first: bool) -> NoReturn:
+    if delay_first:
         await asyncio.sleep(seconds)
+    while True:
+        if not state.is_paused:
+            activity.heartbeat()
+        await asyncio.sleep(seconds)
+
+
+@contextmanager
+def watch_own_heartbeats(callback: Callable[[], None], *, manual: bool) -> Generator[None]:
+    """Run `callback` on the event loop for each heartbeat that the block sends.
+
+    With `manual`, automatic heartbeats pause, so that a function that stops sending its own times out.
+    """
+    state = _heartbeat_state.get()
+    assert state is not None  # noqa: S101  (set by `auto_heartbeat`)
+    token, state.is_paused = _on_heartbeat.set(callback), manual
+    try:
+        yield
+    finally:
+        state.is_paused = False
+        _on_heartbeat.reset(token)
+
+
+def get_heartbeat_details() -> Sequence[Any]:
+    """Return the latest details that this or an earlier attempt sent."""
+    state = _heartbeat_state.get()
+    return state.details if state else ()
 
 
 class StepHeartbeatInterceptor(Interceptor):
@@ -93,11 +124,13 @@ class _HeartbeatInboundInterceptor(ActivityInboundInterceptor):
 class _HeartbeatOutboundInterceptor(ActivityOutboundInterceptor):
     def __init__(self, outbound: ActivityOutboundInterceptor, details: Sequence[Any]) -> None:
         super().__init__(outbound)
-        self._info = dataclasses.replace(outbound.info(), heartbeat_details=details)
+        self._details = details
 
     def info(self) -> activity.Info:
         """Return the activity info with only the tool's own heartbeat details."""
-        return self._info
+        info = self.next.info()
+        has_marker = len(info.heartbeat_details) > len(self._details)
+        return dataclasses.replace(info, heartbeat_details=self._details) if has_marker else info
 
     def heartbeat(self, *details: Any) -> None:
         """Send a heartbeat, repeating the latest details if none are given."""
@@ -108,3 +141,5 @@ class _HeartbeatOutboundInterceptor(ActivityOutboundInterceptor):
         state.details = details or state.details
         marker = [{_UNCOUNTED_ATTEMPTS_KEY: _uncounted_attempts.get()}] if _uncounted_attempts.get() else []
         state.loop.call_soon_threadsafe(self.next.heartbeat, *(*state.details, *marker))
+        if callback := _on_heartbeat.get():
+            state.loop.call_soon_threadsafe(callback)

@@ -15,9 +15,14 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import Call, Receipt
 from rescind.contract._serialization import strip_computed_fields
 from rescind.contract._stored_models import ModelT, parse_stored_model
-from rescind.protocol._origin import StepOrigin
+from rescind.evidence import Refused
+from rescind.ledger._results import Fenced, RecordedStep, UndoGo
+from rescind.protocol._origin import StepOrigin, parse_origin
+from rescind.worker._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE
 from rescind.worker._call import make_call
 from rescind.worker._failures import truncated_message
+from rescind.worker._origin import explain_missing_context
+from rescind.worker._result import split_result_version
 
 
 class UnreadableStepError(ValueError):
@@ -40,6 +45,18 @@ class StoredStep:
     origin: StepOrigin | None = None
 
 
+def to_stored_step(key: str, row: UndoGo | Fenced | RecordedStep) -> StoredStep:
+    """Convert the result of a ledger call."""
+    return StoredStep(
+        key=key,
+        version=row.version or 1,
+        request=row.request,
+        result=row.result,
+        before=row.before,
+        origin=parse_origin(row.origin),
+    )
+
+
 def read_receipt(tool: AnyTool, stored: StoredStep) -> Receipt[Any, Any]:
     """Build the compensation's input, or raise `UnreadableStepError`. Calls neither the provider nor the ledger."""
     stored = upgrade_step(tool, stored)
@@ -49,15 +66,28 @@ def read_receipt(tool: AnyTool, stored: StoredStep) -> Receipt[Any, Any]:
     return make_receipt(tool, call, stored.before, result)
 
 
+class _ReceiptWithoutBeforeImage(Receipt[Any, Any]):
+    """Stops a compensation only if it reads the lost before-image."""
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "before":
+            raise Refused(LOST_BEFORE_IMAGE_MESSAGE)
+        return super().__getattribute__(name)
+
+
 def make_receipt(tool: AnyTool, call: Call[Any], before: JsonValue, result: object) -> Receipt[Any, Any]:
     """Build a receipt from parts that are already validated."""
+    if before == LOST_BEFORE_IMAGE:
+        return _ReceiptWithoutBeforeImage.model_construct(call=call, result=result)
     return Receipt[tool.request_type, tool.result_type].model_construct(  # type: ignore[name-defined]
         call=call, before=before, result=result
     )
 
 
 def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
-    """Build the lookup's input, or raise `UnreadableStepError`."""
+    """Build the lookup's input. Raise `UnreadableStepError` if it is unreadable or the step's headers are lost."""
+    if problem := explain_missing_context():
+        raise UnreadableStepError(problem)
     stored = upgrade_step(tool, stored)
     request = _rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
     with _explain_failure(tool, "request"):
@@ -73,8 +103,17 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             raise ValueError(
                 f"it was written by version {stored.version}, and this worker has {tool.version}"
             )
-        values = {"request": stored.request, "result": stored.result, "before": stored.before}
+        result, result_version = split_result_version(stored.result)
+        values = {
+            "request": stored.request,
+            "result": None if result_version else result,
+            "before": stored.before,
+        }
         upgraded = values | tool.upgrade(stored.version, copy.deepcopy(values))
+        if stored.before == LOST_BEFORE_IMAGE:
+            upgraded["before"] = LOST_BEFORE_IMAGE
+        if result_version == tool.version:
+            upgraded["result"] = result
         return StoredStep(key=stored.key, version=tool.version, **upgraded)
 
 

@@ -8,23 +8,26 @@ import inspect
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar, cast
 
-from psycopg.conninfo import conninfo_to_dict
 from pydantic import JsonValue
 from temporalio import activity
 
+from rescind.adapters._lookup import Baseline, current_baseline, dump_baseline
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._models import Absent, Applied, Call, Unknown
+from rescind.contract._sensitive import find_sensitive_names
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Unproven
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
+from rescind.protocol._origin import StepOrigin, parse_origin
 from rescind.protocol._payloads import StepRef
 from rescind.worker import _attempt
+from rescind.worker._activity_info import override_info
 from rescind.worker._attempt import AttemptContext
 from rescind.worker._failures import (
     TooLate,
@@ -34,6 +37,8 @@ from rescind.worker._failures import (
     truncate_error_messages,
 )
 from rescind.worker._heartbeats import auto_heartbeat, mark_attempt_uncounted
+from rescind.worker._ledger import WorkerLedger
+from rescind.worker._origin import current_origin, explain_missing_context, get_original_identity
 
 T = TypeVar("T")
 
@@ -45,6 +50,8 @@ fault_injector = contextvars.ContextVar("rescind_disturbing", default=None)
 
 _THREAD_WAIT_SECONDS = ATTEMPT_OVERHEAD.total_seconds() / 3
 """How long an attempt waits for a thread. The rest of the timeout margin is reserved for the ledger."""
+
+_MISSING_BASELINE = dump_baseline(Baseline(lookup="unavailable"))
 
 MAX_UNDO_STEPS_PER_RUN = 200
 """Undoing this many steps takes about 1,200 of the 51,200 events that Temporal allows in a history."""
@@ -72,6 +79,7 @@ class WorkerRuntime:
     ) -> None:
         self.catalogue = catalogue
         self.undo_page_size = page
+        self.ledger_options: dict[str, Any] = {}
         self._dsn = dsn
         self._connections = connections
         self._thread_count = threads
@@ -114,13 +122,11 @@ class WorkerRuntime:
                 ran=False,
             )
         try:
-            return await Ledger(self._dsn, connections=self._connections).__aenter__()
+            return await WorkerLedger(
+                self._dsn, connections=self._connections, **self.ledger_options
+            ).__aenter__()
         except LedgerUnavailable as error:
-            raise LedgerUnavailable(
-                f"Cannot start the worker: the ledger is unreachable at {_format_db_address(self._dsn)}. No activity "
-                "was started and nothing was changed. Check the database server and RescindPlugin(ledger=...)",
-                ran=False,
-            ) from error
+            raise LedgerUnavailable(f"Cannot start the worker. {error}", ran=False) from error
 
     async def _close(self) -> None:
         self._worker_count -= 1
@@ -153,12 +159,19 @@ class WorkerRuntime:
         if definition and isinstance(request, dict):
             fields = definition.request_type.model_fields
             request = {name: request[name] for name in fields if name in request}
-        return format_step_summary(tool, request)
+        return format_step_summary(
+            tool, request, find_sensitive_names(definition.request_type) if definition else ()
+        )
 
     def effect_address(self, params: StepRef) -> EffectAddress:
         """Return the ledger address of a step's effect."""
         reject_call_outside_saga(params)
         return EffectAddress(self.ledger_saga_id(params.saga), params.epoch, params.key, params.seq)
+
+    async def fetch_origin(self, params: StepRef) -> StepOrigin | None:
+        """Return where a step ran, or None if that is not recorded."""
+        recorded = await self.ledger.fetch_step(self.effect_address(params))
+        return parse_origin(recorded.origin) if recorded else None
 
     @asynccontextmanager
     async def reserve_thread(self, tool: AnyTool) -> AsyncGenerator[None]:
@@ -193,7 +206,14 @@ class WorkerRuntime:
             Exception: The function's own error, with a sanitized message.
         """
         _attempt.set_current_attempt(attempt)
-        with truncate_error_messages(), convert_base_exceptions(), _reject_async_completion():
+        is_missing = current_origin.get() is not None and attempt.before in (None, _attempt.LOST_BEFORE_IMAGE)
+        current_baseline.set(_MISSING_BASELINE if is_missing else attempt.before)
+        with (
+            truncate_error_messages(),
+            convert_base_exceptions(),
+            _reject_async_completion(),
+            override_info(get_original_identity()),
+        ):
             if inspect.iscoroutinefunction(function):
                 _require_time_for_call(attempt, limit)
                 return await _await_with_timeout(limit, function(argument))
@@ -207,7 +227,11 @@ class WorkerRuntime:
     ) -> LookupResult:
         """Run the tool's lookup. Raise TypeError if it returns an invalid type."""
         assert tool.lookup is not None  # noqa: S101  (checked by the caller)
-        result: LookupResult = await self.run_tool_function(tool.lookup, call, attempt, limit=limit)
+        if problem := explain_missing_context():
+            return Unknown(why=problem)
+        origin = current_origin.get()
+        with override_info({"activity_id": origin.activity_id} if origin else {}):
+            result: LookupResult = await self.run_tool_function(tool.lookup, call, attempt, limit=limit)
         if not isinstance(cast("object", result), Applied | Absent | Unknown):
             actual = type(result).__name__
             raise TypeError(f"{tool.name}: the lookup returned {actual}; expected Applied, Absent or Unknown")
@@ -228,13 +252,6 @@ def reject_call_outside_saga(params: StepRef) -> None:
             "not execute_activity. Outside a saga, use a regular activity",
             state=None,
         )
-
-
-def _format_db_address(dsn: str) -> str:
-    """Return the host, port and database name, without the password."""
-    parts = conninfo_to_dict(dsn)
-    host, port = parts.get("host", "the default host"), parts.get("port", 5432)
-    return f"{host}:{port}, database {parts.get('dbname')}"
 
 
 def _run_in_thread(
@@ -269,7 +286,7 @@ def _reject_async_completion() -> Generator[None]:
     except _COMPLETE_ASYNC_ERROR:
         raise Unproven(
             "saga steps do not support asynchronous completion (`raise_complete_async`); the work already started "
-            "may still take effect. Declare no undo for this activity, or make it wait for its result"
+            "may still take effect. Declare it with `undoable_remote`, or make it wait for its result"
         ) from None
 
 
@@ -304,11 +321,18 @@ def compute_attempt_deadline(limit: timedelta) -> float:
     return time.monotonic() + (limit + ATTEMPT_OVERHEAD).total_seconds()
 
 
-async def shield_attempt(work: Coroutine[Any, Any, T], *, manual_heartbeat: bool = False) -> T:
-    """Run an attempt to completion with heartbeats, ignoring cancellation so that its effect is recorded."""
-    with auto_heartbeat(manual=manual_heartbeat):
+async def shield_attempt(
+    work: Coroutine[Any, Any, T],
+    *,
+    manual_heartbeat: bool = False,
+    on_cancel: Callable[[], None] = lambda: None,
+) -> T:
+    """Run an attempt to completion with heartbeats, so that its effect is recorded even if it is cancelled."""
+    with override_info(None), auto_heartbeat(manual=manual_heartbeat):
         task = asyncio.ensure_future(work)
         while not task.done():
-            with suppress(asyncio.CancelledError):
+            try:
                 await asyncio.wait({task})
+            except asyncio.CancelledError:
+                on_cancel()
     return task.result()

@@ -9,23 +9,26 @@ from typing import Any
 import stamina
 from temporalio import activity
 
+from rescind.adapters._lookup import Ambiguous
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Call, Unknown
+from rescind.contract._sensitive import find_sensitive_names
 from rescind.ledger import Fenced, Wait
 from rescind.protocol._keys import provider_key
 from rescind.protocol._payloads import (
     GENERIC_SETTLE_ACTIVITY,
     MAX_PAYLOAD_BYTES,
+    SettleInput,
     StepRef,
     StepResult,
     get_changed_flag,
 )
 from rescind.protocol._states import RecordState
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_tool_call
 from rescind.worker._failures import TooLate, attempt_in_flight_error, lookup_failed_error, truncated_message
-from rescind.worker._result import SerializedResult, serialize_result
+from rescind.worker._receipts import UnreadableStepError, read_call, to_stored_step, upgrade_step
+from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 
 MAX_LOOKUPS_PER_ATTEMPT = 4
@@ -50,8 +53,10 @@ def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
     """Return the wrapper that is registered under the name of the tool's lookup activity."""
 
     @activity.defn(name=get_activity_names(tool)["lookup"])
-    async def settle(params: StepRef) -> StepResult:
-        return await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
+    async def settle(params: SettleInput) -> StepResult:
+        return _keep_failure(
+            params, await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
+        )
 
     return settle
 
@@ -65,13 +70,19 @@ def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
     """Return the settle activity for tools that have no lookup or are not registered."""
 
     @activity.defn(name=GENERIC_SETTLE_ACTIVITY)
-    async def settle(params: StepRef) -> StepResult:
+    async def settle(params: SettleInput) -> StepResult:
         if params.tool not in runtime.catalogue:
             return await shield_attempt(_settle_unregistered_tool(runtime, params))
         tool = runtime.catalogue[params.tool]
-        return await shield_attempt(_fence_and_settle(tool, runtime, params))
+        return _keep_failure(params, await shield_attempt(_fence_and_settle(tool, runtime, params)))
 
     return settle
+
+
+def _keep_failure(params: StepRef, settled: StepResult) -> StepResult:
+    """Withhold the result of a step that failed definitely, so that the workflow fails the step and undoes it."""
+    has_failed = isinstance(params, SettleInput) and params.failed
+    return settled.model_copy(update={"result": None}) if has_failed else settled
 
 
 async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> StepResult:
@@ -100,7 +111,8 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     )
     verdict, reason = _state_from_lookup(lookup_result)
     address = runtime.effect_address(params)
-    settled = await runtime.ledger.settle(address, verdict, result=serialized.value, note=reason)
+    result = tag_result_version(tool, serialized.value, fenced.version)
+    settled = await runtime.ledger.settle(address, verdict, result=result, note=reason)
     if isinstance(settled, Wait):
         raise attempt_in_flight_error(settled.wait)
     if settled is not RecordState.APPLIED or (isinstance(lookup_result, Applied) and lookup_result.partial):
@@ -119,9 +131,9 @@ async def _already_settled_result(
     if fenced.state is RecordState.APPLIED and can_settle and activity.info().attempt > 1:
         lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
         if isinstance(lookup_result, Applied) and lookup_result.partial:
-            reason = lookup_result.why or _PARTIAL_EFFECT_MESSAGE
+            reason = truncate_and_escape(lookup_result.why or _PARTIAL_EFFECT_MESSAGE)
             return StepResult(state=fenced.state, recovered=True, why=reason)
-    serialized = _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result)
+    serialized = _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result, stored=True)
     return _recorded_step_result(fenced, serialized)
 
 
@@ -148,7 +160,8 @@ async def _lookup_or_assume_applied(
 ) -> LookupResult:
     """Run the lookup. With `undo_if_unsure`, treat an unknown outcome as partially applied so that it is undone."""
     lookup_result = await _lookup_with_retries(tool, runtime, params, fenced, ends_at)
-    if not isinstance(lookup_result, Unknown) or not tool.undo_if_unsure or fenced.request is None:
+    is_unsure = isinstance(lookup_result, Unknown) and not isinstance(lookup_result, Ambiguous)
+    if not is_unsure or not tool.undo_if_unsure or fenced.request is None:
         return lookup_result
     reason = f"the outcome of {params.step} is unknown; it will be undone because undo_if_unsure is set"
     return Applied[tool.result_type](result=tool.result_type(), partial=True, why=reason)  # type: ignore[name-defined]
@@ -161,15 +174,13 @@ async def _lookup_with_retries(
         problem = "the ledger was restored from an older backup and lacks the data for a lookup"
         return Unknown(why=f"{problem}; look for the key {provider_key(params.key)}")
     try:
-        call = build_tool_call(tool, params.key, fenced.request)
-    except ValueError as error:
-        reason = (
-            f"the current version of {tool.name} cannot read the request; look for {provider_key(params.key)}"
-        )
-        return Unknown(why=f"{reason}: {truncated_message(error)}")
+        stored = upgrade_step(tool, to_stored_step(params.key, fenced))
+        call = read_call(tool, stored)
+    except UnreadableStepError as error:
+        return Unknown(why=f"{error}. The idempotency key is {provider_key(params.key)}")
     if tool.lookup is None:
         return Unknown(why=f"{tool.name} has no lookup; {_format_operator_hint(tool, params, call)}")
-    attempt = AttemptContext(fenced.before, forbid_before_image, ends_at, asyncio.get_running_loop())
+    attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
     limit, lookup_count = tool.undo_timeout, 0
     try:
         async for retry in stamina.retry_context(
@@ -203,7 +214,7 @@ def _add_operator_hint(
     if not isinstance(lookup_result, Unknown):
         return lookup_result
     reason = f"{truncate_and_escape(lookup_result.why)}; {_format_operator_hint(tool, params, call)}"
-    return Unknown(why=reason)
+    return lookup_result.model_copy(update={"why": reason})
 
 
 def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:
@@ -211,7 +222,9 @@ def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> st
     fields = ", ".join(
         f"{name}={value}"
         for name, value in call.request
-        if isinstance(value, str | int) and len(str(value)) <= _MAX_HINT_FIELD_CHARS
+        if isinstance(value, str | int)
+        and len(str(value)) <= _MAX_HINT_FIELD_CHARS
+        and name not in find_sensitive_names(tool.request_type)
     )
     system = tool.name.partition(".")[0]
     if system == "activity":  # an existing activity may never have sent the key to its provider
@@ -225,7 +238,9 @@ def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> st
 def _state_from_lookup(lookup_result: LookupResult) -> tuple[RecordState, str | None]:
     match lookup_result:
         case Applied(partial=partial, why=reason):
-            return RecordState.APPLIED, (reason or _PARTIAL_EFFECT_MESSAGE) if partial else None
+            return RecordState.APPLIED, truncate_and_escape(
+                reason or _PARTIAL_EFFECT_MESSAGE
+            ) if partial else None
         case Absent():
             return RecordState.ABSENT, None
         case Unknown(why=reason):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, NoReturn
 
@@ -11,21 +12,25 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind.adapters._declaration import ExplicitUndoCall, explicit_undo_call, get_adapter
+from rescind.adapters._lookup import EffectRemains
+from rescind.adapters._signature import get_set_fields
+from rescind.adapters._value_encoding import encode_value, get_payload_converter
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable, truncate_and_escape
-from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration
-from rescind.contract._serialization import strip_computed_fields
+from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration, Unknown
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Conflict, Refused, classify_error
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
-from rescind.ledger import Busy, IllegalTransition, TakenOver, UndoDone, UndoGo
+from rescind.ledger import Busy, IllegalTransition, LedgerUnavailable, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
-from rescind.protocol._payloads import FailedAttempt, UndoInput
+from rescind.protocol._origin import parse_origin
+from rescind.protocol._payloads import ExplicitUndoResult, FailedAttempt, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker import _runtime
+from rescind.worker import _receipts, _runtime
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_tool_call, parse_json_as_model
+from rescind.worker._duplicates import POSSIBLE_DUPLICATE_MESSAGE, can_duplicate
 from rescind.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -40,6 +45,9 @@ KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no comp
 
 _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
+
+_MAX_BLIND_UNDOS = 10
+"""With more attempts of unknown outcome, `undo_if_unsure` escalates instead of compensating each."""
 
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
@@ -62,11 +70,18 @@ class _UndoAttempt:
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.before: JsonValue = None
         self.max_attempts = params.last_try or tool.undo_retries.tries
-        self._has_called = False
+        self._has_called = self._has_compensated = False
 
     async def run(self) -> Restoration:
+        explicit = None if self.params.arguments is None else ExplicitUndoCall(self.params.arguments)
+        explicit_undo_call.set(explicit)
         async with self.runtime.reserve_thread(self.tool):
-            return await self._begin_and_execute()
+            restoration = await self._begin_and_execute()
+        if explicit is None:
+            return restoration
+        return ExplicitUndoResult(
+            **dict(restoration), value=encode_value(explicit.result, get_payload_converter())
+        )
 
     async def _begin_and_execute(self) -> Restoration:
         ttl = (self.timeout + ATTEMPT_OVERHEAD).total_seconds()
@@ -90,12 +105,10 @@ class _UndoAttempt:
             await self._mark_stuck_without_call(admission, reason, None)
         try:
             receipt = await self._build_receipt(admission)
-        except ValueError as error:
-            reason = (
-                f"the current version of {self.tool.name} cannot read the stored request or result: "
-                f"{truncated_message(error)}"
-            )
-            await self._mark_stuck_without_call(admission, reason, error)
+        except _receipts.UnreadableStepError as error:
+            await self._mark_stuck_without_call(admission, str(error), error)
+        except Exception as error:  # noqa: BLE001  (the lookup for an unreadable result failed)
+            await self._handle_failure(admission, error)
         if self.tool.stands(receipt.call.request):
             await self._mark_stuck_without_call(admission, KEEP_EFFECT_MESSAGE, None)
         return await self._compensate_and_record(receipt, admission)
@@ -124,23 +137,62 @@ class _UndoAttempt:
         """Compensate, then look up and undo duplicates: at most one for each attempt that never reported."""
         if self.params.look_first and await self._is_effect_absent(receipt.call):
             return Restoration.nothing("the lookup no longer finds the effect")
+        if not admission.unproven:
+            return await self._call_compensation(receipt)
+        origin = parse_origin(admission.origin)
+        may_duplicate = origin.may_duplicate if origin else can_duplicate(self.tool, self.tool.repeats)
+        if self.tool.repeats is Repeat.LOOKED_UP:
+            return await self._undo_until_absent(receipt, len(admission.unproven), needs_proof=may_duplicate)
+        extra_attempts = await self._count_extra_attempts() if may_duplicate else 0
         restoration = await self._call_compensation(receipt)
-        if self.tool.repeats is not Repeat.LOOKED_UP or not admission.unproven:
-            return restoration
-        for _ in admission.unproven:
+        if extra_attempts and not (extra_attempts <= _MAX_BLIND_UNDOS and self._can_undo_blindly(receipt)):
+            raise PossibleDuplicate
+        for _ in range(extra_attempts):
+            await self._call_compensation(receipt)
+        return restoration
+
+    async def _undo_until_absent(
+        self, receipt: Receipt[Any, Any], duplicates: int, *, needs_proof: bool
+    ) -> Restoration:
+        restoration = Restoration.nothing()
+        for number in range(duplicates + 1):
+            with suppress(
+                *([EffectRemains] if needs_proof else [])
+            ):  # the remaining effect may be a duplicate
+                latest = await self._call_compensation(receipt)
+                restoration = restoration if number and latest.grade is Grade.NOTHING else latest
             lookup_result = await self._run_lookup(receipt.call)
+            if needs_proof and isinstance(lookup_result, Unknown):
+                raise PossibleDuplicate
             if not isinstance(lookup_result, Applied):
                 return restoration
-            updated_receipt = receipt.model_copy(update={"result": lookup_result.result})
-            repeated = await self._call_compensation(updated_receipt)
-            restoration = restoration if repeated.grade is Grade.NOTHING else repeated
-        if isinstance(await self._run_lookup(receipt.call), Applied):
-            raise StillFound(
-                f"the lookup still finds the effect after the compensation returned {restoration.grade.value!r}. "
-                "Check the provider. If the effect is gone, run `rescind resolve` and fix the lookup, which must not "
-                "find undone effects"
+            receipt = receipt.model_copy(update={"result": lookup_result.result})
+            explicit_undo_call.set(None)  # the workflow's arguments name the first effect
+        raise StillFound(
+            f"the lookup still finds the effect after the compensation returned {restoration.grade.value!r}. "
+            "Check the provider. If the effect is gone, run `rescind resolve` and fix the lookup, which must not "
+            "find undone effects"
+        )
+
+    async def _count_extra_attempts(self) -> int:
+        """Count the attempts that may have had an effect besides the recorded one."""
+        try:
+            recorded = await self.runtime.ledger.fetch_step(self.address)
+        except LedgerUnavailable as error:
+            raise TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
+        return max(0, len(recorded.unproven) - recorded.found) if recorded else 0
+
+    def _can_undo_blindly(self, receipt: Receipt[Any, Any]) -> bool:
+        """Return whether the compensation also covers an attempt whose result is unknown."""
+        adapter = get_adapter(self.tool)
+        if adapter is None or not self.tool.undo_if_unsure:
+            return self.tool.undo_if_unsure
+        fields = get_set_fields(receipt.call.request)
+        with suppress(Exception):  # `undo_args` needs the result
+            return adapter.derive_undo_arguments(fields, None) == adapter.derive_undo_arguments(
+                fields, receipt.result.value
             )
-        return restoration
+        return False
 
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
@@ -148,6 +200,7 @@ class _UndoAttempt:
         restoration = await self.runtime.run_tool_function(
             compensate, receipt, self._build_context(), limit=self._next_call_timeout()
         )
+        self._has_compensated = True
         if not isinstance(restoration, Restoration):
             actual = type(restoration).__name__
             raise TypeError(f"{self.tool.name}: the compensation returned {actual}; expected Restoration")
@@ -180,30 +233,20 @@ class _UndoAttempt:
 
     async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
         """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
-        if admission.version > self.tool.version:
-            raise ValueError(
-                f"it was written by version {admission.version}, and this worker has {self.tool.version}"
-            )
-        self.before = admission.before
-        call = build_tool_call(self.tool, self.params.key, admission.request)
+        stored = _receipts.upgrade_step(self.tool, _receipts.to_stored_step(self.params.key, admission))
+        self.before = stored.before
         try:
-            stored = strip_computed_fields(self.tool.result_type, admission.result)
-            result = parse_json_as_model(self.tool.result_type, stored)
-        except ValueError:
-            result = await self._recover_result(call)
-        return Receipt[self.tool.request_type, self.tool.result_type].model_construct(  # type: ignore[name-defined]
-            call=call, before=admission.before, result=result
-        )
-
-    async def _recover_result(self, call: Call[Any]) -> Any:
-        lookup_result = await self._run_lookup(call) if self.tool.lookup else None
-        if not isinstance(lookup_result, Applied):
-            raise ValueError("the stored result is invalid and no lookup could recover it")
-        return lookup_result.result
+            return _receipts.read_receipt(self.tool, stored)
+        except _receipts.UnreadableResultError:
+            call = _receipts.read_call(self.tool, stored)
+            lookup_result = await self._run_lookup(call) if self.tool.lookup else None
+            if not isinstance(lookup_result, Applied):
+                raise
+            return _receipts.make_receipt(self.tool, call, stored.before, lookup_result.result)
 
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
         message = f"{type(error).__name__}: {truncated_message(error)}"
-        not_sent = isinstance(error, TooLate) and not self._has_called
+        not_sent = isinstance(error, TooLate) and not self._has_compensated
         outcome = UndoOutcome.UNMADE if not_sent else UndoOutcome.FAILED
         await self._record_outcome(admission, outcome, error=message)
         if admission.tries >= self.max_attempts and not not_sent:
@@ -240,6 +283,16 @@ class _UndoAttempt:
 
 class StillFound(Refused):
     """The lookup still finds the effect after every allowed compensation reported success."""
+
+
+class PossibleDuplicate(Refused):
+    """One effect was undone, and nothing shows whether another attempt left a second one."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider, remove any duplicate "
+            "and run `rescind resolve`. To avoid this, declare `idempotent` or a lookup by idempotency key"
+        )
 
 
 def _is_non_retryable(error: Exception) -> bool:
