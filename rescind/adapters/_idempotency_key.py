@@ -19,6 +19,7 @@ class ProvidedKey:
 
 
 _current_key: ContextVar[ProvidedKey | None] = ContextVar("rescind_idempotency_key", default=None)
+_provided_keys: ContextVar[list[ProvidedKey] | None] = ContextVar("rescind_provided_keys", default=None)
 
 
 def idempotency_key() -> str:
@@ -34,10 +35,19 @@ def idempotency_key() -> str:
     return f"{info.workflow_run_id}-{info.activity_id}"
 
 
+def collect_provided_keys() -> list[ProvidedKey]:
+    """Return a list that receives each key that the current activity provides from now on, also in threads."""
+    keys: list[ProvidedKey] = []
+    _provided_keys.set(keys)
+    return keys
+
+
 @contextmanager
 def provide_key(value: str) -> Generator[ProvidedKey]:
     """Make `idempotency_key` return `value` in the block."""
     key = ProvidedKey(value)
+    if (collected := _provided_keys.get()) is not None:
+        collected.append(key)
     token = _current_key.set(key)
     try:
         yield key

@@ -41,7 +41,7 @@ HEARTBEAT_THRESHOLD = timedelta(seconds=10)
 """Attempts with a longer timeout send heartbeats, so that a dead worker is detected early."""
 
 _TOOL_NAME_PATTERN = re.compile(r"[a-z][a-z0-9_]*(\.[a-z][a-z0-9_]*)+")
-_RESOURCE_PATH_PATTERN = re.compile(r"(?:[\w.-]|\{\w+\})+(?:/(?:[\w.-]|\{\w+\})+)*")
+_RESOURCE_PATH_PATTERN = re.compile(r"/?(?:[\w.-]|\{\w+\})+(?:/(?:[\w.-]|\{\w+\})+)*")
 _ZERO_DURATION = timedelta(0)
 
 

@@ -122,6 +122,8 @@ class ForwardInput(StepRef):
         beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
         has_total_timeout: Whether the call sets a Schedule-To-Close timeout.
         cancellable: False if the call's cancellation type is `ABANDON`.
+        resources: The rendered `acts_on`, or None if the workflow is too old to wait for a lock.
+        lock: Whether the step locks them. A restored ledger is rebuilt from both.
     """
 
     request: JsonValue
@@ -131,6 +133,8 @@ class ForwardInput(StepRef):
     beats_itself: bool = False
     has_total_timeout: bool = False
     cancellable: bool = True
+    resources: tuple[str, ...] | None = None
+    lock: bool = False
 
 
 class SettleInput(StepRef):

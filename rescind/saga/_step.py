@@ -11,6 +11,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_
 
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import StepFailed, get_cause_message, get_failure_type, raise_if_taken_over
+from rescind.protocol._locks import render_resources
 from rescind.protocol._payloads import (
     UNKNOWN_TOOL_UNDO_SPEC,
     FailedAttempt,
@@ -21,6 +22,7 @@ from rescind.protocol._payloads import (
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
+from rescind.saga._locks import run_when_admitted
 from rescind.saga._state import SagaContext
 
 
@@ -47,14 +49,23 @@ async def execute_step(
         asyncio.CancelledError: The step was cancelled and has been settled.
     """
     params = ForwardInput(
-        **context.make_step_ref(record).model_dump(), request=record.request, approval=approval, asked=asked
+        **context.make_step_ref(record).model_dump(),
+        request=record.request,
+        approval=approval,
+        asked=asked,
+        resources=render_resources(tool, record.request),
+        lock=tool.lock,
     )
-    local = context.local_activities.should_run_locally(tool)
-    handle = _step_activities.start_forward_activity(tool, record, params, local=local)
-    try:
-        result = await context.local_activities.await_activity(
+
+    async def run_forward() -> StepResult:
+        local = context.local_activities.should_run_locally(tool)
+        handle = _step_activities.start_forward_activity(tool, record, params, local=local)
+        return await context.local_activities.await_activity(
             context.in_flight.wait_for_step(record.step, handle), name=tool.name, local=local
         )
+
+    try:
+        result = await run_when_admitted(context, record, run_forward)
     except ActivityError as error:
         await _handle_forward_failure(context, record, error)
     else:

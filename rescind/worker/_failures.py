@@ -13,6 +13,7 @@ from rescind.evidence import Evidence, NothingHappened
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import IllegalTransition, Refusal, Refused, TakenOver
+from rescind.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind.protocol._payloads import FailedAttempt
 from rescind.protocol._states import RecordState
 
@@ -23,7 +24,7 @@ _IN_FLIGHT_POLL_SECONDS = 5.0
 """Polling interval for an attempt in flight. A long wait is polled at a sixtieth of its length instead."""
 
 _RESERVED_FAILURE_TYPES = frozenset(
-    {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused"}
+    {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused", BLOCKED_FAILURE_TYPE}
 )
 """The workflow infers a step's outcome from these failure types, so tool errors must not use them."""
 

@@ -15,6 +15,7 @@ from temporalio import activity
 from temporalio.exceptions import RetryState, TimeoutType
 
 from rescind.adapters._declaration import get_adapter
+from rescind.adapters._idempotency_key import collect_provided_keys
 from rescind.adapters._lookup import Baseline, dump_baseline
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
@@ -33,16 +34,19 @@ from rescind.ledger import (
     Replay,
     TakenOver,
 )
+from rescind.ledger._results import Blocked, StepIsolation
 from rescind.protocol._approval_reason import add_approval_reason
 from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
 from rescind.worker import _duplicates, _failures, _receipts, _runtime
 from rescind.worker._activity_info import override_info
+from rescind.worker._admission import admit_step
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
 from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
 from rescind.worker._cancellation import CallCancelled, CancellationRelay
+from rescind.worker._conflicts import fingerprint_result, store_before_image
 from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted, watch_own_heartbeats
 from rescind.worker._origin import build_origin, current_origin
 from rescind.worker._require_approval import approved_reason
@@ -83,6 +87,7 @@ class ForwardAttempt:
         self.cancellation = CancellationRelay(tool, params)
         self._adapter, self._options = get_adapter(tool), CallOptions(params)
         self._is_intercepted = self._adapter is not None and params.tries is not None
+        self._request, self._keys = params.request, collect_provided_keys()
         self._warning: str | None = None
         self._step_version, self._call_ends_at = tool.version, math.inf
 
@@ -125,14 +130,16 @@ class ForwardAttempt:
 
     async def _record_begin(self, call: Call[Any]) -> Go | Replay | Busy | Refused:
         params = self.params
-        try:
+        self._request = add_defaults(self.tool, params.request, call)
+
+        async def begin(isolation: StepIsolation) -> Go | Replay | Busy | Refused | Blocked:
             return await self.runtime.ledger.begin(
                 self.address,
                 tool=self.tool.name,
                 version=self.tool.version,
                 repeat=self.repeat,
                 digest=request_digest(self.tool.name, params.request),
-                request=add_defaults(self.tool, params.request, call),
+                request=self._request,
                 ttl=(self.timeout + ATTEMPT_OVERHEAD + self.tool.late_for).total_seconds(),
                 owner=activity.info().workflow_run_id or "",
                 approval=self._get_approval(),
@@ -141,7 +148,11 @@ class ForwardAttempt:
                 if parse_saga_id(params.saga).key or params.tool.startswith("remote.")
                 else None,
                 activity_attempt=activity.info().attempt,
+                isolation=isolation,
             )
+
+        try:
+            return await admit_step(self.runtime, self.tool, params, self._request, begin)
         except TakenOver as error:
             raise _failures.taken_over_error(error) from error
 
@@ -249,7 +260,14 @@ class ForwardAttempt:
         )
 
     async def _store_before_image(self, before: JsonValue) -> JsonValue:
-        return await self.runtime.ledger.remember(self.address, self.attempt_number, before)
+        return await store_before_image(
+            self.runtime.ledger,
+            self.address,
+            self.attempt_number,
+            before,
+            tool=self.tool,
+            request=self._request,
+        )
 
     async def _handle_success(self, result: Any, *, recovered: bool) -> StepResult:
         """Record the effect as applied, even if the tool returned an invalid result."""
@@ -275,6 +293,17 @@ class ForwardAttempt:
         result = tag_result_version(self.tool, serialized.value, self._step_version)
         return await self._record_outcome(
             AttemptOutcome.APPLIED, result=result, changed=changed, found=found, error=reason
+        )
+
+    def _fingerprint(self, result: JsonValue) -> str | None:
+        """Identify the effect of an activity that ignores the idempotency key, which other sagas may share."""
+        if self._adapter is None or not isinstance(result, dict) or any(key.was_read for key in self._keys):
+            return None
+        return fingerprint_result(
+            self._request,
+            result.get("value"),
+            has_lookup=self.tool.lookup is not None,
+            undo_uses_result=self._adapter.declared.undo_args is not None,
         )
 
     def _build_step_result(
@@ -370,6 +399,7 @@ class ForwardAttempt:
                 found=found,
                 late=self.tool.late_for.total_seconds(),
                 error=error,
+                fingerprint=self._fingerprint(result),
             )
 
         with suppress(LedgerUnavailable):

@@ -10,6 +10,7 @@ from typing import Any
 
 from temporalio import activity, client, worker
 from temporalio.api.common.v1 import Payload
+from temporalio.worker import ActivityInboundInterceptor
 
 from rescind.adapters._declaration import get_adapter
 from rescind.contract._catalogue import AnyTool
@@ -106,9 +107,7 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
         self._ignored = ignored.union(_TRACING_HEADERS) - self._stored
         self._fetch_origin, self._history = fetch_origin, HistoryHeaders()
 
-    def intercept_activity(
-        self, next: worker.ActivityInboundInterceptor
-    ) -> worker.ActivityInboundInterceptor:
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
         return _OriginInboundInterceptor(next, self)
 
@@ -138,8 +137,8 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
         return name not in self._ignored and not name.startswith("rescind-")
 
 
-class _OriginInboundInterceptor(worker.ActivityInboundInterceptor):
-    def __init__(self, inbound: worker.ActivityInboundInterceptor, root: OriginInterceptor) -> None:
+class _OriginInboundInterceptor(ActivityInboundInterceptor):
+    def __init__(self, inbound: ActivityInboundInterceptor, root: OriginInterceptor) -> None:
         super().__init__(inbound)
         self._root = root
 

@@ -80,6 +80,7 @@ class WorkerRuntime:
         self.catalogue = catalogue
         self.undo_page_size = page
         self.ledger_options: dict[str, Any] = {}
+        self.background_tasks: set[asyncio.Task[None]] = set()
         self._dsn = dsn
         self._connections = connections
         self._thread_count = threads
@@ -131,6 +132,9 @@ class WorkerRuntime:
     async def _close(self) -> None:
         self._worker_count -= 1
         if not self._worker_count and self._ledger and self._executor:
+            for task in self.background_tasks:
+                task.cancel()
+            await asyncio.gather(*self.background_tasks, return_exceptions=True)
             self._executor.shutdown(wait=False, cancel_futures=True)
             await self._ledger.__aexit__(None, None, None)
 

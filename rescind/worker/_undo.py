@@ -29,7 +29,9 @@ from rescind.protocol._origin import parse_origin
 from rescind.protocol._payloads import ExplicitUndoResult, FailedAttempt, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
 from rescind.worker import _receipts, _runtime
+from rescind.worker._admission import admit_undo
 from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._conflicts import format_conflict
 from rescind.worker._duplicates import POSSIBLE_DUPLICATE_MESSAGE, can_duplicate
 from rescind.worker._failures import (
     TooLate,
@@ -86,7 +88,12 @@ class _UndoAttempt:
     async def _begin_and_execute(self) -> Restoration:
         ttl = (self.timeout + ATTEMPT_OVERHEAD).total_seconds()
         try:
-            admission = await self.runtime.ledger.undo_begin(self.address, ttl=ttl, whole=self.params.whole)
+            admission = await admit_undo(
+                self.runtime,
+                lambda: self.runtime.ledger.undo_begin(
+                    self.address, ttl=ttl, whole=self.params.whole, was_applied=True
+                ),
+            )
         except (TakenOver, IllegalTransition) as error:
             raise taken_over_error(error) from error
         match admission:
@@ -135,6 +142,8 @@ class _UndoAttempt:
 
     async def _compensate_with_duplicates(self, receipt: Receipt[Any, Any], admission: UndoGo) -> Restoration:
         """Compensate, then look up and undo duplicates: at most one for each attempt that never reported."""
+        if admission.conflict:
+            raise Conflict(format_conflict(admission.conflict))
         if self.params.look_first and await self._is_effect_absent(receipt.call):
             return Restoration.nothing("the lookup no longer finds the effect")
         if not admission.unproven:
@@ -237,11 +246,11 @@ class _UndoAttempt:
         self.before = stored.before
         try:
             return _receipts.read_receipt(self.tool, stored)
-        except _receipts.UnreadableResultError:
+        except _receipts.UnreadableResultError as error:
             call = _receipts.read_call(self.tool, stored)
             lookup_result = await self._run_lookup(call) if self.tool.lookup else None
             if not isinstance(lookup_result, Applied):
-                raise
+                raise _receipts.UnreadableStepError(f"{error} (no lookup could recover it)") from error
             return _receipts.make_receipt(self.tool, call, stored.before, lookup_result.result)
 
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
