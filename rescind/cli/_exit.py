@@ -79,16 +79,20 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
             typer.echo(f"Interrupted. {_STILL_RUNNING_MESSAGE}", err=True)
         return ExitCode.INTERRUPTED
     except BaseException as error:  # noqa: BLE001  (top-level handler)
-        if message := explain_encryption_error(error):
-            typer.echo(escape_control_characters(message), err=True)
-            return ExitCode.UNREACHABLE
-        if is_command:
-            _print_crash_traceback()
-        else:
-            traceback.print_exc()
-            typer.echo(_STILL_RUNNING_MESSAGE, err=True)
-        return ExitCode.OUR_BUG
+        return _report_unhandled_error(error, is_command=is_command)
     return ExitCode.DONE
+
+
+def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCode:
+    if message := explain_encryption_error(error):
+        typer.echo(escape_control_characters(message), err=True)
+        return ExitCode.UNREACHABLE
+    if is_command:
+        _print_crash_traceback()
+    else:
+        traceback.print_exc()
+        typer.echo(_STILL_RUNNING_MESSAGE, err=True)
+    return ExitCode.OUR_BUG
 
 
 _STILL_RUNNING_MESSAGE = "Any workflow that was started keeps running; `rescind list` shows its saga."

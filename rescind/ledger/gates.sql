@@ -172,7 +172,8 @@ end $$;
 create or replace function gates(prefix text, row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('gates', coalesce(jsonb_agg(found order by asked), '[]'))
     from (
-        select g.saga, g.key, g.digest, g.shown, g.people, g.asked, g.until, g.given
+        select g.saga, g.key, g.digest, g.shown, g.people, g.asked, g.until, g.given,
+            (waiting_for(g.saga, false))[:20] as blocked
         from gate as g join saga as s on s.id = g.saga
         where starts_with(g.saga, prefix) and g.state = 'waiting' and g.until > clock_timestamp()
           and may_be_asked(s, g.key)

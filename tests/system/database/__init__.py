@@ -1,0 +1,1 @@
+"""Sagas while the ledger's database crashes, fails over or runs behind a pooler."""
