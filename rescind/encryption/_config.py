@@ -70,7 +70,10 @@ class EncryptionConfig:
 
     def validate_converter(self, converter: DataConverter) -> None:
         """Raise `EncryptionError` if a later plugin has undone `configure_converter`."""
-        if self.is_enabled and self.configure_converter(converter) != converter:
+        if not self.is_enabled:
+            return
+        codec, failures = converter.payload_codec, converter.failure_converter_class
+        if self.build_codec(codec) != codec or with_encoded_messages(failures) is not failures:
             raise EncryptionError(
                 "A later plugin replaced the payload codec or the failure converter, so data would be stored in plain "
                 "text. Nothing was started. Put RescindPlugin last among the client's plugins."
