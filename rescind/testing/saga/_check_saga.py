@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 import time
+import uuid
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
@@ -17,10 +18,13 @@ from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
 
+from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing._temporal import own_temporal
+from rescind.testing.saga._expected_state import ExpectedState
+from rescind.testing.saga._exploration import FaultExplorer
 from rescind.testing.saga._faults import INJECTED_PREFIX, STEP_FAULTS, UNDO_FAULTS, Fault
 from rescind.testing.saga._results import Point, SagaCheck, SagaNotTried
-from rescind.testing.saga._run_evaluator import FaultRunEvaluator
+from rescind.testing.saga._run_evaluator import FaultRunEvaluator, find_change_causes
 from rescind.testing.saga._runner import (
     FaultRunner,
     OperatorCallback,
@@ -49,6 +53,11 @@ async def check_saga(
     temporal: Client | str | None = None,
     plugins: Sequence[Plugin] = (),
     worker: Mapping[str, Any] | None = None,
+    workers: Mapping[str, Mapping[str, Any]] | None = None,
+    task_queue: str | None = None,
+    workflow_type: str | None = None,
+    leftovers: Collection[str] = (),
+    optional: Collection[str] = (),
     people: OperatorCallback | None = None,
     told: Callable[[Point], bool] | None = None,
     faults: Collection[Fault] = _ALL_FAULTS,
@@ -59,7 +68,8 @@ async def check_saga(
     """Run a workflow repeatedly on a Temporal server, injecting one fault per run, and compare the external state.
 
     Works with any Temporal saga, with or without Rescind. A worker interceptor injects the faults, so the application
-    needs no changes. A run passes if all effects are applied, none remain, or each remaining effect is reported.
+    needs no changes. A run passes if all effects are applied, none remain, or each remaining effect raises an
+    alert or is listed in `leftovers`.
 
     Args:
         workflow: The workflow class.
@@ -72,9 +82,14 @@ async def check_saga(
         temporal: The application's client, or a server address. None starts a temporary server.
         plugins: Client plugins. Ignored if `temporal` is a client.
         worker: Additional arguments for `Worker`.
+        workers: The `Worker` arguments for each other task queue that the workflow uses, by queue name.
+        task_queue: The workflow's task queue, if its code names it. Defaults to a unique name.
+        workflow_type: The type under which to start a dynamic workflow. Defaults to its class name.
+        leftovers: Steps whose effects may remain after a rollback without an alert, such as a sent email.
+        optional: Steps that the workflow may complete without.
         people: Receives each workflow's handle and simulates operators, for example by approving or signalling.
-        told: Returns whether the application itself reported a run's remaining effects. By default only Rescind's
-            saga report counts.
+        told: Returns whether the application itself alerted someone to a run's remaining effects. By default only
+            the steps that Rescind escalates to an operator count.
         faults: The faults to inject.
         at_a_time: Maximum number of concurrent runs.
         patience: Timeout for one run, after which the workflow counts as hung.
@@ -84,10 +99,17 @@ async def check_saga(
         The result of each run. Its `require()` raises if any run failed.
 
     Raises:
-        SagaNotTried: Without faults, the workflow does not complete, has no steps or changes no observed state.
+        SagaNotTried: Without faults, the workflow does not complete, has no steps, changes no observed state, or
+            makes a call that the check's workers do not receive.
     """
     started = time.monotonic()
-    application = WorkflowUnderTest(workflow, make_input, world, people, patience.total_seconds())
+    name = workflow_type or (
+        workflow.__name__ if is_dynamic_workflow(workflow) else get_workflow_name(workflow)
+    )
+    queue = task_queue or f"check-saga-{uuid.uuid4().hex[:8]}"
+    application = WorkflowUnderTest(
+        workflow, name, queue, make_input, world, people, patience.total_seconds()
+    )
     async with AsyncExitStack() as stack:
         stack.enter_context(_suppress_injected_error_logs())
         if temporal is None:
@@ -95,23 +117,30 @@ async def check_saga(
         if isinstance(temporal, str):
             temporal = await Client.connect(temporal, plugins=plugins, runtime=_get_quiet_runtime())
         runner = FaultRunner(temporal, application, at_a_time)
-        options = _build_worker_options(worker or {}, runner)
-        others = [other for other in workflows if other is not workflow]
-        saga_worker = Worker(
-            temporal, task_queue=runner.queue, workflows=[workflow, *others], activities=activities, **options
-        )
-        await stack.enter_async_context(saga_worker)
-        baseline, varies = await _run_baseline(runner, application)
-        say(_format_time_estimate(application.name, runner, baseline, faults))
-        oracle = FaultRunEvaluator(baseline, varies, told)
-        points = [oracle.evaluate_run(result) for result in await _run_with_faults(runner, baseline, faults)]
+        main = {"workflows": list(dict.fromkeys([workflow, *workflows])), "activities": activities}
+        for worker_queue, options in [(queue, {**main, **(worker or {})}), *(workers or {}).items()]:
+            saga_worker = Worker(temporal, task_queue=worker_queue, **_build_worker_options(options, runner))
+            await stack.enter_async_context(saga_worker)
+        baseline, expected = await _run_baseline(runner, name)
+        say(_format_time_estimate(name, runner, baseline, faults))
+        explorer = FaultExplorer(runner, faults, expected, _to_step_names(leftovers))
+        runs = await explorer.run_all(baseline)
+    causes = find_change_causes([baseline, *runs])
+    oracle = FaultRunEvaluator(
+        baseline, explorer.outcomes, causes, _to_step_names(leftovers), _to_step_names(optional), told
+    )
     return SagaCheck(
-        workflow=application.name,
+        workflow=name,
         steps=tuple(baseline.injector.steps.values()),
         made=baseline.changes,
-        points=tuple(points),
+        points=tuple(map(oracle.evaluate_run, runs)),
         seconds=time.monotonic() - started,
+        varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
     )
+
+
+def _to_step_names(steps: Collection[str]) -> set[str]:
+    return {step.removesuffix("#1") for step in ([steps] if isinstance(steps, str) else steps)}
 
 
 @contextmanager
@@ -146,51 +175,37 @@ def _build_worker_options(overrides: Mapping[str, Any], runner: FaultRunner) -> 
     return options
 
 
-async def _run_baseline(runner: FaultRunner, application: WorkflowUnderTest) -> tuple[RunResult, bool]:
-    """Run twice without faults. Return the first run, and whether the two runs' effects differ."""
+async def _run_baseline(runner: FaultRunner, name: str) -> tuple[RunResult, ExpectedState]:
+    """Run twice without faults. Return the first run, and the changes that both have in common."""
     first, second = await asyncio.gather(runner.run_once({}), runner.run_once({}))
-    for result in (first, second):
-        reason = ""
-        if result.outcome.status is not WorkflowExecutionStatus.COMPLETED:
-            messages = [result.outcome.summary, *result.injector.failures.values()]
-            if result.operator_error:
-                messages.append(result.operator_error)
-            details = "; ".join(messages)
-            reason = (
-                f"ended as {details}. Provide valid input, and pass people=... if it waits for an operator"
-            )
-        elif not result.injector.steps:
-            reason = "ran no activity on the test worker"
-        elif not result.changes:
-            reason = (
-                "changed nothing in the snapshots. Make `world` include the state that its activities change"
-            )
-        if reason:
-            message = f"In the baseline run, workflow {application.name} {reason}. No faults were injected"
-            raise SagaNotTried(message)
+    problem = _find_baseline_problem(first) or _find_baseline_problem(second)
+    expected = ExpectedState.from_runs(first.changes, second.changes)
+    if problem or expected is None:
+        problem = problem or (
+            f"made {len(first.changes)} changes, but {len(second.changes)} when it was repeated. Make each run "
+            "start from the same state"
+        )
+        raise SagaNotTried(f"In the baseline run, workflow {name} {problem}. No faults were injected")
     runner.baseline_seconds = first.injector.durations
-    return first, {change.what for change in first.changes} != {change.what for change in second.changes}
+    return first, expected
 
 
-async def _run_with_faults(
-    runner: FaultRunner, baseline: RunResult, faults: Collection[Fault]
-) -> list[RunResult]:
-    """Fail each step first, which reveals the undo activities, then inject the other faults."""
-    steps = baseline.injector.steps
-    failing = await asyncio.gather(*(runner.run_once({step: Fault.FAILS}) for step in steps))
-    most_undos = max(failing, key=lambda result: len(result.injector.steps.keys() - steps.keys()))
-    plans = [{step: fault} for fault in STEP_FAULTS if fault in faults for step in steps]
-    plans += [
-        {**most_undos.injector.plan, undo: fault}
-        for fault in UNDO_FAULTS
-        if fault in faults
-        for undo in most_undos.injector.steps
-        if undo not in steps
-    ]
-    others = [runner.run_once(plan) for plan in plans]
-    if baseline.injector.has_tools and Fault.REGRETTED in faults:
-        others.append(runner.run_once({}, undo_after=True))
-    return [*(failing if Fault.FAILS in faults else ()), *await asyncio.gather(*others)]
+def _find_baseline_problem(run: RunResult) -> str | None:
+    if run.bypassed:
+        return (
+            f"called {', '.join(run.bypassed)}, which the check's workers did not receive. Serve each task queue "
+            "with workers={queue: {'activities': [...]}}, and stop other workers on it"
+        )
+    if run.outcome.status is not WorkflowExecutionStatus.COMPLETED:
+        details = "; ".join(
+            filter(None, [run.outcome.summary, *run.injector.failures.values(), run.operator_error])
+        )
+        return f"ended as {details}. Provide valid input, and pass people=... if it waits for an operator"
+    if not run.injector.steps:
+        return "ran no activity on the test worker"
+    if not run.changes:
+        return "changed nothing in the snapshots. Make `world` include the state that its activities change"
+    return None
 
 
 def _format_time_estimate(
@@ -201,7 +216,7 @@ def _format_time_estimate(
     Concurrent runs overlap their waits but share the CPU. The baseline was measured with two runs at a time.
     """
     steps = len(baseline.injector.steps)
-    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * baseline.injector.has_tools}
+    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * bool(baseline.injector.sagas)}
     delays = [waits.get(fault, 1.0) for fault in (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS) if fault in faults]
     count, mode = steps * len(delays), "sequential"
     seconds = count * baseline.seconds + steps * sum(delays)

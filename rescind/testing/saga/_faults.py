@@ -11,15 +11,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any, NoReturn, TypeAlias
+from itertools import dropwhile
+from typing import Any, TypeAlias
 
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
-from rescind.evidence import UNKNOWN, Refused
-from rescind.evidence._classification import StatedEvidence
-from rescind.protocol._payloads import ForwardInput, UndoInput
+from rescind.evidence import Refused
+from rescind.protocol._payloads import ForwardInput, SealInput, UndoInput
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
 from rescind.worker._runtime import fault_injector
@@ -47,6 +48,9 @@ _TOOL_TIMEOUT_MARGIN = timedelta(seconds=6)
 INJECTED_PREFIX = "injected by the test"
 """The log filter recognizes injected errors by this prefix."""
 
+UNDO_PREFIX = "undo of "
+"""Starts the display name of a step's compensation."""
+
 
 class Fault(StrEnum):
     """A fault that `check_saga` can inject."""
@@ -59,6 +63,7 @@ class Fault(StrEnum):
     TERMINATED = "the workflow is terminated in it"
     FAILS_ONCE = "fails at first"
     REGRETTED = "the saga is undone after its success"
+    RESTARTED = "the workflow is terminated and started again"
 
     @property
     def label(self) -> str:
@@ -75,10 +80,11 @@ _FAULT_LABELS = {
     Fault.TERMINATED: "workflow terminated",
     Fault.FAILS_ONCE: "first attempt fails",
     Fault.REGRETTED: "undo after completion",
+    Fault.RESTARTED: "workflow ID restarted",
 }
 
 
-STEP_FAULTS = (Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.CANCELLED, Fault.TERMINATED)
+STEP_FAULTS = (Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.CANCELLED, Fault.TERMINATED, Fault.RESTARTED)
 """Injected into every step, in addition to `Fault.FAILS`."""
 
 UNDO_FAULTS = (Fault.FAILS_ONCE, Fault.LOST_ONCE)
@@ -120,7 +126,11 @@ class FaultInjector:
         durations: Each step's longest attempt, in seconds.
         closed: Set by the runner when the workflow ends.
         idle: Set while no attempt is running.
-        has_tools: Whether any step used a Rescind tool.
+        sagas: The ID of each Rescind saga, with its number among the workflow's sagas.
+        sagas_before_restart: Those that belong to the terminated workflow of a restart.
+        steps_by_effect: The display name for each effect key in the ledger.
+        steps_after_commit: The ordinary activities that ran after a saga block.
+        intercepted: The run ID and activity ID of every attempt.
     """
 
     def __init__(
@@ -135,7 +145,10 @@ class FaultInjector:
         self.failures = dict[ActivityKey, str]()
         self.steps_by_change = dict[str, tuple[str, ...]]()
         self.durations = dict[ActivityKey, float]()
-        self.closed, self.idle, self.has_tools = asyncio.Event(), asyncio.Event(), False
+        self.sagas, self.sagas_before_restart = dict[str, int](), set[str]()
+        self.steps_by_effect, self.steps_after_commit = dict[str, str](), set[str]()
+        self.intercepted = set[tuple[str, str]]()
+        self.closed, self.idle = asyncio.Event(), asyncio.Event()
         self.idle.set()
         self._baseline_seconds = baseline_seconds
         self._snapshot = snapshot
@@ -144,6 +157,8 @@ class FaultInjector:
         self._calls = Counter[ActivityKey]()
         self._lost = Counter[ActivityKey]()
         self._running = Counter[str]()
+        self._made, self._reverting = set[str](), set[str]()
+        self._is_sealed = False
         self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
 
     async def take_initial_snapshot(self) -> FlatSnapshot:
@@ -162,9 +177,38 @@ class FaultInjector:
             timeout += ATTEMPT_OVERHEAD + _TOOL_TIMEOUT_MARGIN
         return min(configured or timeout, timeout)
 
+    def observe_activity(self, params: object) -> None:
+        """Record an attempt of any activity, and the saga and step that it belongs to."""
+        info = activity.info()
+        self.intercepted.add((info.workflow_run_id or "", info.activity_id))
+        if isinstance(params, ForwardInput | SealInput):
+            self._is_sealed = isinstance(params, SealInput)
+        if isinstance(params, ForwardInput):
+            number = self.sagas.setdefault(params.saga, len(self.sagas) - len(self.sagas_before_restart) + 1)
+            name = params.step.removesuffix("#1")
+            self.steps_by_effect[params.key] = f"{name} of saga {number}" if number > 1 else name
+
+    def get_steps_after_failure(self) -> list[ActivityKey]:
+        """Return the steps that started after the last planned failure, without the compensations."""
+        failed, tracked = next(reversed(self.plan)), set(self.steps_by_effect.values())
+        return [
+            step
+            for step, name in list(dropwhile(lambda item: item[0] != failed, self.steps.items()))[1:]
+            if name in tracked or not (name.startswith(UNDO_PREFIX) or name in self._reverting)
+        ]
+
+    def _format_step_name(self, step: ActivityKey, params: object) -> str:
+        if isinstance(params, ForwardInput | UndoInput):
+            name = self.steps_by_effect.get(params.key, params.step)
+            return UNDO_PREFIX + name if isinstance(params, UndoInput) else name
+        return f"{step.workflow_path}{format_numbered_name(step.activity, step.number)}"
+
     async def run_attempt(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         """Run one attempt of a step, injecting its fault."""
-        name, started = self.steps.setdefault(step, _format_step_name(step, params)), time.monotonic()
+        name, started = self._format_step_name(step, params), time.monotonic()
+        self.steps.setdefault(step, name)
+        if self._is_sealed and not isinstance(params, UndoInput):
+            self.steps_after_commit.add(name)
         self._running[name] += 1
         self.idle.clear()
         try:
@@ -186,54 +230,51 @@ class FaultInjector:
 
     async def _execute_with_fault(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         fault = self.plan.get(step)
-        in_tool = isinstance(params, ForwardInput | UndoInput)
-        self.has_tools = self.has_tools or in_tool
         if fault is None:
             return await execute()
-        if in_tool:  # inject between the ledger write and the provider call, where real faults occur
-            fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault))
+        if isinstance(params, ForwardInput | UndoInput):
+            # Inject between the ledger write and the provider call, where real faults occur.
+            fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault, params.tool))
             return await execute()
-        await self._inject_before_call(step, fault, _ActivityFaultRaiser)
+        await self._inject_before_call(step, fault, None)
         result = await execute()
-        self._inject_after_call(step, fault, _ActivityFaultRaiser)
+        self._inject_after_call(step, fault)
         return result
 
     def _wrap_tool_function(
-        self, function: Callable[[Any], Any], step: ActivityKey, fault: Fault
+        self, function: Callable[[Any], Any], step: ActivityKey, fault: Fault, tool: str
     ) -> Callable[[Any], Any]:
         """Wrap a tool function with the fault. A synchronous function stays synchronous and runs in a thread."""
         if inspect.iscoroutinefunction(function):
 
             async def with_fault(argument: object) -> object:
-                await self._inject_before_call(step, fault, _ToolFaultRaiser)
+                await self._inject_before_call(step, fault, tool)
                 result = await function(argument)
-                self._inject_after_call(step, fault, _ToolFaultRaiser)
+                self._inject_after_call(step, fault)
                 return result
 
             return with_fault
         loop = asyncio.get_running_loop()
 
         def with_fault_in_thread(argument: object) -> object:
-            injection = self._inject_before_call(step, fault, _ToolFaultRaiser)
+            injection = self._inject_before_call(step, fault, tool)
             asyncio.run_coroutine_threadsafe(injection, loop).result()
             result = function(argument)
-            self._inject_after_call(step, fault, _ToolFaultRaiser)
+            self._inject_after_call(step, fault)
             return result
 
         return with_fault_in_thread
 
-    async def _inject_before_call(
-        self, step: ActivityKey, fault: Fault, errors: type[_ActivityFaultRaiser]
-    ) -> None:
+    async def _inject_before_call(self, step: ActivityKey, fault: Fault, tool: str | None) -> None:
         self._calls[step] += 1
         is_first = self._calls[step] == 1
         if fault is Fault.FAILS:
             self.reached.add(step)
-            errors.reject(f"{INJECTED_PREFIX}: permanent failure")
+            raise _make_permanent_error(tool)
         if fault is Fault.FAILS_ONCE and is_first:
             self.reached.add(step)
-            errors.lose_response(f"{INJECTED_PREFIX}: transient failure")
-        if fault in (Fault.CANCELLED, Fault.TERMINATED) and is_first:
+            raise _make_connection_error("transient failure")
+        if fault in (Fault.CANCELLED, Fault.TERMINATED, Fault.RESTARTED) and is_first:
             self.reached.add(step)
             await self._stop(fault)
             await self._hold_until_workflow_idle(activity.info().workflow_id or "")
@@ -248,61 +289,47 @@ class FaultInjector:
                     if not await self._is_busy(workflow_id):
                         return
 
-    def _inject_after_call(self, step: ActivityKey, fault: Fault, errors: type[_ActivityFaultRaiser]) -> None:
+    def _inject_after_call(self, step: ActivityKey, fault: Fault) -> None:
         if self._lost[step] >= _LOST_RESPONSES_BY_FAULT.get(fault, 0):
             return
         self._lost[step] += 1
         self.reached.add(step)
         if fault is Fault.KILLED and not activity.info().is_local:
             raise SimulatedCrash(step.activity)
-        errors.lose_response(f"{INJECTED_PREFIX}: response lost")
+        raise _make_connection_error("response lost")
 
     async def _attribute_changes(self) -> None:
         """Take a snapshot after an attempt, and attribute new changes to the running steps."""
         async with self._snapshot_lock:
-            running = tuple(sorted(+self._running))
+            never_called = {self.steps.get(step) for step, fault in self.plan.items() if fault is Fault.FAILS}
+            running = tuple(sorted(name for name in +self._running if name not in never_called))
             current = await self._snapshot()
             self.steps_by_change |= dict.fromkeys(diff_snapshots(self._last_snapshot, current), running)
+            if self._made.intersection(self._last_snapshot - current):
+                self._reverting.update(running)
+            self._made.update(current - self._last_snapshot)
             self._last_snapshot = current
 
 
-class _ActivityFaultRaiser:
-    """Failures injected into an ordinary activity."""
+def _make_permanent_error(tool: str | None) -> Exception:
+    """Return the error with which the step would really be declined.
 
-    @staticmethod
-    def reject(message: str) -> NoReturn:
-        """Fail permanently with no effect."""
-        raise ApplicationError(message, type="Planted", non_retryable=True)
-
-    @staticmethod
-    def lose_response(message: str) -> NoReturn:
-        """Fail with an unknown outcome. The retry policy decides whether to retry, but not when."""
-        delay = timedelta(seconds=_RETRY_DELAY_SECONDS)
-        raise ApplicationError(message, type="ConnectionError", next_retry_delay=delay)
-
-
-class _ToolFaultRaiser(_ActivityFaultRaiser):
-    """Failures injected inside a tool, before the activity wrapper classifies them."""
-
-    @staticmethod
-    def reject(message: str) -> NoReturn:
-        raise Refused(message)
-
-    @staticmethod
-    def lose_response(message: str) -> NoReturn:
-        raise _LostResponseError(message)
+    A `Tool` raises `Refused`. An activity's error proves nothing unless `undoable` lists its type in `refused`.
+    """
+    message = f"{INJECTED_PREFIX}: permanent failure"
+    declared = next(
+        (entry.declared for entry in UNDOABLE_ACTIVITIES.values() if entry.tool.name == tool), None
+    )
+    if tool and declared is None:
+        return Refused(message)
+    error_type = min(declared.refused) if declared and declared.refused else "Planted"
+    return ApplicationError(message, type=error_type, non_retryable=True)
 
 
-class _LostResponseError(StatedEvidence):
-    evidence = UNKNOWN.after(_RETRY_DELAY_SECONDS)
-
-
-def _format_step_name(step: ActivityKey, params: object) -> str:
-    if isinstance(params, UndoInput):
-        return f"undo of {params.step.removesuffix('#1')}"
-    if isinstance(params, ForwardInput):
-        return params.step.removesuffix("#1")
-    return f"{step.workflow_path}{format_numbered_name(step.activity, step.number)}"
+def _make_connection_error(message: str) -> ApplicationError:
+    """Return an error that the step's own classifier and retry policy judge. Only the retry delay is shortened."""
+    delay = timedelta(seconds=_RETRY_DELAY_SECONDS)
+    return ApplicationError(f"{INJECTED_PREFIX}: {message}", type="ConnectionError", next_retry_delay=delay)
 
 
 def format_numbered_name(name: str, number: int) -> str:

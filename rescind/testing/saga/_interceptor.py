@@ -24,7 +24,8 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.protocol._payloads import ForwardInput, UndoInput
+from rescind.ledger._resource_paths import resource_scope
+from rescind.protocol._payloads import ForwardInput, StepRef, UndoInput
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"
@@ -54,20 +55,36 @@ class _FaultActivityInbound(ActivityInboundInterceptor):
         self._runs = runs
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        header = input.headers.get(_POSITION_HEADER)
-        root, workflow_path, number = json.loads(header.data) if header else ("", "", 0)
-        run, params = self._runs.get(root), next(iter(input.args), None)
-        if run is None or _is_internal_activity(params):
+        params = next(iter(input.args), None)
+        root, step = self._identify_step(input.headers.get(_POSITION_HEADER), params)
+        if run := self._runs.get(root):
+            resource_scope.set(root)  # a lock that one run leaves quarantined must not block the others
+            run.observe_activity(params)
+        if run is None or _is_internal_activity(step.activity, params):
             return await super().execute_activity(input)
-        step = ActivityKey(workflow_path, activity.info().activity_type, number)
         return await run.run_attempt(
             step, params, lambda: super(_FaultActivityInbound, self).execute_activity(input)
         )
 
+    def _identify_step(self, header: Payload | None, params: object) -> tuple[str, ActivityKey]:
+        """Return the attempt's root workflow ID and step. Recovery workflows send no header, but name the saga."""
+        name = activity.info().activity_type
+        if header is None and isinstance(params, StepRef):
+            root = next((root for root, run in self._runs.items() if params.saga in run.sagas), "")
+            return root, ActivityKey(params.key, name, 0)
+        root, workflow_path, number = json.loads(header.data) if header else ("", "", 0)
+        return root, ActivityKey(workflow_path, name, number)
 
-def _is_internal_activity(params: object) -> bool:
-    """Return whether the input belongs to an internal Rescind activity, which has no external effect."""
-    return type(params).__module__.startswith("rescind.") and not isinstance(params, ForwardInput | UndoInput)
+
+def _is_internal_activity(name: str, params: object) -> bool:
+    """Return whether the activity is Rescind's bookkeeping, a lookup or a failure notice."""
+    if isinstance(
+        params, ForwardInput
+    ):  # a remote step's effect comes from the ordinary activity that follows
+        return params.tool.startswith("remote.")
+    module = type(params).__module__
+    is_own_payload = module.startswith("rescind.") and not module.startswith("rescind.tools.")
+    return name.startswith("rescind.") or (is_own_payload and not isinstance(params, UndoInput))
 
 
 class _StepNumberingInbound(WorkflowInboundInterceptor):

@@ -13,7 +13,7 @@ from rescind.testing.saga._faults import Fault
 
 
 class RunVerdict(StrEnum):
-    """The verdict for one run. `DONE`, `CLEAN` and `TOLD` pass."""
+    """The verdict for one run. `DONE`, `CLEAN`, `TOLD` and `LISTED` pass."""
 
     DONE = "all of it is done"
     CLEAN = "nothing is left"
@@ -23,6 +23,7 @@ class RunVerdict(StrEnum):
     RUNNING = "the workflow does not end"
     UNREACHED = "the trouble was never reached: nothing is shown"
     OTHER = "another step has failed by itself: nothing is shown"
+    LISTED = "the test lists it as a leftover"
 
     @property
     def label(self) -> str:
@@ -34,6 +35,7 @@ _VERDICT_LABELS = {
     RunVerdict.DONE: "all effects applied",
     RunVerdict.CLEAN: "no effects remain",
     RunVerdict.TOLD: "reported",
+    RunVerdict.LISTED: "listed by the test",
     RunVerdict.SILENT: "not reported",
     RunVerdict.DIFFERENT: "completed, but differs from the baseline",
     RunVerdict.RUNNING: "the workflow did not finish",
@@ -41,7 +43,7 @@ _VERDICT_LABELS = {
     RunVerdict.OTHER: "inconclusive, another step failed",
 }
 _MAX_STATUS_CHARS = 100
-PASSING_VERDICTS = frozenset({RunVerdict.DONE, RunVerdict.CLEAN, RunVerdict.TOLD})
+PASSING_VERDICTS = frozenset({RunVerdict.DONE, RunVerdict.CLEAN, RunVerdict.TOLD, RunVerdict.LISTED})
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +69,7 @@ class Point:
     Attributes:
         step: The step that received the fault. Empty if the fault applies to the whole saga.
         fault: The injected fault.
-        after: If `step` is an undo, the step whose failure triggered it.
+        after: If `step` is a compensation or a fallback, the step whose failure triggered it.
         ended: The workflow's final status and error message.
         left: The remaining changes in external state.
         seconds: Duration of the run.
@@ -86,7 +88,7 @@ class Point:
 
     @property
     def is_right(self) -> bool:
-        """Whether the run passed: all effects are applied, none remain, or the remaining ones were reported."""
+        """Whether the run passed: all effects are applied, none remain, or the rest raise an alert or are listed."""
         return self.found in PASSING_VERDICTS
 
     @property
@@ -121,6 +123,7 @@ class SagaCheck:
         made: The baseline run's effects.
         points: The result of each faulted run.
         seconds: Total duration.
+        varying: The effects that differ between runs, with `*` for each part that was not compared.
     """
 
     workflow: str
@@ -128,6 +131,7 @@ class SagaCheck:
     made: tuple[RemainingChange, ...]
     points: tuple[Point, ...]
     seconds: float = field(compare=False)
+    varying: tuple[str, ...] = ()
 
     @property
     def wrong(self) -> tuple[Point, ...]:
@@ -158,7 +162,10 @@ class SagaCheck:
     @property
     def _summary(self) -> str:
         passed = len(self.points) - len(self.wrong)
-        return f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
+        summary = (
+            f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
+        )
+        return f"{summary}; compared in part: {'; '.join(self.varying)}" if self.varying else summary
 
 
 def format_result_rows(points: Sequence[Point]) -> list[str]:
@@ -184,4 +191,4 @@ class SagaNotWhole(RescindError, AssertionError):
 
 
 class SagaNotTried(RescindError):
-    """The baseline run failed or had no observable effect, so no faults were injected."""
+    """The baseline run failed, had no observable effect or bypassed the check, so no faults were injected."""

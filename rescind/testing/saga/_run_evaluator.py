@@ -1,19 +1,29 @@
-"""Classifies a faulted run by comparing it with the baseline."""
+"""Classifies a faulted run by comparing it with the successful paths."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from temporalio.client import WorkflowExecutionStatus
 
-from rescind.testing.saga._faults import ActivityKey, Fault
-from rescind.testing.saga._results import Point, RunVerdict
+from rescind.testing.saga._expected_state import ExpectedState, StateDifference
+from rescind.testing.saga._faults import UNDO_PREFIX, ActivityKey, Fault
+from rescind.testing.saga._results import Point, RemainingChange, RunVerdict
 from rescind.testing.saga._runner import RunResult
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED})
 """A saga can continue after these faults, so a failure in another step makes the run inconclusive."""
+
+
+def find_change_causes(runs: Iterable[RunResult]) -> dict[str, set[str]]:
+    """Return the steps that were running every time a change appeared, which tells concurrent steps apart."""
+    causes: dict[str, set[str]] = {}
+    for run in runs:
+        for change, steps in run.injector.steps_by_change.items():
+            if steps:
+                causes.setdefault(change, set(steps)).intersection_update(steps)
+    return causes
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,23 +32,29 @@ class FaultRunEvaluator:
 
     Args:
         baseline: A run without faults.
-        varies: Whether effects differ between baseline runs. If so, only their number is compared.
+        outcomes: The external state of each successful path.
+        causes: The result of `find_change_causes`.
+        leftovers: Steps whose effects may remain.
+        optional: Steps whose effects may be missing from a completed run.
         is_reported: Returns whether the application itself reported a run's remaining effects.
     """
 
     baseline: RunResult
-    varies: bool
+    outcomes: Sequence[ExpectedState]
+    causes: Mapping[str, set[str]]
+    leftovers: Collection[str]
+    optional: Collection[str]
     is_reported: Callable[[Point], bool] | None
 
     def evaluate_run(self, result: RunResult) -> Point:
         """Return the verdict for one run."""
-        steps, plan = self.baseline.injector.steps, result.injector.plan
-        last = next(reversed(plan), None)
-        verdict, details = self._classify_run(result)
+        plan = result.injector.plan
+        last = None if result.undone_after_commit else next(reversed(plan))
+        verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
         point = Point(
             step=self._get_step_name(result, last) if last else "",
             fault=plan[last] if last else Fault.REGRETTED,
-            after=next((steps[step] for step in plan if step is not last), ""),
+            after=" and ".join(self._get_step_name(result, step) for step in plan if step != last),
             ended=result.outcome.summary,
             left=result.changes,
             seconds=result.seconds,
@@ -52,40 +68,72 @@ class FaultRunEvaluator:
         )
         return replace(point, found=RunVerdict.TOLD) if reported else point
 
-    def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
-        run, end = result.injector, result.outcome
+    def _find_inconclusive_verdict(self, result: RunResult) -> tuple[RunVerdict, str] | None:
+        run = result.injector
         if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
             reason = f"{', '.join(missed)} was not called"
             return RunVerdict.UNREACHED, "; ".join([reason, *run.failures.values()])
+        if result.bypassed:
+            return RunVerdict.UNREACHED, f"the check's workers did not receive {', '.join(result.bypassed)}"
         if others := self._describe_unrelated_failures(result):
             return RunVerdict.OTHER, others
-        if end.status is WorkflowExecutionStatus.RUNNING:
-            return RunVerdict.RUNNING, "; ".join(run.failures.values())
-        if not result.changes:
-            note = f"the report names {', '.join(end.remaining_steps)}" if end.remaining_steps else ""
-            return RunVerdict.CLEAN, note
-        if end.status is WorkflowExecutionStatus.COMPLETED and not (end.undone_after_commit or end.is_undone):
-            return self._compare_with_baseline(result)
-        all_reported = all(end.reports_any_step(change.whose) for change in result.changes)
-        return (RunVerdict.TOLD if all_reported else RunVerdict.SILENT), ""
+        if result.outcome.status is WorkflowExecutionStatus.RUNNING or result.sagas.error:
+            return RunVerdict.RUNNING, result.sagas.error or "; ".join(run.failures.values())
+        return None
+
+    def _classify_run(self, result: RunResult) -> tuple[RunVerdict, str]:
+        sagas = result.sagas
+        if not result.changes and not sagas.committed_steps:
+            return RunVerdict.CLEAN, _describe_alerts(result)
+        completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
+        if completed and not sagas.is_any_undone and not result.undone_after_commit:
+            return self._judge_success(result)
+        # A final commit holds even if the workflow, or another saga in it, fails afterwards.
+        kept = set(sagas.committed_steps)
+        if result.undone_after_commit or (kept and not sagas.is_any_undone):
+            kept |= result.injector.steps_after_commit
+        remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
+        return self._judge_leftovers(result, remaining) or (RunVerdict.SILENT, "")
+
+    def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:
+        differences = sorted((outcome.compare(result.changes) for outcome in self.outcomes), key=len)
+        for difference in differences:
+            if self._lacks_only_optional_steps(difference) and (
+                verdict := self._judge_leftovers(result, difference.unexpected)
+            ):
+                return verdict
+        return RunVerdict.DIFFERENT, str(differences[0])
+
+    def _lacks_only_optional_steps(self, difference: StateDifference) -> bool:
+        return all(self._is_caused_by(change, self.optional) for change in difference.missing)
+
+    def _judge_leftovers(
+        self, result: RunResult, changes: Sequence[RemainingChange]
+    ) -> tuple[RunVerdict, str] | None:
+        """Return a passing verdict if each change raises an alert or is listed by the test."""
+        if not changes:
+            return (RunVerdict.CLEAN if result.undone_after_commit else RunVerdict.DONE), ""
+        silent = [change for change in changes if not self._is_caused_by(change, result.sagas.unresolved)]
+        if all(self._is_caused_by(change, self.leftovers) for change in silent):
+            return (RunVerdict.LISTED if silent else RunVerdict.TOLD), _describe_alerts(result)
+        return None
+
+    def _is_caused_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
+        causes = self.causes.get(change.what, set()).intersection(change.whose) or change.whose
+        return any(step.removeprefix(UNDO_PREFIX) in steps for step in causes)
 
     def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""
         plan, failures = result.injector.plan, result.injector.failures
         if failures.keys() & plan.keys() or not set(plan.values()) <= _RECOVERABLE_FAULTS:
             return ""
-        baseline_steps = self.baseline.injector.steps
-        return "; ".join(message for step, message in failures.items() if step in baseline_steps)
-
-    def _compare_with_baseline(self, result: RunResult) -> tuple[RunVerdict, str]:
-        actual, expected = (Counter(change.what for change in run.changes) for run in (result, self.baseline))
-        details = [f"missing: {change}" for change in (expected - actual).elements()]
-        details += [f"unexpected: {change}" for change in (actual - expected).elements()]
-        if self.varies:
-            surplus = actual.total() - expected.total()
-            direction = "more" if surplus > 0 else "fewer"
-            details = [f"{abs(surplus)} {direction} than the baseline"] if surplus else []
-        return (RunVerdict.DIFFERENT if details else RunVerdict.DONE), "; ".join(details)
+        baseline = self.baseline.injector
+        reliable = baseline.steps.keys() - baseline.failures.keys()
+        return "; ".join(message for step, message in failures.items() if step in reliable)
 
     def _get_step_name(self, result: RunResult, step: ActivityKey) -> str:
         return result.injector.steps.get(step) or self.baseline.injector.steps.get(step) or step.activity
+
+
+def _describe_alerts(result: RunResult) -> str:
+    return "; ".join(f"an operator must resolve {step}" for step in sorted(result.sagas.unresolved))

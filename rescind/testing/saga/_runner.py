@@ -6,26 +6,25 @@ import asyncio
 import inspect
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, cast
 
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.service import RPCError
 
-from rescind._temporal_compat import get_workflow_name, get_workflow_run_method
+from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
+from rescind.protocol._system_workflows import UndoSagaInput
+from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, World
+from rescind.testing.saga._coverage import find_bypassed_calls
 from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._interceptor import FaultInterceptor
 from rescind.testing.saga._results import RemainingChange
+from rescind.testing.saga._saga_states import SagaStates, recover_sagas
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, flatten_snapshot
-from rescind.testing.saga._workflow_result import (
-    WorkflowOutcome,
-    attach_saga_report,
-    start_saga_undo,
-    wait_for_outcome,
-)
+from rescind.testing.saga._workflow_result import WorkflowOutcome, wait_for_outcome
 
 AnyWorkflowHandle: TypeAlias = WorkflowHandle[Any, Any]
 OperatorCallback: TypeAlias = Callable[[AnyWorkflowHandle], Awaitable[object]]
@@ -34,13 +33,27 @@ SnapshotSource: TypeAlias = World | Callable[..., Any]
 
 @dataclass(frozen=True, slots=True)
 class RunResult:
-    """A finished run. `operator_error` is the error that the `people` callback raised, if any."""
+    """A finished run.
+
+    Attributes:
+        injector: The planned faults and the observed steps.
+        outcome: How the workflow ended.
+        sagas: The final state of its sagas.
+        changes: The remaining changes in external state.
+        bypassed: The calls that the check's workers did not receive.
+        seconds: The duration.
+        undone_after_commit: Whether the run ended with an undo of its committed sagas.
+        operator_error: The error that the `people` callback raised, if any.
+    """
 
     injector: FaultInjector
     outcome: WorkflowOutcome
+    sagas: SagaStates
     changes: tuple[RemainingChange, ...]
+    bypassed: tuple[str, ...]
     seconds: float
-    operator_error: str = ""
+    undone_after_commit: bool
+    operator_error: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,86 +61,102 @@ class WorkflowUnderTest:
     """The workflow under test. See `check_saga` for the fields."""
 
     workflow: type
+    name: str
+    queue: str
     make_input: Callable[[], Any]
     world: SnapshotSource
     operator: OperatorCallback | None
     timeout_seconds: float
 
-    @property
-    def name(self) -> str:
-        """The workflow type."""
-        return get_workflow_name(self.workflow)
-
     def build_arguments(self, workflow_input: Any) -> list[Any]:
-        """Return the workflow's arguments, unpacking a tuple if it has several parameters."""
+        """Return the workflow's arguments, unpacking a tuple if it has several parameters or is dynamic."""
         arity = len(inspect.signature(get_workflow_run_method(self.workflow)).parameters) - 1
-        return list(workflow_input) if arity > 1 else [workflow_input][:arity]
+        if arity > 1 or (is_dynamic_workflow(self.workflow) and type(workflow_input) is tuple):
+            return list(cast("Iterable[Any]", workflow_input))
+        return [workflow_input][:arity]
 
 
 class FaultRunner:
-    """Runs the workflow on one task queue, concurrently if each run has its own snapshot."""
+    """Runs the workflow, concurrently if each run has its own snapshot."""
 
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
-        self.queue, self.interceptor = f"check-saga-{uuid.uuid4().hex[:8]}", FaultInterceptor()
+        self.interceptor = FaultInterceptor()
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
         self._client, self._application = client, application
         self._slots = asyncio.Semaphore(self.concurrency)
 
     async def run_once(self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False) -> RunResult:
-        """Run the workflow to its end with these faults. If `undo_after` is set, then undo the completed saga."""
+        """Run the workflow to its end with these faults. If `undo_after` is set, then undo its committed sagas."""
         async with self._slots:
             world = self._application.world
             if isinstance(resettable := cast("object", world), Resettable):
                 await resettable.reset()
-            workflow_input, started = self._application.make_input(), time.monotonic()
+            workflow_input = self._application.make_input()
             if inspect.isawaitable(workflow_input):
                 workflow_input = await workflow_input
-            workflow_id = f"{self.queue}-{uuid.uuid4().hex[:8]}"
-            run = FaultInjector(
+            workflow_id = f"{self._application.queue}-{uuid.uuid4().hex[:8]}"
+            self.interceptor.runs[workflow_id] = FaultInjector(
                 plan,
                 self.baseline_seconds,
                 lambda: _take_snapshot(world, workflow_input),
                 lambda fault: self._stop_workflow(workflow_id, fault),
                 self._is_busy,
             )
-            self.interceptor.runs[workflow_id] = run
-            before = await run.take_initial_snapshot()
-            handle = await self._client.start_workflow(
-                self._application.name,
-                args=self._application.build_arguments(workflow_input),
-                id=workflow_id,
-                task_queue=self.queue,
-            )
-            end, operator_error = await self._finish_run(handle, run, undo_after=undo_after)
-            differences = diff_snapshots(before, await _take_snapshot(world, workflow_input))
-            if end.status is WorkflowExecutionStatus.RUNNING:
-                with suppress(RPCError):  # the workflow may have just closed
-                    await handle.terminate("check_saga timed out waiting for this run")
-            remaining = tuple(
-                RemainingChange(change, run.steps_by_change.get(change, ())) for change in differences
-            )
-            return RunResult(run, end, remaining, time.monotonic() - started, operator_error)
+            return await self._run_and_compare(workflow_id, workflow_input, undo_after=undo_after)
 
-    async def _finish_run(
-        self, handle: AnyWorkflowHandle, run: FaultInjector, *, undo_after: bool
-    ) -> tuple[WorkflowOutcome, str]:
-        timeout, operator = self._application.timeout_seconds, self._application.operator
-        operator_task = asyncio.ensure_future(_run_operator_callback(operator, handle))
-        end = await wait_for_outcome(handle, timeout)
+    async def _run_and_compare(self, workflow_id: str, workflow_input: Any, *, undo_after: bool) -> RunResult:
+        run, started = self.interceptor.runs[workflow_id], time.monotonic()
+        before = await run.take_initial_snapshot()
+        handle, end, operator_error = await self._execute_workflow(workflow_id, workflow_input)
+        if Fault.RESTARTED in run.plan.values() and end.status is WorkflowExecutionStatus.TERMINATED:
+            run.sagas_before_restart.update(run.sagas)
+            handle, end, operator_error = await self._execute_workflow(workflow_id, workflow_input)
+        is_hung = end.status is WorkflowExecutionStatus.RUNNING
+        sagas = SagaStates() if is_hung else await self._finish_sagas(run, undo_after=undo_after)
+        differences = diff_snapshots(before, await _take_snapshot(self._application.world, workflow_input))
+        calls = find_bypassed_calls(self._client, workflow_id, handle.first_execution_run_id, run.intercepted)
+        bypassed = tuple([call.description async for call in calls if call.has_run or is_hung])
+        if is_hung:
+            with suppress(RPCError):  # the workflow may have just closed
+                await handle.terminate("check_saga timed out waiting for this run")
+        changes = tuple(RemainingChange(what, run.steps_by_change.get(what, ())) for what in differences)
+        seconds = time.monotonic() - started
+        return RunResult(run, end, sagas, changes, bypassed, seconds, undo_after, operator_error)
+
+    async def _execute_workflow(
+        self, workflow_id: str, workflow_input: Any
+    ) -> tuple[AnyWorkflowHandle, WorkflowOutcome, str]:
+        application, run = self._application, self.interceptor.runs[workflow_id]
+        args = application.build_arguments(workflow_input)
+        handle = await self._client.start_workflow(
+            application.name, args=args, id=workflow_id, task_queue=application.queue
+        )
+        end, operator_error = await self._wait_with_operator(handle)
         run.closed.set()
         with suppress(TimeoutError):  # wait for calls that were in flight when the workflow ended
-            await asyncio.wait_for(run.idle.wait(), timeout)
-        if run.has_tools and (undo_after or end.is_force_closed):
-            undo = await start_saga_undo(self._client, handle, self.queue, committed=undo_after)
-            undo_operator_task = asyncio.ensure_future(_run_operator_callback(operator, undo))
-            end = end.with_undo_outcome(await wait_for_outcome(undo, timeout), undone_after_commit=undo_after)
-            undo_operator_task.cancel()
-        if run.has_tools:
-            end = await attach_saga_report(end, handle)
-        operator_error = operator_task.result() if operator_task.done() else ""
-        operator_task.cancel()
+            await asyncio.wait_for(run.idle.wait(), application.timeout_seconds)
+        return handle, end, operator_error
+
+    async def _wait_with_operator(self, handle: AnyWorkflowHandle) -> tuple[WorkflowOutcome, str]:
+        operator = asyncio.ensure_future(_run_operator_callback(self._application.operator, handle))
+        end = await wait_for_outcome(handle, self._application.timeout_seconds)
+        operator_error = operator.result() if operator.done() else ""
+        operator.cancel()
         return end, operator_error
+
+    async def _finish_sagas(self, run: FaultInjector, *, undo_after: bool) -> SagaStates:
+        timeout = self._application.timeout_seconds
+        sagas = await recover_sagas(self._client, run, timeout)
+        if not undo_after:
+            return sagas
+        ends: list[str] = []
+        for saga in reversed(sagas.committed):
+            params = UndoSagaInput(saga=saga, who="check_saga", why="fault injection test", committed=True)
+            end, _ = await self._wait_with_operator(await start_undo(self._client, params, join=True))
+            ends.append(f"undo workflow {end.summary}")
+        sagas = await recover_sagas(self._client, run, timeout)
+        return replace(sagas, error="; ".join(ends)) if sagas.committed else sagas
 
     async def _is_busy(self, workflow_id: str) -> bool:
         description = (await self._client.get_workflow_handle(workflow_id).describe()).raw_description

@@ -13,6 +13,8 @@ from pydantic import BaseModel
 FlatSnapshot: TypeAlias = Counter[str]
 """A multiset, so that duplicated effects are detected."""
 
+REMOVED_SUFFIX = " is gone"
+
 
 def flatten_snapshot(snapshot: object) -> FlatSnapshot:
     """Flatten a snapshot into one string per mapping value or collection item."""
@@ -21,7 +23,7 @@ def flatten_snapshot(snapshot: object) -> FlatSnapshot:
 
 def diff_snapshots(before: FlatSnapshot, after: FlatSnapshot) -> tuple[str, ...]:
     """Describe the added and removed entries. The result is empty only if nothing changed."""
-    removed = (f"{item} is gone" for item in (before - after).elements())
+    removed = (f"{item}{REMOVED_SUFFIX}" for item in (before - after).elements())
     return (*sorted((after - before).elements()), *sorted(removed))
 
 

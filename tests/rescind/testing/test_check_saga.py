@@ -137,7 +137,7 @@ async def test_an_effect_that_is_doubled_by_a_lost_reply(
     options: dict[str, Any] = {"activities": [add], "temporal": temporal, "faults": [Fault.LOST_ONCE]}
     check = await check_saga(AddOne, lambda: trip, everything, **options)
     (point,) = check.wrong
-    assert (point.found, point.why) == (RunVerdict.DIFFERENT, "1 more than the baseline")
+    assert (point.found, len(point.left)) == (RunVerdict.DIFFERENT, 2)
     check = await check_saga(
         AddOne, lambda: trip, everything, told=lambda point: point.step == "add", **options
     )

@@ -1,0 +1,48 @@
+"""Finds calls in a run's histories that bypassed the fault injector."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Container
+from dataclasses import dataclass
+
+from temporalio.client import Client
+
+_INTERNAL_PREFIX = "rescind."
+
+
+@dataclass(frozen=True, slots=True)
+class BypassedCall:
+    """An activity or Nexus operation that the check's workers did not receive."""
+
+    description: str
+    has_run: bool
+
+
+async def find_bypassed_calls(
+    client: Client, workflow_id: str, run_id: str | None, intercepted: Container[tuple[str, str]]
+) -> AsyncIterator[BypassedCall]:
+    """Search a run, its later runs and their children. `intercepted` holds pairs of run ID and activity ID."""
+    while run_id:
+        events = (await client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history()).events
+        finished = {event.activity_task_completed_event_attributes.scheduled_event_id for event in events}
+        finished |= {event.activity_task_failed_event_attributes.scheduled_event_id for event in events}
+        for event in events:
+            call = event.activity_task_scheduled_event_attributes
+            if (
+                _is_application_type(call.activity_type.name)
+                and (run_id, call.activity_id) not in intercepted
+            ):
+                description = f"{call.activity_type.name} on task queue {call.task_queue.name!r}"
+                yield BypassedCall(description, has_run=event.event_id in finished)
+            if operation := event.nexus_operation_scheduled_event_attributes.operation:
+                yield BypassedCall(f"the Nexus operation {operation}", has_run=True)
+            child = event.child_workflow_execution_started_event_attributes
+            if _is_application_type(child.workflow_type.name):
+                run = child.workflow_execution
+                async for bypassed in find_bypassed_calls(client, run.workflow_id, run.run_id, intercepted):
+                    yield bypassed
+        run_id = events[-1].workflow_execution_continued_as_new_event_attributes.new_execution_run_id
+
+
+def _is_application_type(name: str) -> bool:
+    return bool(name) and not name.startswith(_INTERNAL_PREFIX)

@@ -1,0 +1,98 @@
+"""Chooses the faults to inject, following each fallback path that a failure reveals."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+
+from temporalio.client import WorkflowExecutionStatus
+
+from rescind.testing.saga._expected_state import ExpectedState
+from rescind.testing.saga._faults import STEP_FAULTS, UNDO_FAULTS, UNDO_PREFIX, ActivityKey, Fault
+from rescind.testing.saga._runner import FaultRunner, RunResult
+from rescind.testing.saga._snapshot_diff import REMOVED_SUFFIX
+
+_MAX_FALLBACK_DEPTH = 3
+"""How many failures in one run are followed. A workflow could try alternatives without end."""
+
+
+class FaultExplorer:
+    """Runs a workflow with each fault at each step of each successful path.
+
+    Attributes:
+        outcomes: The external state of each successful path, the baseline's first.
+    """
+
+    def __init__(
+        self,
+        runner: FaultRunner,
+        faults: Collection[Fault],
+        baseline: ExpectedState,
+        leftovers: Collection[str],
+    ) -> None:
+        self.outcomes = [baseline]
+        self._runner, self._faults, self._leftovers = runner, faults, leftovers
+        self._paths = list[tuple[RunResult, Sequence[ActivityKey]]]()
+        self._failing = list[RunResult]()
+
+    async def run_all(self, baseline: RunResult) -> list[RunResult]:
+        """Fail each step first, which reveals the compensations and fallbacks, then inject the other faults."""
+        await self._explore_path(baseline, list(baseline.injector.steps))
+        plans = [
+            {**path.injector.plan, step: fault}
+            for path, steps in self._paths
+            for fault in STEP_FAULTS
+            if fault in self._faults
+            for step in steps
+        ]
+        runs = [self._runner.run_once(plan) for plan in [*plans, *self._plan_compensation_faults()]]
+        if baseline.injector.sagas and Fault.REGRETTED in self._faults:
+            runs += [self._runner.run_once(path.injector.plan, undo_after=True) for path, _ in self._paths]
+        return [*(self._failing if Fault.FAILS in self._faults else ()), *await asyncio.gather(*runs)]
+
+    async def _explore_path(self, path: RunResult, steps: Sequence[ActivityKey]) -> None:
+        self._paths.append((path, steps))
+        plans = ({**path.injector.plan, step: Fault.FAILS} for step in steps)
+        failing = await asyncio.gather(*map(self._runner.run_once, plans))
+        self._failing += failing
+        for run in sorted(failing, key=lambda run: len(run.changes)):
+            if not self._is_new_fallback(run):
+                continue
+            repeated = await self._runner.run_once(run.injector.plan)
+            if outcome := ExpectedState.from_runs(run.changes, repeated.changes):
+                self.outcomes.append(outcome)
+                if len(run.injector.plan) < _MAX_FALLBACK_DEPTH:
+                    await self._explore_path(run, run.injector.get_steps_after_failure())
+
+    def _is_new_fallback(self, run: RunResult) -> bool:
+        """Return whether the workflow made up for a failed step with new effects, and kept none that it rolled back.
+
+        A run with all effects of a known fallback and more took that fallback without cleaning up first.
+        """
+        if run.outcome.status is not WorkflowExecutionStatus.COMPLETED or run.sagas.is_any_undone:
+            return False
+        if any(not outcome.compare(run.changes).missing for outcome in self.outcomes[1:]):
+            return False
+        undone = run.sagas.undone_steps.difference(self._leftovers)
+        added = [
+            change for change in run.changes if change.whose and not change.what.endswith(REMOVED_SUFFIX)
+        ]
+        if any(
+            undone.issuperset(step.removeprefix(UNDO_PREFIX) for step in change.whose) for change in added
+        ):
+            return False
+        later = {run.injector.steps[step] for step in run.injector.get_steps_after_failure()}
+        return any(
+            later.intersection(change.whose) and not any(known.includes(change) for known in self.outcomes)
+            for change in run.changes
+        )
+
+    def _plan_compensation_faults(self) -> list[dict[ActivityKey, Fault]]:
+        """Plan faults for each activity that runs only after a failure, in the longest run that reached it."""
+        covered = {path.injector.steps[step] for path, steps in self._paths for step in steps}
+        targets = list[tuple[RunResult, ActivityKey]]()
+        for run in sorted(self._failing, key=lambda run: -len(run.injector.steps)):
+            targets += [(run, step) for step, name in run.injector.steps.items() if name not in covered]
+            covered.update(run.injector.steps.values())
+        faults = [fault for fault in UNDO_FAULTS if fault in self._faults]
+        return [{**run.injector.plan, step: fault} for fault in faults for run, step in targets]

@@ -1,0 +1,85 @@
+"""Recovers a closed workflow's sagas as the sweeper would, and reads their final states from the ledger."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from temporalio.client import Client
+
+from rescind.ledger import SagaView
+from rescind.ledger._report import build_report_from_ledger, strip_namespace
+from rescind.plugin._plugin import RescindPlugin
+from rescind.protocol._report import Outcome
+from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
+from rescind.testing.saga._faults import FaultInjector
+from rescind.worker._recovery_request import request_recovery
+from rescind.worker._runtime import WorkerRuntime
+
+_POLL_SECONDS = 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class SagaStates:
+    """What the ledger says about the sagas of one run. Empty for a workflow that does not use Rescind.
+
+    Attributes:
+        committed: The IDs of the committed sagas.
+        is_any_undone: Whether a saga was rolled back, not counting those from before a restart.
+        committed_steps: The steps that a commit keeps.
+        undone_steps: The steps that the ledger considers undone or absent.
+        unresolved: The steps that are stuck or in doubt. Only these raise an alert.
+        error: Set if a recovery did not finish.
+    """
+
+    committed: tuple[str, ...] = ()
+    is_any_undone: bool = False
+    committed_steps: frozenset[str] = frozenset()
+    undone_steps: frozenset[str] = frozenset()
+    unresolved: frozenset[str] = frozenset()
+    error: str = ""
+
+
+async def recover_sagas(client: Client, run: FaultInjector, seconds: float) -> SagaStates:
+    """Wait up to `seconds` until each saga of the run is committed, undone or waiting for an operator."""
+    try:
+        async with asyncio.timeout(seconds):
+            views = [view for saga in list(run.sagas) if (view := await _recover_saga(client, saga))]
+    except TimeoutError:
+        return SagaStates(error="its saga was neither committed nor undone in time")
+    committed = [view for view in views if view.state is SagaState.COMMITTED]
+    undone = {strip_namespace(view.id) for view in views if view.state is not SagaState.COMMITTED}
+    return SagaStates(
+        committed=tuple(strip_namespace(view.id) for view in committed),
+        is_any_undone=bool(undone - run.sagas_before_restart),
+        committed_steps=_select_steps(run, committed, {RecordState.APPLIED}),
+        undone_steps=_select_steps(run, views, CLEARED_STATES),
+        unresolved=_select_steps(run, views, {RecordState.STUCK, RecordState.IN_DOUBT}),
+    )
+
+
+async def _recover_saga(client: Client, saga: str) -> SagaView | None:
+    runtime = _get_runtime(client)
+    while (view := await runtime.ledger.show(runtime.ledger_saga_id(saga))) and not _is_finished(view):
+        await request_recovery(client, runtime, saga)
+        await asyncio.sleep(_POLL_SECONDS)
+    return view
+
+
+def _is_finished(view: SagaView) -> bool:
+    return (
+        view.state is not SagaState.SEALED and build_report_from_ledger(view).outcome is not Outcome.RUNNING
+    )
+
+
+def _get_runtime(client: Client) -> WorkerRuntime:
+    plugin = next(plugin for plugin in client.config()["plugins"] if isinstance(plugin, RescindPlugin))
+    return plugin._runtime  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (the check shares its workers' ledger)
+
+
+def _select_steps(
+    run: FaultInjector, views: Iterable[SagaView], states: Collection[RecordState]
+) -> frozenset[str]:
+    keys = (effect.key for view in views for effect in view.effects if effect.state in states)
+    return frozenset(run.steps_by_effect[key] for key in keys if key in run.steps_by_effect)

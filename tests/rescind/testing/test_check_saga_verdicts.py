@@ -1,0 +1,125 @@
+"""`check_saga` rejects broken sagas for the right reason, and accepts correct ones."""
+
+import uuid
+from datetime import timedelta
+
+import pytest
+from temporalio.client import Client
+from temporalio.worker import Worker
+
+from rescind import RescindPlugin
+from rescind.ledger import install
+from rescind.testing import Fault, RunVerdict, SagaNotTried, check_saga, own_database, own_temporal
+from tests.rescind.testing.scripted import ACTIVITIES, DynamicScripted, Scripted, read_order
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+SILENT, DIFFERENT = RunVerdict.SILENT, RunVerdict.DIFFERENT
+QUICK_FAULTS = [fault for fault in Fault if fault is not Fault.KILLED]
+
+BROKEN = {
+    "forgotten refund": ("[stock untracked parcel]", Fault.FAILS, SILENT, "payment"),
+    "forgotten refund next to an alert": ("[untracked unclassified]", Fault.FAILS, SILENT, "payment"),
+    "forgotten refund of the last step": ("[stock untracked]", Fault.REGRETTED, SILENT, "payment"),
+    "step before the block": ("payment [parcel]", Fault.FAILS, SILENT, "payment"),
+    "step after a commit that is not final": ("[stock] mail", Fault.LOST, SILENT, "mail"),
+    "undo does nothing": ("[empty_undo parcel]", Fault.FAILS, SILENT, "payment"),
+    "undo removes another row": ("[stock wrong_row]", Fault.TERMINATED, SILENT, "payment"),
+    "partial refund that satisfies the lookup": ("[partial_undo]", Fault.REGRETTED, SILENT, "fee"),
+    "undo claims to be exact": ("[claims_exact]", Fault.CANCELLED, SILENT, "payment"),
+    "residue without an alert": ("[residue parcel]", Fault.FAILS, SILENT, "payment"),
+    "double debit next to a generated ID": ("[receipt debit]", Fault.LOST_ONCE, DIFFERENT, "800"),
+    "lookup finds nothing": ("[blind_lookup]", Fault.LOST, SILENT, "payment"),
+    "connection error counts as refusal": ("[refuses_too_much]", Fault.LOST, SILENT, "payment"),
+    "refund is not idempotent": ("[double_refund parcel]", Fault.LOST_ONCE, SILENT, "credit"),
+    "refund of a declined payment": ("[unsafe_if_unsure]", Fault.FAILS, SILENT, "credit"),
+    "ships although the payment failed": ("[payment? parcel]", Fault.FAILS, DIFFERENT, "parcel"),
+    "fallback without a savepoint": ("[flight+transfer||train]", Fault.FAILS, DIFFERENT, "flight"),
+    "savepoint with a broken undo": ("[empty_undo+transfer|train]", Fault.FAILS, DIFFERENT, "payment"),
+    "fallback is not idempotent": ("[flight|debit]", Fault.LOST_ONCE, DIFFERENT, "800"),
+    "fallback has no undo": ("[flight|untracked parcel]", Fault.FAILS, SILENT, "payment"),
+    "restart charges again": ("keyed", Fault.RESTARTED, DIFFERENT, "payment"),
+    "second saga has a broken undo": ("[a: stock] [b: empty_undo parcel]", Fault.FAILS, SILENT, "payment"),
+}
+
+CORRECT = {
+    "generated values": ("[receipt payment]", {}),
+    "concurrent steps": ("[stock&payment]", {}),
+    "two fallbacks": ("[flight+transfer|train|bus]", {}),
+    "final commit": ("[! payment] mail", {}),
+    "two sagas": ("[a: stock] [b: payment]", {}),
+    "listed leftover": ("[mail payment]", {"leftovers": ["s_mail"]}),
+    "optional step": ("[stock parcel?]", {"optional": ["s_parcel"]}),
+}
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with own_database() as dsn, own_temporal() as address:
+        install(dsn)
+        yield dsn, address
+
+
+@pytest.fixture
+def check(servers):
+    dsn, address = servers
+
+    def run(script, workflow=Scripted, **options):
+        plugins = [RescindPlugin(ledger=dsn, sweeping=None)]
+        options = {"activities": ACTIVITIES, "temporal": address, "plugins": plugins} | options
+        return check_saga(workflow, lambda: (uuid.uuid4().hex, script), read_order, **options)
+
+    return run
+
+
+@pytest.mark.parametrize("mistake", BROKEN)
+async def test_broken_saga(check, mistake):
+    """The run with the fault that exposes the mistake fails, and shows the wrong effect."""
+    script, fault, verdict, effect = BROKEN[mistake]
+    report = await check(script, faults=[fault])
+    assert {point.found for point in report.wrong} == {verdict}, str(report)
+    assert any(effect in left.what for point in report.wrong for left in point.left), str(report)
+
+
+@pytest.mark.parametrize("shape", CORRECT)
+async def test_correct_saga(check, shape):
+    """Every run passes without an alert."""
+    script, options = CORRECT[shape]
+    report = (await check(script, faults=QUICK_FAULTS, **options)).require()
+    assert RunVerdict.TOLD not in {point.found for point in report.points}, str(report)
+    assert Fault.RESTARTED in {point.fault for point in report.points}
+
+
+async def test_leftover_with_an_alert(check):
+    """A step in doubt passes, because it is escalated."""
+    report = await check("[stock unclassified]", faults=[Fault.LOST])
+    assert [point.found for point in report.require().points] == [RunVerdict.CLEAN, RunVerdict.TOLD]
+
+
+async def test_other_task_queue(check):
+    """Steps on a queue in `workers` get faults, and are compensated there."""
+    workers = {"shipping": {"activities": ACTIVITIES}}
+    report = await check("[stock parcel@shipping]", workers=workers, faults=[Fault.TERMINATED])
+    assert [(point.step, point.left) for point in report.require().points] == [
+        ("s_stock", ()),
+        ("s_parcel", ()),
+    ]
+
+
+async def test_activity_on_a_worker_outside_the_check(check, servers):
+    """The check fails and names the activity."""
+    async with Worker(await Client.connect(servers[1]), task_queue="outside", activities=ACTIVITIES):
+        with pytest.raises(SagaNotTried, match="s_mail on task queue 'outside'"):
+            await check("[stock mail@outside]")
+
+
+async def test_task_queue_without_a_worker(check):
+    """The error names the queue."""
+    with pytest.raises(SagaNotTried, match="'unserved'"):
+        await check("mail@unserved", patience=timedelta(seconds=8))
+
+
+async def test_dynamic_workflow(check):
+    """It runs under the given type."""
+    report = await check("", DynamicScripted, workflow_type="[stock parcel]", faults=[Fault.FAILS])
+    assert report.require().steps == ("s_stock", "s_parcel")
