@@ -17,6 +17,7 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._journal_format import format_journal_json, render_journal
 from rescind.cli._ledger_resync import add_restored_command
+from rescind.cli._locks import add_locks_command
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._reconciliation import add_reconciliation_commands
 from rescind.cli._start import format_watch_command
@@ -99,6 +100,7 @@ def create_operator_app(
     add_approval_commands(app, connect, ledger, command)
     add_undo_command(app, connect, ledger, command)
     add_reconciliation_commands(app, connect, ledger, command)
+    add_locks_command(app, connect, ledger)
     add_restored_command(app, connect, ledger)
     return app
 

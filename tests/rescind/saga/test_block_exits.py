@@ -1,0 +1,189 @@
+"""Every way of leaving a saga or savepoint block either commits, compensates or pauses the workflow."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from pydantic import ValidationError
+from temporalio import workflow
+from temporalio.client import Client
+from temporalio.worker import Worker
+
+from rescind import RescindPlugin
+from tests.rescind.conftest import NewWorker
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.saga.scripted import (
+    BUG,
+    COMMIT,
+    DISCARDS,
+    FAIL,
+    ROLLBACK,
+    WAIT,
+    WORKER,
+    Script,
+    finish,
+    saga,
+    start,
+    step,
+)
+from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.toy_world import TOOLS, World
+
+
+@pytest.fixture(scope="module")
+async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None)
+    return await Client.connect(address, namespace=await new_namespace(address, "exits"), plugins=[plugin])
+
+
+@pytest.fixture(autouse=True)
+async def worker(new_worker: NewWorker) -> AsyncIterator[None]:
+    async with new_worker(**WORKER):
+        yield
+
+
+CAUGHT = {
+    "saga": [["catch", saga(step("a"), BUG), WAIT]],
+    "keyed saga": [["catch", saga(step("a"), BUG, key="k")], WAIT],
+    "after the commit": [["catch", saga(step("a"), COMMIT, BUG)], WAIT],
+    "savepoint": [saga(["catch", ["savepoint", step("a"), BUG]], WAIT, COMMIT)],
+}
+
+
+@pytest.mark.parametrize("case", CAUGHT)
+async def test_caught_exception_is_compensated_while_the_workflow_waits(
+    sagas: Sagas, world: World, case: str
+) -> None:
+    handle = await start(sagas, world, *CAUGHT[case])
+    await eventually(lambda: "unmake a" in world.log)
+    assert (await finish(handle), world.things) == (["OutOfStockError"], {})
+
+
+FALLBACKS = {
+    "savepoint": [saga(["catch", ["savepoint", step("a"), BUG], step("b")], COMMIT)],
+    "keyed saga": [["catch", saga(step("a"), BUG, key="a"), saga(step("b"), COMMIT, key="b")]],
+    "saga in an except clause": [["catch", saga(step("a"), FAIL, key="a"), saga(step("b"), COMMIT)]],
+    "child": [saga(["child", ["catch", saga(step("a"), BUG)]], step("b"), COMMIT)],
+    "child rollback": [saga(["child", saga(step("a"), ROLLBACK)], step("b"), COMMIT)],
+    "next run": [
+        saga(["catch", ["savepoint", step("a"), BUG]], ["continue_as_new", saga(step("b"), COMMIT)])
+    ],
+    "next run's saga": [
+        ["catch", saga(step("a"), BUG, key="a")],
+        ["continue_as_new", saga(step("b"), COMMIT, key="b")],
+    ],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", FALLBACKS)
+async def test_fallback_follows_the_compensation(sagas: Sagas, world: World, case: str) -> None:
+    await (await start(sagas, world, *FALLBACKS[case])).result()
+    assert world.log == ["make a", "unmake a", "make b"]
+
+
+@pytest.mark.parametrize("script", [["catch", saga(step("a"), BUG)], saga(step("a"), ROLLBACK)])
+async def test_workflow_completes_after_the_compensation(sagas: Sagas, world: World, script: Any) -> None:
+    handle = await start(sagas, world, script)
+    await handle.result()
+    assert (world.things, (await sagas.view(handle)).state) == ({}, "closed")
+    assert (await handle.query("rescind_report"))["outcome"] == "undone"
+
+
+async def test_update_responds_after_the_compensation(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, WAIT)
+    await handle.execute_update("update", [["catch", saga(step("a"), BUG, key="k")]])
+    assert world.log == ["make a", "unmake a"]
+    await finish(handle)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", [["catch", saga(step("a"), BUG)], saga(step("a"), ROLLBACK)])
+async def test_incomplete_compensation_fails_the_workflow(sagas: Sagas, world: World, script: Any) -> None:
+    world.plan["unmake a"] = ["conflict"] * 9
+    assert (await sagas.failure(await start(sagas, world, script))).type == "UndoIncomplete"
+
+
+@pytest.mark.slow
+async def test_uncaught_bug_only_pauses(sagas: Sagas, world: World) -> None:
+    DISCARDS[world.name] = 1
+    handle = await start(sagas, world, saga(["savepoint", step("a"), ["discarded"]], COMMIT))
+    await handle.result()
+    assert "workflow_task_failed" in await sagas.events(handle)
+    assert world.log == ["make a"]
+    assert (await handle.query("rescind_report"))["outcome"] == "completed"
+
+
+async def test_caught_cancellation_rolls_the_savepoint_back(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, saga(["catch", ["savepoint", step("a"), WAIT]], WAIT, ROLLBACK))
+    await sagas.until(handle, "activity_task_completed")
+    await handle.cancel()
+    await eventually(lambda: "unmake a" in world.log)
+    assert await finish(handle) == ["CancelledError"]
+
+
+UNAWAITED = {
+    "task": [["spawn", step("b")], COMMIT],
+    "activity handle": [["start_call", "b"], COMMIT],
+    "nested tasks": [["spawn", ["gather", ["call", "b"]]], COMMIT],
+    "rejected before the exit": [["start_call", "b"], COMMIT, ["gather", ["set"]]],
+}
+
+
+@pytest.mark.parametrize("case", UNAWAITED)
+async def test_unawaited_step_fails_the_commit(sagas: Sagas, world: World, case: str) -> None:
+    failure = await sagas.failure(await start(sagas, world, saga(step("a"), *UNAWAITED[case])))
+    assert (failure.cause.type, world.things) == ("SagaRefused", {})
+
+
+async def test_task_that_outlives_an_undone_block_runs_no_step(sagas: Sagas, world: World) -> None:
+    late = ["spawn", WAIT, ["catch", ["call", "late"]], ["set", "done"]]
+    handle = await start(sagas, world, saga(late, ROLLBACK), ["set"], ["wait", "done"])
+    assert (await handle.result(), world.things) == (["SagaRefused"], {})
+
+
+async def test_rollback_rejects_steps_and_the_commit(sagas: Sagas, world: World) -> None:
+    handle = await start(
+        sagas, world, saga(COMMIT, ROLLBACK, ["catch", step("a")], ["catch", COMMIT], ROLLBACK)
+    )
+    assert (await handle.result(), world.log) == (["SagaRefused"] * 2, [])
+
+
+SIGNALLED = {
+    "open": [saga(step("a"), WAIT, COMMIT)],
+    "caught by the run method": [["catch", saga(step("a"), WAIT, COMMIT)]],
+    "keyed": [["gather", saga(step("a"), WAIT, key="a"), saga(step("b"), WAIT, key="b")]],
+    "sealed": [saga(step("a"), COMMIT), WAIT],
+    "inherited": [saga(step("a"), ["continue_as_new", WAIT])],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", SIGNALLED)
+async def test_signal_failure_fails_the_workflow_after_compensation(
+    sagas: Sagas, world: World, case: str
+) -> None:
+    handle = await start(sagas, world, *SIGNALLED[case])
+    await eventually(lambda: "a" in world.things)
+    first_run = sagas.client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
+    if event := {"sealed": "marker_recorded", "inherited": "workflow_execution_continued_as_new"}.get(case):
+        await sagas.until(first_run, event)
+    await handle.signal("signal", [FAIL])
+    failure = await sagas.failure(handle)
+    assert ((failure.cause or failure).type, world.things) == ("Scripted", {})
+
+
+@workflow.defn(failure_exception_types=[ValidationError], sandboxed=False)
+class AcceptsNull:
+    """Has no saga."""
+
+    @workflow.run
+    async def run(self, script: Script) -> bool:
+        return script is None
+
+
+async def test_input_of_a_workflow_without_a_saga_is_not_validated(sagas: Sagas) -> None:
+    queue = f"{sagas.task_queue}-plain"
+    async with Worker(sagas.client, task_queue=queue, workflows=[AcceptsNull]):
+        assert await (await sagas.start(AcceptsNull.run, None, task_queue=queue)).result()

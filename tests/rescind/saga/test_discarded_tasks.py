@@ -1,0 +1,150 @@
+"""The ledger commits nothing that Temporal can still discard with a workflow task."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from temporalio.client import Client
+
+from rescind import RescindPlugin
+from rescind.ledger import Ledger
+from rescind.recovery import Sweeping
+from rescind.worker._forgotten_sagas import is_saga_forgotten
+from tests.rescind.conftest import NewWorker
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.recovery.conftest import look_once
+from tests.rescind.saga.scripted import (
+    BUG,
+    COMMIT,
+    DISCARDS,
+    WAIT,
+    WORKER,
+    Script,
+    ScriptedWithoutHandlers,
+    finish,
+    saga,
+    start,
+    step,
+)
+from tests.rescind.sagas import Sagas, until
+from tests.rescind.toy_world import TOOLS, World
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, quick_steps=True)
+    return await Client.connect(
+        address, namespace=await new_namespace(address, "discarded"), plugins=[plugin]
+    )
+
+
+@pytest.fixture(autouse=True)
+async def worker(new_worker: NewWorker) -> AsyncIterator[None]:
+    async with new_worker(**WORKER, max_cached_workflows=100):
+        yield
+
+
+async def sweep_until_undone(sagas: Sagas, world: World) -> None:
+    async def is_undone() -> bool:
+        await look_once(sagas.client, sagas.task_queue, Sweeping(grace=timedelta(seconds=1)))
+        return not world.things
+
+    await until(is_undone)
+
+
+def hold_ledger_call(monkeypatch: pytest.MonkeyPatch, name: str) -> tuple[asyncio.Event, asyncio.Event]:
+    """Delay the ledger's response. Return the events `reached` and `released`."""
+    reached, released, original = asyncio.Event(), asyncio.Event(), getattr(Ledger, name)
+
+    async def held(*args: Any, **options: Any) -> Any:
+        result = await original(*args, **options)
+        reached.set()
+        await released.wait()
+        return result
+
+    monkeypatch.setattr(Ledger, name, held)
+    return reached, released
+
+
+@pytest.mark.parametrize("how", ["cancel", "terminate"])
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_stopped_during_the_last_quick_step(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, how: str, key: str | None
+) -> None:
+    reached, released = hold_ledger_call(monkeypatch, "finish")
+    script = Script(world=world.name, instructions=[saga(step("a"), ["commit", True], key=key)])
+    handle = await sagas.start(ScriptedWithoutHandlers.run, script)
+    await reached.wait()
+    await getattr(handle, how)()
+    released.set()
+    await (sagas.cancelled(handle) if how == "cancel" else sweep_until_undone(sagas, world))
+    assert world.log == ["make a", "unmake a"]
+
+
+@pytest.mark.parametrize("first", [step("a"), ["call", "a"]])
+@pytest.mark.parametrize("final", [False, True])
+async def test_signal_during_the_seal_cannot_change_the_branch(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, first: Any, final: bool
+) -> None:
+    reached, released = hold_ledger_call(monkeypatch, "seal")
+    handle = await start(sagas, world, saga(first, ["if_set", step("b")], ["commit", final]))
+    await reached.wait()
+    await handle.signal("signal", [["set"]])
+    released.set()
+    await handle.result()
+    assert list(world.things) == ["a"]
+
+
+@pytest.mark.parametrize("lives_on", [False, True])
+async def test_cancellation_during_a_final_commit_arrives_after_it(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, lives_on: bool
+) -> None:
+    reached, released = hold_ledger_call(monkeypatch, "seal")
+    script = Script(
+        world=world.name, instructions=[saga(["call", "a"], ["commit", True]), *[WAIT] * lives_on]
+    )
+    handle = await sagas.start(ScriptedWithoutHandlers.run, script)
+    await reached.wait()
+    await handle.cancel()
+    released.set()
+    await (sagas.cancelled(handle) if lives_on else handle.result())
+    assert (list(world.things), (await sagas.view(handle)).state) == (["a"], "committed")
+
+
+async def test_seal_is_local_if_no_event_can_change_the_branch(sagas: Sagas, world: World) -> None:
+    script = Script(world=world.name, instructions=[saga(["call", "a"], COMMIT)])
+    handle = await sagas.start(ScriptedWithoutHandlers.run, script)
+    await handle.result()
+    assert (await sagas.events(handle)).count("activity_task_scheduled") == 1
+
+
+async def test_repeated_task_commits_only_its_own_branch(sagas: Sagas, world: World) -> None:
+    DISCARDS[world.name] = 1
+    await (await start(sagas, world, saga(step("a"), ["discarded", step("b")], step("c"), COMMIT))).result()
+    assert world.log == ["make a", "make b", "make c", "unmake b"]
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize("lives_on", [False, True])
+async def test_repeated_task_skips_the_saga(
+    sagas: Sagas, world: World, key: str | None, lives_on: bool
+) -> None:
+    DISCARDS[world.name] = 1
+    handle = await start(sagas, world, ["discarded", saga(step("a"), BUG, key=key)], *[WAIT] * lives_on)
+    await sagas.until(handle, "workflow_task_completed")
+    await sweep_until_undone(sagas, world)
+    assert world.log == ["make a", "unmake a"]
+    await (finish(handle) if lives_on else handle.result())
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_sweeper_leaves_an_open_saga_alone(sagas: Sagas, world: World, key: str | None) -> None:
+    handle = await start(sagas, world, saga(step("a"), WAIT, COMMIT, key=key))
+    await sagas.until(handle, "workflow_task_completed")
+    assert not await is_saga_forgotten(sagas.client, (await handle.query("rescind_report"))["saga"])
+    await finish(handle)
