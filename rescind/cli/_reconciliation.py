@@ -29,14 +29,16 @@ from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_cause_message
 from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
-from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
+from rescind.ledger._recovery import StalledSaga
+from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
 from rescind.protocol._formatting import format_step_summary
+from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import (
-    OPERATIONS_QUEUE,
     RECONCILE_WORKFLOW,
     ReconcileInput,
+    choose_operations_queue,
     format_reconciliation_summary,
     format_undo_reason,
     reconciliation_id,
@@ -45,6 +47,7 @@ from rescind.reconciliation import Action, Answer
 from rescind.reconciliation import _payloads as messages
 from rescind.reconciliation._client import get_saga_task_queue
 from rescind.reconciliation._payloads import parse_operator_action
+from rescind.worker._start_recovery import choose_application_queue
 
 _MAX_ERROR_CHARS = 300
 _UPDATE_TIMEOUT_SECONDS = 20.0
@@ -74,7 +77,7 @@ def add_reconciliation_commands(
         limit: Annotated[int, typer.Option(min=1, help="Maximum number of sagas, oldest first.")] = 50,
         as_json: JsonOption = False,
     ) -> None:
-        """List the stuck and in-doubt steps that need an operator."""
+        """List the stuck and in-doubt steps that need an operator, and sagas that make no progress."""
         asyncio.run(_print_unresolved_sagas(ledger(), limit, command, as_json=as_json))
 
     def retry(
@@ -146,20 +149,46 @@ def require_valid_utf8(decision: Mapping[str, JsonValue]) -> None:
 async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, as_json: bool) -> None:
     async with open_ledger(dsn) as ledger:
         sagas = await ledger.desk(limit=limit)
+        stalls = await ledger.list_stalls(limit=limit)
     if as_json:
-        typer.echo(json.dumps([_unresolved_saga_to_json(saga) for saga in sagas], indent=2))
+        typer.echo(json.dumps(_build_json_listing(sagas, stalls)[:limit], indent=2))
         return
-    if not sagas:
+    if not sagas and not stalls:
         typer.echo("No unresolved steps.")
         return
     console = Console()
     for saga in sagas:
         _print_unresolved_steps(console, saga, command)
+    for stall in stalls:
+        name, since = parse_saga_id(strip_namespace(stall.saga)).short_name, stall.since.astimezone()
+        console.print(
+            Text(f"{name}: no progress, reported since {since:%Y-%m-%d %H:%M}", "bold"), soft_wrap=True
+        )
+        console.print(Text(f"  {stall.problem}\n  next action: {stall.action}\n"), soft_wrap=True)
+
+
+def _build_json_listing(sagas: list[OpenSaga], stalls: list[StalledSaga]) -> list[dict[str, JsonValue]]:
+    by_saga = {saga.id: _unresolved_saga_to_json(saga) for saga in sagas}
+    for stall in stalls:
+        entry = by_saga.setdefault(
+            stall.saga,
+            {"saga": strip_namespace(stall.saga), "failed_at": None, "error": None, "open": 0, "steps": []},
+        )
+        since = stall.since.isoformat()
+        entry["stall"] = {
+            "kind": stall.kind,
+            "since": since,
+            "problem": stall.problem,
+            "action": stall.action,
+        }
+    return list(by_saga.values())
 
 
 def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> None:
     reason = f": {format_undo_reason(saga.failed_at, saga.error)}" if saga.error else ""
-    console.print(Text(f"{workflow_id_from_ledger_id(saga.id)}{reason}", "bold"), soft_wrap=True)
+    console.print(
+        Text(f"{parse_saga_id(strip_namespace(saga.id)).short_name}{reason}", "bold"), soft_wrap=True
+    )
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("step", "state", "since", "details", "next action"):
         table.add_column(name, no_wrap=name in ("step", "state", "since"), overflow="fold")
@@ -187,7 +216,7 @@ def _suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[
     return [format_command(command, verb, saga_id, step, *notes.get(verb, ())) for verb in verbs]
 
 
-def _unresolved_saga_to_json(saga: OpenSaga) -> JsonValue:
+def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
     return {
         "saga": strip_namespace(saga.id),
         "failed_at": saga.failed_at,
@@ -226,7 +255,7 @@ async def _submit_operator_decision(
         raise Stopped(str(error), ExitCode.BAD_INPUT) from None
     server = await connect()
     view = await _require_unresolved_step(server, dsn, saga, step)
-    result = await _execute_decision_update(server, strip_namespace(view.id), verb, decision)
+    result = await _execute_decision_update(server, view, verb, decision)
     console = Console()
     console.print(Text(f"{result.step}: {result.words}"), soft_wrap=True)
     if result.disagreement:
@@ -257,11 +286,11 @@ async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, s
 
 
 async def _execute_decision_update(
-    server: Server, saga: str, verb: Action, decision: Mapping[str, JsonValue]
+    server: Server, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
 ) -> Answer:
     try:
-        await _require_system_worker(server)
-        return await (await _start_decision_update(server.client, saga, verb, decision)).result()
+        await _require_system_worker(server, choose_operations_queue(view.min_version or 0))
+        return await (await _start_decision_update(server.client, view, verb, decision)).result()
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except TimeoutError:
@@ -274,24 +303,26 @@ async def _execute_decision_update(
         raise _build_decision_rpc_error(server, error) from None
 
 
-async def _require_system_worker(server: Server) -> None:
-    if "workflow" in await recheck_unpolled_task_types(server.client, OPERATIONS_QUEUE):
+async def _require_system_worker(server: Server, queue: str) -> None:
+    if "workflow" in await recheck_unpolled_task_types(server.client, queue):
         raise Stopped(
-            f"No worker polls the task queue {OPERATIONS_QUEUE!r} at {server.where}. Nothing was sent. Start a worker "
+            f"No worker polls the task queue {queue!r} at {server.where}. Nothing was sent. Start a worker "
             "whose client has the RescindPlugin.",
             ExitCode.UNREACHABLE,
         )
 
 
 async def _start_decision_update(
-    client: Client, saga: str, verb: Action, decision: Mapping[str, JsonValue]
+    client: Client, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
 ) -> WorkflowUpdateHandle[Answer]:
-    params = ReconcileInput(saga=saga, task_queue=await get_saga_task_queue(client, saga))
+    saga = strip_namespace(view.id)
+    queue = choose_application_queue(await get_saga_task_queue(client, saga), view.task_queues)
+    params = ReconcileInput(saga=saga, task_queue=queue)
     start_operation: WithStartWorkflowOperation[object, object] = WithStartWorkflowOperation(
         RECONCILE_WORKFLOW,
         params,
         id=reconciliation_id(saga),
-        task_queue=OPERATIONS_QUEUE,
+        task_queue=choose_operations_queue(view.min_version or 0),
         id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         static_summary=format_reconciliation_summary(params),
     )

@@ -27,10 +27,15 @@ from rescind.ledger._report import list_workflow_sagas, strip_namespace
 from rescind.protocol._keys import make_foreign_saga_id
 from rescind.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind.protocol._report import Outcome, SagaReport
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput, undo_id
+from rescind.protocol._system_workflows import (
+    UndoSagaInput,
+    choose_operations_queue,
+    undo_id,
+)
 from rescind.recovery import start_undo
 from rescind.recovery._payloads import UNDO_REFUSED
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
+from rescind.worker._step_queues import has_activity_workers
 from rescind.worker._workflow_status import describe_owner_workflow
 
 _PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups
@@ -71,6 +76,15 @@ def add_undo_command(
         raise typer.Exit(asyncio.run(invocation.run(dry_run=dry_run)))
 
 
+@dataclass(frozen=True)
+class _UndoTarget:
+    """A saga, the task queue for its ledger activities, and its minimum ledger version."""
+
+    saga: str
+    queue: str | None
+    min_version: int
+
+
 @dataclass(frozen=True, kw_only=True)
 class _UndoCommand:
     connect: ServerConnector
@@ -87,8 +101,8 @@ class _UndoCommand:
         """Preview the undo, then run it unless `dry_run` is set."""
         server = await self.connect()
         try:
-            saga, queue, others = await self._resolve_saga(server)
-            code = await self._preview_and_undo(server, saga, queue, dry_run=dry_run, others=bool(others))
+            target, others = await self._resolve_saga(server)
+            code = await self._preview_and_undo(server, target, dry_run=dry_run, others=bool(others))
         except RPCError as error:
             raise Stopped(
                 f"The request to Temporal at {server.where} failed: {error.message}. If the undo was started, it "
@@ -100,8 +114,8 @@ class _UndoCommand:
             self.console.print(notice, soft_wrap=True)
         return code
 
-    async def _resolve_saga(self, server: Server) -> tuple[str, str | None, list[SagaSummary]]:
-        """Return the saga ID, its tools' task queue, and other applied sagas with the same workflow ID."""
+    async def _resolve_saga(self, server: Server) -> tuple[_UndoTarget, list[SagaSummary]]:
+        """Return the selected saga, and other applied sagas with the same workflow ID."""
         async with open_ledger(self.dsn) as ledger:
             namespace = await fetch_namespace_id(server.client)
             view = await find_saga(ledger, self.identifier, namespace)
@@ -109,9 +123,17 @@ class _UndoCommand:
             view = view or self._raise_not_in_namespace(await find_saga(ledger, self.identifier, None))
         in_namespace = view.id.startswith(f"{namespace}/")
         saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
-        queue = (await describe_owner_workflow(server.client, saga)).task_queue
-        await _require_undo_workers(server, queue)
-        return saga, queue, select_other_applied_sagas(others, view.id)
+        workflow_queue, min_version = (
+            (await describe_owner_workflow(server.client, saga)).task_queue,
+            view.min_version or 0,
+        )
+        candidates = list(dict.fromkeys(filter(None, [workflow_queue, *view.task_queues])))
+        if any(
+            effect.origin is None and effect.tool for effect in view.effects
+        ):  # assumed to be on the workflow's queue
+            candidates = candidates[:1]
+        queue = await _choose_polled_queue(server, choose_operations_queue(min_version), candidates)
+        return _UndoTarget(saga, queue, min_version), select_other_applied_sagas(others, view.id)
 
     def _raise_not_in_namespace(self, view: SagaView | None) -> NoReturn:
         """Raise `Stopped`: the saga is unknown, or is in another namespace and must be selected by its full ID."""
@@ -125,12 +147,11 @@ class _UndoCommand:
         )
 
     async def _preview_and_undo(
-        self, server: Server, saga: str, queue: str | None, *, dry_run: bool, others: bool
+        self, server: Server, target: _UndoTarget, *, dry_run: bool, others: bool
     ) -> ExitCode:
         """Return the exit code. It is 3 if nothing is left to undo but the user may have meant one of `others`."""
         while True:
-            params = PreviewUndoInput(saga=saga, step=self.step, task_queue=queue)
-            preview = await self._fetch_preview(server, params)
+            preview = await self._fetch_preview(server, target)
             if preview.already is not None:
                 self.console.print(render_nothing_to_undo(preview.already, self.step))
                 has_residue = (
@@ -145,19 +166,20 @@ class _UndoCommand:
                 return ExitCode.DONE if preview.would_be_clean else ExitCode.NOT_CLEAN
             if self.should_confirm and not await asyncio.to_thread(typer.confirm, "\nUndo it?"):
                 raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
-            code = await self._run_undo(server, self._build_undo_input(saga, queue, preview))
+            code = await self._run_undo(server, self._build_undo_input(target, preview))
             if code is not None:
                 return code
 
-    def _build_undo_input(self, saga: str, queue: str | None, preview: SagaUndoPreview) -> UndoSagaInput:
+    def _build_undo_input(self, target: _UndoTarget, preview: SagaUndoPreview) -> UndoSagaInput:
         steps = tuple(step.step for step in preview.steps) if self.step is not None else None
         return UndoSagaInput(
-            saga=saga,
+            saga=target.saga,
             who=self.who,
             why=self.reason,
             committed=True,
             steps=steps,
-            task_queue=queue,
+            task_queue=target.queue,
+            min_version=target.min_version,
             let_stand=tuple(step.step for step in preview.steps if step.stays),
         )
 
@@ -183,14 +205,15 @@ class _UndoCommand:
             server, handle, self.console, resume_command, closing=_wait_for_undo_result, command=self.command
         )
 
-    async def _fetch_preview(self, server: Server, params: PreviewUndoInput) -> SagaUndoPreview:
+    async def _fetch_preview(self, server: Server, target: _UndoTarget) -> SagaUndoPreview:
+        params = PreviewUndoInput(saga=target.saga, step=self.step, task_queue=target.queue)
         try:
             async with asyncio.timeout(_PREVIEW_TIMEOUT_SECONDS):
                 preview: SagaUndoPreview = await server.client.execute_workflow(
                     PREVIEW_UNDO_WORKFLOW,
                     params,
                     id=f"rescind-preview/{uuid.uuid4()}",
-                    task_queue=OPERATIONS_QUEUE,
+                    task_queue=choose_operations_queue(target.min_version),
                     result_type=SagaUndoPreview,
                     static_summary=f"Preview the undo of {params.saga}"[:200],
                 )
@@ -212,11 +235,17 @@ def _validate_operator_name(who: str) -> str:
     raise Stopped(message, ExitCode.BAD_INPUT)
 
 
-async def _require_undo_workers(server: Server, queue: str | None) -> None:
-    unpolled = await recheck_unpolled_task_types(server.client, OPERATIONS_QUEUE)
-    idle = [OPERATIONS_QUEUE] if "workflow" in unpolled else []
-    if queue and "activity" in await recheck_unpolled_task_types(server.client, queue):
-        idle.append(queue)
+async def _choose_polled_queue(server: Server, operations_queue: str, candidates: list[str]) -> str | None:
+    """Return the first candidate that has activity workers. Raise `Stopped` if the undo could not start."""
+    client = server.client
+    idle = (
+        [operations_queue]
+        if "workflow" in await recheck_unpolled_task_types(client, operations_queue)
+        else []
+    )
+    polled = [queue for queue in candidates if await has_activity_workers(client, queue)]
+    if candidates and not polled and "activity" in await recheck_unpolled_task_types(client, candidates[0]):
+        idle += candidates
     if idle:
         names = " or ".join(map(repr, idle))
         raise Stopped(
@@ -224,6 +253,7 @@ async def _require_undo_workers(server: Server, queue: str | None) -> None:
             "application that ran the saga.",
             ExitCode.UNREACHABLE,
         )
+    return next(iter(polled or candidates), None)
 
 
 async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:

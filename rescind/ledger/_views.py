@@ -85,6 +85,14 @@ class SagaView:
     started: datetime
     effects: tuple[EffectView, ...]
     journal: tuple[JournalLine, ...]
+    min_version: int | None = None
+
+    @property
+    def task_queues(self) -> list[str]:
+        """The task queues on which the steps ran, as far as they are stored."""
+        return list(
+            dict.fromkeys(str(effect.origin["task_queue"]) for effect in self.effects if effect.origin)
+        )
 
 
 def _flatten_saga_view(response: dict[str, Any]) -> dict[str, Any] | None:

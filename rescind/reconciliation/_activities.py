@@ -25,12 +25,16 @@ from rescind.ledger import (
 )
 from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._keys import make_effect_key
-from rescind.protocol._payloads import SagaRef, build_undo_spec
+from rescind.protocol._origin import parse_origin
+from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, SagaRef
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
+from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.reconciliation import _reconciler
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import AlertConfig
+from rescind.reconciliation._client import get_saga_task_queue
 from rescind.reconciliation._payloads import (
+    ACTIONS_CHECKED_BY_LOOKUP,
     Action,
     OperatorActionInput,
     OperatorActionResult,
@@ -38,12 +42,14 @@ from rescind.reconciliation._payloads import (
     UnresolvedStep,
     action_rejected_error,
 )
+from rescind.reconciliation._search_attributes import SAGA_ATTRIBUTE, SEVERITY_ATTRIBUTE
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_tool_call
 from rescind.worker._failures import truncated_message
+from rescind.worker._receipts import StoredStep, read_call, upgrade_step
 from rescind.worker._result import serialize_result
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
-from rescind.worker._search_attributes import has_state_attribute
+from rescind.worker._search_attributes import has_attributes, has_state_attribute
+from rescind.worker._step_queues import choose_undo_spec, find_local_tool, has_activity_workers
 
 _MAX_ERROR_CHARS = 600
 """Limit for errors in activity results. The ledger keeps the full text."""
@@ -94,26 +100,41 @@ async def _read_reconciliation_status(
             type="NoSuchSaga",
             non_retryable=True,
         )
+    client, saga_queue = activity.client(), None
+    if activity.info().task_queue in OPERATIONS_QUEUES and any(
+        effect.origin is None for effect in saga.effects
+    ):
+        saga_queue = await get_saga_task_queue(client, params.saga)
+    steps = [_to_unresolved_step(runtime, params, effect, saga_queue) for effect in saga.effects]
+    lacks_tool = any(step.reversal is None for step in steps)
     return ReconciliationStatus(
         state=saga.state,
         epoch=saga.epoch,
         error=saga.error and saga.error[:_MAX_ERROR_CHARS],
         failed_at=saga.failed_at,
         total=saga.total,
-        steps=[_to_unresolved_step(runtime, params, effect) for effect in saga.effects],
+        steps=steps,
         channels=[channel.name for channel in alerting.channels],
         pace=alerting.pace,
-        shown=await has_state_attribute(activity.client()),
+        shown=await has_state_attribute(client),
+        is_searchable=await has_attributes(client, SAGA_ATTRIBUTE, SEVERITY_ATTRIBUTE),
+        served_queue=saga_queue
+        if saga_queue and lacks_tool and await has_activity_workers(client, saga_queue)
+        else None,
     )
 
 
-def _to_unresolved_step(runtime: WorkerRuntime, params: SagaRef, effect: OpenEffect) -> UnresolvedStep:
-    tool = runtime.catalogue.get(effect.tool)
+def _to_unresolved_step(
+    runtime: WorkerRuntime, params: SagaRef, effect: OpenEffect, saga_queue: str | None
+) -> UnresolvedStep:
+    tool = find_local_tool(runtime.catalogue, effect)
     reason = effect.error or "reason unknown"
-    undo_spec, cause = build_undo_spec(tool) if tool else None, effect.how
+    undo_spec, cause = choose_undo_spec(runtime.catalogue, effect), effect.how
+    if undo_spec and not undo_spec.queue:
+        undo_spec = undo_spec.model_copy(update={"queue": saga_queue})
     if tool and undo_spec and effect.state is RecordState.STUCK and tool.stands(effect.request):
         undo_spec, cause = undo_spec.model_copy(update={"compensate": None}), UnresolvedReason.UNTRIED
-    if tool is None:
+    if undo_spec is None:
         reason = f"{reason}; the tool {effect.tool!r} is not registered on this worker"
     return UnresolvedStep(
         step=effect.key.removeprefix(make_effect_key(params.saga, "")),
@@ -127,7 +148,7 @@ def _to_unresolved_step(runtime: WorkerRuntime, params: SagaRef, effect: OpenEff
         undo_try=effect.undo_tries,
         tries=tool.undo_retries.tries if tool else 1,
         reversal=undo_spec,
-        has_lookup=tool is not None and tool.lookup is not None,
+        has_lookup=undo_spec is not None and undo_spec.settle != GENERIC_SETTLE_ACTIVITY,
     )
 
 
@@ -139,9 +160,6 @@ _VERDICT_BY_ACTION = {
     Action.ABSENT: OperatorAction.ABSENT,
 }
 
-_ACTIONS_CHECKED_BY_LOOKUP = frozenset({Action.RESOLVE, Action.CONFIRM, Action.ABSENT})
-"""A retry runs its own lookup, and a waiver does not depend on one."""
-
 _MAX_UNRESOLVED_EFFECTS = 10_000
 
 
@@ -150,7 +168,7 @@ class OperatorActionHandler:
 
     def __init__(self, runtime: WorkerRuntime, params: OperatorActionInput) -> None:
         self.runtime, self.params = runtime, params
-        self.tool = runtime.catalogue.get(params.tool)
+        self.tool = None if params.is_fallback else runtime.catalogue.get(params.tool)
 
     async def run(self) -> OperatorActionResult:
         """Check the decision against the lookup and record it. Fail with `NotTaken` if it is not allowed."""
@@ -160,7 +178,7 @@ class OperatorActionHandler:
             raise action_rejected_error(f"the ledger has no saga {self.params.saga}")
         effect = next((candidate for candidate in saga.effects if candidate.key == self.params.key), None)
         lookup_result = None
-        if effect and self.params.verb in _ACTIONS_CHECKED_BY_LOOKUP:
+        if effect and self.params.verb in ACTIONS_CHECKED_BY_LOOKUP:
             lookup_result = await self._run_lookup(effect)
         address = EffectAddress(saga.id, saga.epoch, self.params.key, self.params.seq)
         return await self._record_decision(address, lookup_result)
@@ -199,12 +217,23 @@ class OperatorActionHandler:
     async def _run_lookup(self, effect: OpenEffect) -> LookupResult | None:
         """Return the lookup's result, `Unknown` if it fails, or None if the tool has no lookup."""
         tool = self.tool
+        if self.params.is_fallback:
+            return Unknown(why="no worker polls the step's task queue")
         if tool is None or tool.lookup is None:
             return None
         ends_at = compute_attempt_deadline(tool.undo_timeout)
         try:
-            call = build_tool_call(tool, self.params.key, effect.request)
-            attempt = AttemptContext(effect.before, forbid_before_image, ends_at, asyncio.get_running_loop())
+            origin = parse_origin(effect.origin)
+            stored = StoredStep(
+                key=effect.key,
+                version=effect.version,
+                request=effect.request,
+                before=effect.before,
+                origin=origin,
+            )
+            stored = upgrade_step(tool, stored)
+            call = read_call(tool, stored)
+            attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
             lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=tool.undo_timeout)
         except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
             return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
@@ -219,7 +248,7 @@ class OperatorActionHandler:
         """Return the result to pass to the compensation, validated against the tool's model."""
         if self.tool is None:
             raise action_rejected_error(
-                f"cannot validate the result: the tool {self.params.tool!r} is not registered on this worker"
+                f"cannot validate the result: the tool {self.params.tool!r} is not registered on its task queue"
             )
         supplied = self.params.word.result
         if supplied is None and isinstance(lookup_result, Applied):

@@ -13,7 +13,7 @@ from temporalio.exceptions import ActivityError, is_cancelled_exception
 from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._keys import provider_key, split_saga_id
+from rescind.protocol._keys import parse_saga_id, provider_key
 from rescind.protocol._system_workflows import ReconcileInput, ReconciliationProgress
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
 from rescind.reconciliation._payloads import (
@@ -102,7 +102,7 @@ class AlertDispatcher:
             key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
             number=number,
             severity=get_alert_severity(status),
-            reference=params.reference or split_saga_id(params.saga)[0],
+            reference=params.reference or parse_saga_id(params.saga).short_name,
             saga=params.saga,
             error=status.error,
             failed_at=status.failed_at,

@@ -27,6 +27,10 @@ class Action(StrEnum):
     ABSENT = "absent"
 
 
+ACTIONS_CHECKED_BY_LOOKUP = frozenset({Action.RESOLVE, Action.CONFIRM, Action.ABSENT})
+"""A retry runs its own lookup, and a waiver does not depend on one."""
+
+
 class UnresolvedStep(FrozenModel):
     """A step that needs an operator.
 
@@ -97,6 +101,8 @@ class ReconciliationStatus(FrozenModel):
         channels: The names of the worker's alert channels.
         pace: The worker's alert and retry schedule.
         shown: Whether the `RescindState` search attribute is available.
+        is_searchable: Whether `RescindSaga` and `RescindSeverity` are available. Earlier releases assumed so.
+        served_queue: The saga's task queue, if it has workers again and a step needs their tools.
     """
 
     state: SagaState
@@ -108,6 +114,8 @@ class ReconciliationStatus(FrozenModel):
     channels: list[str] = Field(default=[])
     pace: Pace = Pace()
     shown: bool = False
+    is_searchable: bool = True
+    served_queue: str | None = None
 
 
 class OperatorInput(FrozenModel, extra="forbid", strict=True):
@@ -143,10 +151,14 @@ class Answer(FrozenModel):
 
 
 class OperatorActionInput(StepRef):
-    """Input of the activity that records an operator's action (`verb`) and decision (`word`)."""
+    """Input of the activity that records an operator's action (`verb`) and decision (`word`).
+
+    `is_fallback` means that the step's own task queue has no workers, so the worker's tools must not be used.
+    """
 
     verb: Action
     word: OperatorInput
+    is_fallback: bool = False
 
 
 class OperatorActionResult(FrozenModel):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any, NoReturn, TypeVar
 
@@ -15,7 +16,7 @@ from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_cause_message,
 from rescind.contract._models import Restoration
 from rescind.ledger import UnresolvedReason
 from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._keys import split_saga_id
+from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._payloads import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
@@ -29,6 +30,7 @@ from rescind.reconciliation._alert_dispatch import (
 )
 from rescind.reconciliation._alerts import Alert, Severity
 from rescind.reconciliation._payloads import (
+    ACTIONS_CHECKED_BY_LOOKUP,
     Action,
     Answer,
     OperatorActionInput,
@@ -43,6 +45,7 @@ from rescind.reconciliation._search_attributes import MAX_KEYWORD_BYTES, SAGA_AT
 from rescind.reconciliation._ui_details import format_reconciliation_details
 from rescind.saga import _step_activities
 from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._step_queues import StepQueues
 
 LIST_UNRESOLVED_ACTIVITY = ActivitySpec(
     "rescind.look_what_is_open", SagaRef, ReconciliationStatus, wait_for_cancellation=False
@@ -231,11 +234,11 @@ class Reconciler:
         return step in self._locks and self._locks[step].locked()
 
     def _update_ui(self, status: ReconciliationStatus) -> None:
-        reference = self._params.reference or split_saga_id(self._params.saga)[0]
+        reference = self._params.reference or parse_saga_id(self._params.saga).short_name
         workflow.set_current_details(
             format_reconciliation_details(status, self.progress, reference, self._alerts.delivery_errors)
         )
-        if status.steps and get_alert_severity(status) is not self._severity:
+        if status.is_searchable and status.steps and get_alert_severity(status) is not self._severity:
             self._severity = get_alert_severity(status)
             saga = self._params.saga.encode()[:MAX_KEYWORD_BYTES].decode(errors="ignore")
             attributes = [SAGA_ATTRIBUTE.value_set(saga), SEVERITY_ATTRIBUTE.value_set(self._severity.value)]
@@ -262,29 +265,64 @@ ResultT = TypeVar("ResultT")
 
 
 class ReconcileActivityCaller:
-    """Starts the activities of one reconciliation on the task queue that has the saga's tools."""
+    """Starts the activities of one reconciliation on the task queues of the saga and its steps."""
 
     def __init__(self, params: ReconcileInput) -> None:
         self._saga, self._queue = params.saga, params.task_queue
         self._activity_count = 0
+        self._queues = StepQueues()
 
-    def list_unresolved(self) -> ActivityHandle[ReconciliationStatus]:
+    async def list_unresolved(self) -> ReconciliationStatus:
         """Read the unresolved steps from the ledger."""
-        return self._start_activity(
-            LIST_UNRESOLVED_ACTIVITY, SagaRef(saga=self._saga, epoch=0), "look", "list unresolved steps"
-        )
+        params = SagaRef(saga=self._saga, epoch=0)
 
-    def record_action(
+        def start(queue: str | None, wait: timedelta | None) -> ActivityHandle[ReconciliationStatus]:
+            summary = "list unresolved steps"
+            return self._start_activity(
+                LIST_UNRESOLVED_ACTIVITY, params, "look", summary, queue=queue, schedule_to_start_timeout=wait
+            )
+
+        status = await self._queues.run_with_fallback(self._queue, start)
+        if status.served_queue is None:
+            return status
+        self._queue = status.served_queue
+        self._queues.mark_served(self._queue)
+        return await self._queues.run_with_fallback(self._queue, start)
+
+    async def record_action(
         self, step: UnresolvedStep, action: Action, decision: OperatorInput, epoch: int
-    ) -> ActivityHandle[OperatorActionResult]:
-        """Check an operator's decision against the lookup and record it."""
-        step_ref = self._build_step_ref(step, epoch)
-        params = OperatorActionInput(**step_ref.model_dump(), verb=action, word=decision)
+    ) -> OperatorActionResult:
+        """Check an operator's decision against the lookup, on the step's task queue, and record it."""
+        step_ref = self._build_step_ref(step, epoch).model_dump()
         summary = f"{action} by {decision.who}: {decision.note or ''}"
         timeout = timedelta(seconds=10 + (step.reversal.start_to_close if step.reversal else 0))
-        return self._start_activity(
-            OPERATOR_ACTION_ACTIVITY, params, f"{step.step}/{action}", summary, start_to_close=timeout
-        )
+        own_queue = self._queue
+        if step.reversal and action in ACTIONS_CHECKED_BY_LOOKUP:
+            own_queue = step.reversal.queue or self._queue
+            self._queues.mark_served(own_queue)  # a worker may have been started for this decision
+
+        def start(queue: str | None, wait: timedelta | None) -> ActivityHandle[OperatorActionResult]:
+            params = OperatorActionInput(
+                **step_ref, verb=action, word=decision, is_fallback=queue != own_queue
+            )
+            options = {"queue": queue, "start_to_close": timeout, "schedule_to_start_timeout": wait}
+            return self._start_activity(
+                OPERATOR_ACTION_ACTIVITY, params, f"{step.step}/{action}", summary, **options
+            )
+
+        return await self._queues.run_with_fallback(own_queue, start)
+
+    async def run_on_step_queue(
+        self,
+        step: UnresolvedStep,
+        undo: UndoSpec,
+        epoch: int,
+        work: Callable[[UndoSpec], Awaitable[RetryOutcome]],
+    ) -> RetryOutcome:
+        """Run `work`, or leave the step unresolved if its task queue cannot process it."""
+        undo = undo.model_copy(update={"queue": undo.queue or self._queue})
+        outcome = await self._queues.run_or_escalate(self._build_step_ref(step, epoch), undo, work)
+        return (outcome.state, str(outcome.why)) if isinstance(outcome, StepResult) else outcome
 
     def undo(
         self, step: UnresolvedStep, reversal: UndoSpec, epoch: int, *, tries: int
@@ -344,9 +382,8 @@ class ReconcileActivityCaller:
     def _start_activity(
         self, spec: ActivitySpec[InputT, ResultT], params: InputT, name: str, summary: str, **options: Any
     ) -> ActivityHandle[ResultT]:
-        return start_internal_activity(
-            spec, params, self._next_activity_id(name), summary, queue=self._queue, **options
-        )
+        options.setdefault("queue", None if self._queues.is_unserved(self._queue) else self._queue)
+        return start_internal_activity(spec, params, self._next_activity_id(name), summary, **options)
 
     def _next_activity_id(self, name: str) -> str:
         self._activity_count += 1
@@ -372,14 +409,18 @@ async def retry_step_undo(
     Raises:
         EpochChangedError: Another workflow has claimed the saga.
     """
+
+    async def settle_and_undo(undo: UndoSpec) -> RetryOutcome:
+        if step.state is RecordState.IN_DOUBT and not confirmed:
+            result = await activities.settle(step, undo, epoch)
+            if result.state is not RecordState.APPLIED:
+                return result.state, result.why or "determined by the lookup"
+        return await _undo_or_mark_stuck(activities, step, undo, epoch, tries)
+
     if step.reversal is None:
         return step.state, step.known
     try:
-        if step.state is RecordState.IN_DOUBT and not confirmed:
-            result = await activities.settle(step, step.reversal, epoch)
-            if result.state is not RecordState.APPLIED:
-                return result.state, result.why or "determined by the lookup"
-        return await _undo_or_mark_stuck(activities, step, step.reversal, epoch, tries)
+        return await activities.run_on_step_queue(step, step.reversal, epoch, settle_and_undo)
     except ActivityError as error:
         if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE:
             raise EpochChangedError from error

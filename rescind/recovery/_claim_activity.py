@@ -12,9 +12,9 @@ from temporalio.service import RPCError
 
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
-from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver
-from rescind.protocol._keys import make_effect_key, split_saga_id
-from rescind.protocol._payloads import build_undo_spec
+from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver, Unfinished
+from rescind.protocol._keys import make_effect_key, parse_saga_id, split_saga_id
+from rescind.protocol._origin import parse_origin
 from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
@@ -24,10 +24,13 @@ from rescind.recovery._undo_workflow import summarize_critical_steps, undo_appro
 from rescind.saga._saga import QUERY
 from rescind.worker._failures import taken_over_error
 from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
+from rescind.worker._step_queues import choose_undo_spec, find_local_tool
+from rescind.worker._workflow_status import SagaWorkflowState, describe_saga_owner
 
 _REPORT_QUERY_TIMEOUT = timedelta(seconds=15)
 """Long enough for a busy worker to respond."""
+
+_MAX_ERROR_CHARS = 2000
 
 
 class SagaClaimer:
@@ -36,6 +39,7 @@ class SagaClaimer:
     def __init__(self, runtime: WorkerRuntime, params: UndoSagaInput) -> None:
         self.runtime, self.params = runtime, params
         self.saga = runtime.ledger_saga_id(params.saga)
+        self._min_version = 0
 
     async def run(self) -> ClaimSagaResult:
         """Claim the saga, unless an earlier run of this undo did, and list the steps to undo.
@@ -52,6 +56,8 @@ class SagaClaimer:
 
     async def _query_untracked_calls(self) -> list[str]:
         """Query the workflow, even if closed, for calls that ran in the saga's block without an undo."""
+        if activity.info().task_queue != (self.params.task_queue or activity.info().task_queue):
+            return []  # the workflow's queue has no workers
         workflow_id = split_saga_id(self.params.saga)[0]
         try:
             handle = activity.client().get_workflow_handle(workflow_id)
@@ -76,6 +82,11 @@ class SagaClaimer:
         outline = await self.runtime.ledger.outline(self.saga)
         if outline is None:
             raise undo_rejected_error(f"the ledger has no saga {self.params.saga}")
+        if outline.min_version > self.params.workflow_version:
+            raise undo_rejected_error(
+                "the saga needs Rescind 0.3.0 or later, but an older worker runs this undo"
+            )
+        self._min_version = outline.min_version
         return outline
 
     async def _read_outline_after_close(self) -> SagaOutline:
@@ -83,7 +94,7 @@ class SagaClaimer:
         for current in await self.runtime.ledger.look_again([self.saga]):
             # An earlier claim can only come from the undo workflow, and only one of those runs at a time.
             if not current.epoch and current.state not in (SagaState.CLOSED, SagaState.COMMITTED):
-                await self._require_owner_closed()
+                await self._require_owner_closed(current)
         return await self._read_outline()
 
     def _require_open_undo_windows(self, outline: SagaOutline) -> None:
@@ -122,10 +133,10 @@ class SagaClaimer:
             await self.runtime.ledger.unwind(self.saga, claim.epoch)  # marks no-op steps as undone
         return claim.epoch
 
-    async def _require_owner_closed(self) -> None:
-        owner = await describe_owner_workflow(activity.client(), self.params.saga)
+    async def _require_owner_closed(self, row: Unfinished) -> None:
+        owner = await describe_saga_owner(activity.client(), self.params.saga, row)
         if owner.state is SagaWorkflowState.RUNNING:
-            raise undo_rejected_error("the workflow is running; cancel it to undo its steps")
+            raise undo_rejected_error(format_still_running(self.params.saga))
         if owner.state is SagaWorkflowState.COMPLETED:
             await self.runtime.ledger.promote(self.saga)
 
@@ -156,28 +167,39 @@ class SagaClaimer:
         chosen = {record.step for record in listed}
         unlisted = count_by_status(record for record in records if record.step not in chosen)
         return ClaimSagaResult(
-            epoch=epoch, records=listed, beyond=unlisted, take_back=steps_to_undo, more=more
+            epoch=epoch,
+            records=listed,
+            beyond=unlisted,
+            take_back=steps_to_undo,
+            more=more,
+            min_version=self._min_version,
         )
 
     def _to_records(self, effects: Iterable[EffectOutline]) -> list[Record]:
         return [self._to_record(effect) for effect in effects]
 
     def _to_record(self, effect: EffectOutline) -> Record:
-        is_registered = effect.tool in self.runtime.catalogue
         return Record(
             step=self._get_step_id(effect),
             seq=effect.seq,
             tool=effect.tool,
             summary=self.runtime.summarize_step(effect.tool, effect.request),
             state=effect.state,
-            reversal=build_undo_spec(self.runtime.catalogue[effect.tool]) if is_registered else None,
+            reversal=choose_undo_spec(self.runtime.catalogue, effect),
             changed=not effect.no_op if effect.state is RecordState.APPLIED else effect.changed,
             restoration=Restoration.model_validate(effect.restoration) if effect.restoration else None,
-            error=effect.error,
+            error=effect.error and effect.error[:_MAX_ERROR_CHARS],
         )
 
     def _get_step_id(self, effect: EffectOutline) -> str:
         return effect.key.removeprefix(make_effect_key(self.params.saga, ""))
+
+
+def format_still_running(saga: str) -> str:
+    """Explain why a saga that its workflow still runs cannot be undone."""
+    if parse_saga_id(saga).key:  # cancelling the workflow would also end its other sagas
+        return "the saga is still open in its running workflow; wait until it is committed or undone"
+    return "the workflow is running; cancel it to undo its steps"
 
 
 def undo_window_seconds_left(catalogue: Catalogue, saga: SagaOutline, effect: EffectOutline) -> float | None:
@@ -187,10 +209,13 @@ def undo_window_seconds_left(catalogue: Catalogue, saga: SagaOutline, effect: Ef
     undo that has already started.
     """
     begun = saga.state is SagaState.UNWINDING or effect.key in saga.part
-    if effect.tool not in catalogue or saga.since_seal is None or begun:
+    if saga.since_seal is None or begun:
         return None
-    window = catalogue[effect.tool].undo_within
-    return None if window is None else window.total_seconds() - saga.since_seal
+    origin = parse_origin(effect.origin)
+    window = origin.undo_within if origin else None
+    if tool := find_local_tool(catalogue, effect):
+        window = None if tool.undo_within is None else tool.undo_within.total_seconds()
+    return None if window is None else window - saga.since_seal
 
 
 def format_expired_windows(

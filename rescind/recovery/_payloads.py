@@ -38,6 +38,7 @@ class ClaimSagaResult(FrozenModel):
         seen: The saga's epoch before the claim.
         beside: Untracked calls in the saga's block, if its workflow can still be queried.
         shown: Whether the `RescindState` search attribute is available.
+        min_version: The saga's minimum ledger version.
     """
 
     epoch: int | None
@@ -49,6 +50,7 @@ class ClaimSagaResult(FrozenModel):
     seen: int = 0
     beside: list[str] = Field(default=[])
     shown: bool = False
+    min_version: int = 0
 
 
 CLAIM_SAGA_ACTIVITY = ActivitySpec(

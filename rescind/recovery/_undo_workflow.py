@@ -24,6 +24,7 @@ from rescind.ledger import EffectOutline
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import approval_digest, make_effect_key
 from rescind.protocol._operator_input import MAX_NOTE_CHARS
+from rescind.protocol._origin import parse_origin
 from rescind.protocol._payloads import UndoInput
 from rescind.protocol._report import CompensationStatus, Outcome, SagaReport
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
@@ -32,6 +33,7 @@ from rescind.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import (
     REQUESTED_UNDO_PREFIX,
+    SYSTEM_WORKFLOW_VERSION,
     UNDO_SAGA_WORKFLOW,
     UndoSagaInput,
 )
@@ -44,9 +46,11 @@ from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._saga import QUERY
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
+from rescind.saga._step_queues import StepQueues
 from rescind.saga._system_workflows import open_reconciliation
 from rescind.saga._unwind import finish_unwind, undo_steps
 from rescind.worker._start_recovery import start_undo as start_undo  # noqa: PLC0414  (re-export)
+from rescind.worker._step_queues import find_local_tool
 
 _UNDO_APPROVAL_STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""
@@ -68,16 +72,18 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
         for effect in effects
         if effect.state in OUTSTANDING_STATES
         and not effect.no_op
-        and _is_undoable_critical_tool(catalogue, effect.tool)
+        and _is_undoable_and_critical(catalogue, effect)
     ]
     summaries.reverse()
     more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
     return [*summaries[:_MAX_LISTED_CRITICAL_STEPS], f"and {more} more"] if more > 0 else summaries
 
 
-def _is_undoable_critical_tool(catalogue: Catalogue, name: str) -> bool:
-    tool = catalogue.get(name)
-    return tool is not None and tool.risk is Risk.CRITICAL and tool.compensate is not None
+def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bool:
+    if tool := find_local_tool(catalogue, effect):
+        return tool.risk is Risk.CRITICAL and tool.compensate is not None
+    origin = parse_origin(effect.origin)
+    return origin is not None and origin.risk is Risk.CRITICAL and origin.undo.compensate is not None
 
 
 def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
@@ -138,14 +144,15 @@ class UndoSagaWorkflow:
 
     def __init__(self) -> None:
         self._context: SagaContext | None = None
+        self._queues = StepQueues()
 
     @workflow.run
     async def run(self, params: UndoSagaInput) -> SagaReport:
         """Undo one saga."""
-        claim = await run_shielded(_claim_saga(params))
+        claim = await run_shielded(_claim_saga(params, self._queues))
         while claim.critical:
             await self._wait_for_approval(params, claim)
-            claim = await run_shielded(_claim_saga(params))
+            claim = await run_shielded(_claim_saga(params, self._queues))
         outcome = await run_shielded(self._undo_page(params, claim))
         if isinstance(outcome, UndoSagaInput):
             workflow.continue_as_new(outcome)
@@ -158,17 +165,24 @@ class UndoSagaWorkflow:
             return SagaReport(saga="", outcome=Outcome.RUNNING)
         return self._context.build_report(Outcome.RUNNING)
 
+    def _choose_ledger_queue(self, params: UndoSagaInput) -> str | None:
+        return None if self._queues.is_unserved(params.task_queue) else params.task_queue
+
     async def _wait_for_approval(self, params: UndoSagaInput, claim: ClaimSagaResult) -> None:
         self._context = SagaContext.from_claimed_saga(
-            params.saga, claim.seen, [], whole=False, queue=params.task_queue
+            params.saga, claim.seen, [], whole=False, queue=self._choose_ledger_queue(params)
         )
         await wait_for_undo_approval(self._context, params, claim.critical)
 
     async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
         whole = params.steps is None
         context = SagaContext.from_claimed_saga(
-            params.saga, claim.epoch or 0, claim.records, whole=whole, queue=params.task_queue
+            params.saga, claim.epoch or 0, claim.records, whole=whole, queue=self._choose_ledger_queue(params)
         )
+        for record in context.records:  # only ledger activities may fall back to another queue
+            if record.reversal and not record.reversal.queue:
+                record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
+        context.step_queues, context.min_version = self._queues, claim.min_version
         context.unlisted_counts = claim.beyond
         context.untracked_calls = claim.beside
         context.has_state_attribute = claim.shown
@@ -187,10 +201,17 @@ class UndoSagaWorkflow:
         return await _finish_undo(context, params, claimed=claim.epoch is not None)
 
 
-async def _claim_saga(params: UndoSagaInput) -> ClaimSagaResult:
+async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaResult:
+    claim, summary = (
+        params.model_copy(update={"workflow_version": SYSTEM_WORKFLOW_VERSION}),
+        f"take over {params.saga}",
+    )
     try:
-        return await start_internal_activity(
-            CLAIM_SAGA_ACTIVITY, params, "take-over", f"take over {params.saga}", queue=params.task_queue
+        return await queues.run_with_fallback(
+            params.task_queue,
+            lambda queue, wait: start_internal_activity(
+                CLAIM_SAGA_ACTIVITY, claim, "take-over", summary, queue=queue, schedule_to_start_timeout=wait
+            ),
         )
     except ActivityError as error:
         raise_if_taken_over(error)
@@ -260,7 +281,9 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
     context.set_headline("NOT fully undone: needs an operator" if unresolved else "undone")
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
     if unresolved:
-        await open_reconciliation(context.saga, task_queue=context.task_queue, reference=None)
+        await open_reconciliation(
+            context.saga, task_queue=context.task_queue, reference=None, min_version=context.min_version
+        )
         raise UndoIncomplete(_format_incomplete_undo(unresolved), report)
     return report
 

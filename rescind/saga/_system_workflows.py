@@ -91,7 +91,7 @@ async def _run_undo_workflow(context: SagaContext, error: BaseException) -> Saga
             UNDO_SAGA_WORKFLOW,
             params,
             id=_choose_workflow_id(undo_id, context.saga),
-            task_queue=choose_operations_queue(0),
+            task_queue=choose_operations_queue(context.min_version),
             result_type=SagaReport,
             static_summary=summary,
         )

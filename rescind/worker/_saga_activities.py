@@ -7,7 +7,7 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind.ledger import IllegalTransition, OutstandingEffectRow, Refused, TakenOver
+from rescind.ledger import EffectAddress, IllegalTransition, OutstandingEffectRow, Refused, TakenOver
 from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
 from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._keys import make_effect_key, split_saga_id
@@ -19,6 +19,8 @@ from rescind.protocol._payloads import (
     OutstandingEffect,
     SagaRef,
     SealInput,
+    StepRef,
+    StepResult,
     StoreReportInput,
     UndoInput,
     build_undo_spec,
@@ -32,9 +34,16 @@ from rescind.protocol._saga_activities import (
     SEAL_ACTIVITY_NAME,
     STORE_REPORT_ACTIVITY,
 )
+from rescind.protocol._step_queue import (
+    CHECK_QUEUE_ACTIVITY,
+    CHECK_TOOL_ACTIVITY,
+    CheckQueueInput,
+    StepQueueCheck,
+)
 from rescind.worker._failures import seal_rejected_error, taken_over_error
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._search_attributes import has_state_attribute
+from rescind.worker._step_queues import choose_undo_spec, format_missing_tool, has_activity_workers
 from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
 
 
@@ -46,13 +55,14 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         with _fail_on_takeover():
             saga = runtime.ledger_saga_id(params.saga)
             outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
-        expected_keys = (make_effect_key(params.saga, step) for step in params.expected.changes())
-        lost = await runtime.ledger.missing(expected_keys)
+        lost = await _record_lost_steps(runtime, params)
+        [row] = await runtime.ledger.look_again([saga])
         page = outstanding[: runtime.undo_page_size]
         return BeginUnwindResult(
             standing=[_to_outstanding_effect(runtime, params, effect) for effect in page],
             more=len(outstanding) > runtime.undo_page_size,
             lost=[_step_id_from_key(params, key) for key in lost],
+            min_version=row.min_version,
             shown=await has_state_attribute(activity.client()),
         )
 
@@ -70,7 +80,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def give_up(params: UndoInput) -> None:
         with _fail_on_takeover():
             address = runtime.effect_address(params)
-            await runtime.ledger.give_up(address, _format_stuck_reason(runtime, params.tool))
+            await runtime.ledger.give_up(address, await _explain_stuck_step(runtime, params))
 
     @activity.defn(name=SEAL_ACTIVITY_NAME)
     async def seal(params: SealInput) -> list[str]:
@@ -101,7 +111,41 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         owner = await describe_owner_workflow(activity.client(), params.child)
         return owner.state is not SagaWorkflowState.RUNNING
 
-    return (open_unwind, open_part, give_up, seal, report, done_before, has_closed)
+    return (
+        open_unwind,
+        open_part,
+        give_up,
+        seal,
+        report,
+        done_before,
+        has_closed,
+        *_create_queue_checks(runtime),
+    )
+
+
+def _create_queue_checks(runtime: WorkerRuntime) -> Sequence[Any]:
+    async def escalate(step: StepRef, reason: str) -> StepQueueCheck:
+        with _fail_on_takeover():
+            state = await runtime.ledger.escalate_step(runtime.effect_address(step), reason)
+        return StepQueueCheck(escalated=StepResult(state=state, why=reason))
+
+    @activity.defn(name=CHECK_QUEUE_ACTIVITY.name)
+    async def check_queue(params: CheckQueueInput) -> StepQueueCheck:
+        if await has_activity_workers(activity.client(), params.task_queue, params.since):
+            return StepQueueCheck()
+        reason = (
+            f"no worker polls the step's task queue {params.task_queue!r}, and it is never undone on another. Start a "
+            "worker there, or undo the step manually"
+        )
+        return await escalate(params.step, reason)
+
+    @activity.defn(name=CHECK_TOOL_ACTIVITY.name)
+    async def check_tool(params: StepRef) -> StepQueueCheck:
+        if tool := runtime.catalogue.get(params.tool):
+            return StepQueueCheck(undo=build_undo_spec(tool))
+        return await escalate(params, format_missing_tool(params.tool))
+
+    return (check_queue, check_tool)
 
 
 class _fail_on_takeover:  # noqa: N801  (used like a context manager function)
@@ -114,13 +158,23 @@ class _fail_on_takeover:  # noqa: N801  (used like a context manager function)
             raise taken_over_error(error) from error
 
 
-def _format_stuck_reason(runtime: WorkerRuntime, tool: str) -> str:
-    if tool in runtime.catalogue:
-        return f"{tool} cannot be undone and needs an operator"
-    return (
-        f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed. Nothing was "
-        "changed. Start a worker that has the tool and run `rescind retry`, or undo the step manually"
+async def _explain_stuck_step(runtime: WorkerRuntime, step: StepRef) -> str:
+    if step.tool in runtime.catalogue or (await runtime.ledger.fence(runtime.effect_address(step))).origin:
+        return f"{step.tool} cannot be undone and needs an operator"
+    return format_missing_tool(step.tool)
+
+
+async def _record_lost_steps(runtime: WorkerRuntime, params: BeginUnwindInput) -> list[str]:
+    """Record applied steps that have no row as in doubt, so that the saga cannot close as undone. Return their keys."""
+    lost = await runtime.ledger.missing(
+        make_effect_key(params.saga, step) for step in params.expected.changes()
     )
+    for key in lost:
+        address = EffectAddress(runtime.ledger_saga_id(params.saga), params.epoch, key, (0,))
+        await runtime.ledger.mistrust(
+            address, late=0, why="the step was applied, but the ledger lost its record"
+        )
+    return lost
 
 
 def _step_id_from_key(params: SagaRef, key: str) -> str:
@@ -130,12 +184,11 @@ def _step_id_from_key(params: SagaRef, key: str) -> str:
 def _to_outstanding_effect(
     runtime: WorkerRuntime, params: SagaRef, effect: OutstandingEffectRow
 ) -> OutstandingEffect:
-    is_registered = effect.tool in runtime.catalogue
     return OutstandingEffect(
         step=_step_id_from_key(params, effect.key),
         seq=effect.seq,
         tool=effect.tool,
         state=effect.state,
         changed=effect.changed,
-        reversal=build_undo_spec(runtime.catalogue[effect.tool]) if is_registered else None,
+        reversal=choose_undo_spec(runtime.catalogue, effect),
     )

@@ -11,7 +11,7 @@ from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE, StateAttributeValue
+from rescind.protocol._search_attributes import STATE_ATTRIBUTE
 
 _PROBE_TIMEOUT = timedelta(seconds=2)
 """Kept short so that a slow visibility store does not delay an undo."""
@@ -19,23 +19,29 @@ _PROBE_TIMEOUT = timedelta(seconds=2)
 _CACHE_TTL_SECONDS = 30
 """Many sagas unwind at once during an outage, and Temporal Cloud rate-limits visibility queries."""
 
-_availability_cache: WeakKeyDictionary[Client, tuple[float, bool]] = WeakKeyDictionary()
+_availability_cache: WeakKeyDictionary[Client, dict[str, tuple[float, bool]]] = WeakKeyDictionary()
 
 
 async def has_state_attribute(client: Client) -> bool:
     """Return True if the client's namespace has the `RescindState` search attribute."""
-    checked_at, available = _availability_cache.get(client, (0.0, False))
-    if not checked_at or time.monotonic() - checked_at > _CACHE_TTL_SECONDS:
-        available = await _probe_state_attribute(client)
-        _availability_cache[client] = time.monotonic(), available
-    return available
+    return await has_attributes(client, STATE_ATTRIBUTE)
 
 
-async def _probe_state_attribute(client: Client) -> bool:
+async def has_attributes(client: Client, *attributes: SearchAttributeKey[str]) -> bool:
+    """Return True if the namespace is known to have all the attributes. Setting a missing one blocks a workflow."""
+    cache = _availability_cache.setdefault(client, {})
+    for attribute in attributes:
+        if attribute.name not in cache or time.monotonic() - cache[attribute.name][0] > _CACHE_TTL_SECONDS:
+            available = await _probe_attribute(client, attribute)
+            cache[attribute.name] = time.monotonic(), available
+        if not cache[attribute.name][1]:
+            return False
+    return True
+
+
+async def _probe_attribute(client: Client, attribute: SearchAttributeKey[str]) -> bool:
     with suppress(RPCError):
-        return await can_search_by_attribute(
-            client, STATE_ATTRIBUTE, StateAttributeValue.WAITS, within=_PROBE_TIMEOUT
-        )
+        return await can_search_by_attribute(client, attribute, "probe", within=_PROBE_TIMEOUT)
     return False
 
 

@@ -1,12 +1,10 @@
 """A workflow that goes on between a look into the ledger and Temporal's answer: what it commits then stays."""
 
-from types import ModuleType
-
 import pytest
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind import SagaState
-from rescind.recovery import _claim_activity, _sweep_activity
+from rescind.worker import _workflow_status
 from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Handle, Sagas, until
@@ -30,7 +28,7 @@ async def started(sagas: Sagas, world: World, *, changes: bool) -> Handle:
     return handle
 
 
-def completes_meanwhile(monkeypatch: pytest.MonkeyPatch, module: ModuleType, handle: Handle) -> None:
+def completes_meanwhile(monkeypatch: pytest.MonkeyPatch, handle: Handle) -> None:
     """The saga's workflow goes on and completes right before Temporal is asked for it."""
 
     async def asked(client: Client, saga: str) -> OwnerWorkflowStatus:
@@ -39,7 +37,7 @@ def completes_meanwhile(monkeypatch: pytest.MonkeyPatch, module: ModuleType, han
             await handle.result()
         return await describe_owner_workflow(client, saga)
 
-    monkeypatch.setattr(module, "describe_owner_workflow", asked)
+    monkeypatch.setattr(_workflow_status, "describe_owner_workflow", asked)
 
 
 @pytest.mark.slow
@@ -49,7 +47,7 @@ async def test_sweeper(
 ) -> None:
     """It makes the seal final, whatever stood when it read its page, and asks nobody."""
     handle = await started(sagas, world, changes=changes)
-    completes_meanwhile(monkeypatch, _sweep_activity, handle)
+    completes_meanwhile(monkeypatch, handle)
     swept = await look()
     assert (await sagas.view(handle)).state is SagaState.COMMITTED
     assert await sagas.states(handle) == ["applied", "applied"]
@@ -63,7 +61,7 @@ async def test_undo_of_what_is_not_committed(
 ) -> None:
     """An undo that takes no committed saga takes none that was committed while it asked."""
     handle = await started(sagas, world, changes=True)
-    completes_meanwhile(monkeypatch, _claim_activity, handle)
+    completes_meanwhile(monkeypatch, handle)
     with pytest.raises(WorkflowFailureError) as refused:
         await (await undo(handle, committed=False)).result()
     assert "committed" in str(refused.value.cause)
