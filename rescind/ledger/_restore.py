@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import LedgerBehind
+from rescind.ledger._failover import FailoverCalls
 from rescind.ledger._results import EffectAddress
 from rescind.ledger._values import truncate_message
 from rescind.protocol._states import RecordState
@@ -23,7 +23,7 @@ _DECODE_OPTIONAL_STATE: ResultDecoder[RecordState | None] = single_value_decoder
 _DECODE_COUNT: ResultDecoder[int | None] = single_value_decoder(int | None)
 
 
-class RestoreCalls(LedgerConnection):
+class RestoreCalls(FailoverCalls):
     """Detects and repairs writes that a restored backup or a failover lost."""
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:

@@ -12,7 +12,7 @@ create or replace function open_saga(saga_id text, row_limit int) returns jsonb 
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, handed.since,
             case when e.state = 'in_doubt' then 'in_doubt'
                  when handed.outcome in ('conflict', 'final') then handed.outcome
-                 when e.undo_try > 0 or handed.outcome = 'no_worker' then 'failed'
+                 when e.undo_try > 0 or handed.outcome in ('no_worker', 'failed') then 'failed'
                  else 'untried' end as how
         from effect as e join handed using (key)
         where e.saga = saga_id and e.state in ('stuck', 'in_doubt')
@@ -31,6 +31,7 @@ $$;
 
 create or replace function open_effects(saga_id text, row_limit int, options jsonb) returns jsonb
 language sql stable as $$
+    select admit_writer(saga_id, null);  -- the caller acts on the result
     select jsonb_build_object('saga', open_saga(saga_id, row_limit))
 $$;
 

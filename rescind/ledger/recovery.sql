@@ -90,6 +90,7 @@ $$;
 
 -- A saga and its effects, with the data for an undo after completion.
 create or replace function outline(saga_id text, options jsonb) returns jsonb language sql stable as $$
+    select admit_writer(saga_id, null);  -- the caller acts on the result
     select jsonb_build_object(
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part, 'since_seal', since_seal(s.id),
         'min_version', coalesce(s.min_version, 0),

@@ -1,4 +1,5 @@
--- Detects a restore from backup. Each sweep increments a counter here, and Temporal keeps a copy of the count.
+-- Detects lost writes. For a restore from backup, each sweep increments a counter of which Temporal keeps a copy. For a
+-- failover, the PostgreSQL timeline is compared; `failover.sql` has the repair.
 
 create table if not exists watermark (
     namespace text   collate "C" primary key,
@@ -20,7 +21,9 @@ end $$;
 
 create or replace function needs_repair(namespace_id text) returns boolean language plpgsql as $$
 begin
-    return exists (select from watermark where namespace = namespace_id and timeline <> current_timeline());
+    return exists (
+        select from watermark
+        where namespace = namespace_id and (timeline = 'forced' or timeline <> current_timeline()));
 end $$;
 
 -- Reject a write between a failover and its repair, with an error that workers of every version retry. Return the epoch
@@ -44,13 +47,13 @@ begin
     select * into this from watermark where namespace = namespace_id for no key update;
     if remembered > greatest(this.n, this.behind) then
         this.behind := remembered;
-    elsif is_look and this.behind is null then
+    elsif is_look and this.behind is null and not needs_repair(namespace_id) then
         this.n := this.n + 1;
     end if;
     update watermark
     set n = this.n, behind = this.behind, looked_at = case when is_look then clock_timestamp() else looked_at end
     where namespace = namespace_id;
-    return jsonb_build_object('n', this.n, 'behind', this.behind);
+    return jsonb_build_object('n', this.n, 'behind', case when not needs_repair(namespace_id) then this.behind end);
 end $$;
 
 create or replace function bring_in_step(namespace_id text, who text) returns jsonb language sql as $$
@@ -65,6 +68,7 @@ $$;
 create or replace function enter_in_step(saga_id text, caller_epoch int) returns saga language plpgsql as $$
 begin
     if exists (select from watermark where namespace = split_part(saga_id, '/', 1) and behind is not null) then
+        perform admit_writer(saga_id, caller_epoch);  -- a failover that lost a sweep needs no operator
         raise 'This ledger was restored from an older backup. Nothing was changed.' using errcode = 'RS004';
     end if;
     return enter(saga_id, caller_epoch);

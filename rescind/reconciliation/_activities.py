@@ -152,7 +152,7 @@ def _to_unresolved_step(
     )
 
 
-_VERDICT_BY_ACTION = {
+VERDICT_BY_ACTION = {
     Action.RETRY: OperatorAction.RETRY,
     Action.RESOLVE: OperatorAction.DONE,
     Action.WAIVE: OperatorAction.WAIVE,
@@ -191,7 +191,7 @@ class OperatorActionHandler:
         try:
             resolved = await self.runtime.ledger.resolve(
                 address,
-                _VERDICT_BY_ACTION[action],
+                VERDICT_BY_ACTION[action],
                 who=decision.who,
                 note=decision.note,
                 result=self._get_confirmed_result(lookup_result) if action is Action.CONFIRM else None,

@@ -143,16 +143,17 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
             event.activity_task_scheduled_event_attributes,
             event.marker_recorded_event_attributes,
         )
-        if _is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
+        if is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
             scheduled.add(event.event_id)
         elif event.activity_task_completed_event_attributes.scheduled_event_id in scheduled:
             return True
         elif marker.marker_name == LOCAL_ACTIVITY_MARKER and "result" in marker.details:
             data = json.loads(marker.details["data"].payloads[0].data)
-            if _is_unkeyed_seal(data["activity_type"], data["activity_id"]):
+            if is_unkeyed_seal(data["activity_type"], data["activity_id"]):
                 return True
     return False
 
 
-def _is_unkeyed_seal(activity_type: str, activity_id: str) -> bool:
+def is_unkeyed_seal(activity_type: str, activity_id: str) -> bool:
+    """Return whether an activity seals a saga without a key."""
     return activity_type == SEAL_ACTIVITY_NAME and "~" not in activity_id

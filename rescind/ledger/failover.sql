@@ -1,0 +1,313 @@
+-- Repairs the writes that a failover lost, from Temporal's histories and from the memory of the workers. A standby has a
+-- prefix of the primary's writes, so every function only moves a row forward, and changes nothing if nothing was lost.
+
+select add_column('watermark', 'complete_at', 'timestamptz');  -- no write before this time can be missing
+select add_column('watermark', 'paused_at', 'timestamptz');    -- when a worker noticed the failover
+select add_column('watermark', 'repairer', 'text');            -- the worker that repairs, until `lease_until`
+select add_column('watermark', 'lease_until', 'timestamptz');
+
+-- During a repair: the Temporal attempts of a forward activity that a worker has either restored or knows made no call.
+create table if not exists known_attempt (
+    saga      text collate "C" not null,
+    key       text collate "C" not null,
+    scheduled timestamptz not null,
+    attempt   int not null,
+    primary key (key, scheduled, attempt)
+);
+
+-- Rebuilt effects that lack the settings of their tool until a worker that has the tool adds them.
+create table if not exists incomplete_effect (key text collate "C" primary key references effect on delete cascade);
+
+-- Polled by every worker. If a repair is needed, a `worker` takes or renews the lease on it.
+create or replace function watch_timeline(namespace_id text, worker text) returns jsonb language plpgsql as $$
+declare
+    is_paused boolean := needs_repair(namespace_id);
+begin
+    insert into watermark (namespace) values (namespace_id) on conflict do nothing;
+    if is_paused then
+        update watermark set repairer = worker, lease_until = in_seconds(10), paused_at = coalesce(paused_at, now())
+        where namespace = namespace_id and worker is not null and timeline is distinct from current_timeline()
+          and (repairer is null or repairer = worker or lease_until < now());
+    else
+        update watermark set timeline = coalesce(timeline, current_timeline()), complete_at = now()
+        where namespace = namespace_id and worker is not null and timeline is distinct from 'forced'
+          and coalesce(complete_at, '-infinity') < now() - interval '10 seconds';
+    end if;
+    return (
+        select jsonb_build_object(
+            'is_paused', is_paused, 'is_repairer', is_paused and coalesce(repairer = worker, false),
+            'timeline', current_timeline(), 'complete_at', coalesce(complete_at, now()),
+            'paused_seconds', coalesce(extract(epoch from now() - paused_at), 0),
+            'has_incomplete', exists (select from incomplete_effect))
+        from watermark where namespace = namespace_id);
+end $$;
+
+create or replace function force_repair(namespace_id text, seconds float8, who text) returns jsonb language sql as $$
+    insert into watermark (namespace) values (namespace_id) on conflict do nothing;
+    update watermark
+    set timeline = 'forced', complete_at = least(complete_at, in_seconds(-seconds)),
+        repairer = who, lease_until = in_seconds(10), paused_at = coalesce(paused_at, now())
+    where namespace = namespace_id
+    returning '{"changed": true}'::jsonb
+$$;
+
+-- Resume, unless the database failed over again. A sweep that is still running may hold the next count.
+create or replace function finish_repair(namespace_id text, checked_timeline text, who text) returns jsonb
+language plpgsql as $$
+begin
+    if checked_timeline is distinct from current_timeline() then
+        return '{"changed": false}';
+    end if;
+    update watermark
+    set timeline = checked_timeline, n = greatest(n, behind) + 1, behind = null, said_by = who, said_at = now(),
+        complete_at = now(), paused_at = null, repairer = null
+    where namespace = namespace_id;
+    delete from known_attempt where starts_with(saga, namespace_id || '/');
+    return '{"changed": true}';
+end $$;
+
+create or replace function report_attempts(sagas text[], keys text[], scheduled_times timestamptz[], attempts int[])
+returns jsonb language sql as $$
+    insert into known_attempt select * from unnest(sagas, keys, scheduled_times, attempts) on conflict do nothing;
+    select '{"changed": true}'::jsonb
+$$;
+
+create or replace function effect_states(keys text[]) returns jsonb language sql stable as $$
+    select coalesce(jsonb_object_agg(key, state), '{}') from effect where key = any (keys)
+$$;
+
+-- Must equal LOST_BEFORE_IMAGE in the worker.
+create or replace function lost_before_image() returns jsonb language sql immutable as $$
+    select '{"$rescind": "before-image lost"}'::jsonb
+$$;
+
+-- How many attempts of a forward activity are neither in the journal nor known to a worker. Each may have made a call.
+create or replace function count_unknown_attempts(was effect, effect_key text, step jsonb) returns int
+language plpgsql stable as $$
+declare
+    scheduled_at timestamptz := step #>> '{origin,scheduled_at}';
+    recorded int;
+begin
+    if scheduled_at is null then  -- a local activity, whose attempts Temporal does not count
+        return (was.key is null and not exists (select from known_attempt where key = effect_key))::int;
+    end if;
+    select coalesce((body ->> 'activity_attempt')::int, was.attempt) into recorded
+    from journal
+    where saga = was.saga and event = 'begin' and body ->> 'key' = effect_key
+      and body ->> 'run' = step #>> '{origin,run_id}'
+      and (was.unproven <> '{}' or coalesce((was.origin ->> 'scheduled_at')::timestamptz = scheduled_at, true))
+    order by n desc limit 1;
+    return (
+        select count(*) from generate_series(coalesce(recorded, 0) + 1, (step ->> 'activity_attempts')::int) as number
+        where not exists (
+            select from known_attempt where key = effect_key and scheduled = scheduled_at and attempt = number));
+end $$;
+
+-- Whether the last attempt may have stored a before-image that is lost: it has neither reported nor been restored.
+create or replace function may_lack_before(e effect) returns boolean language sql stable as $$
+    select e.before is null and e.attempt = any (e.unproven) and not exists (
+        select from journal
+        where saga = e.saga and body ->> 'key' = e.key and event in ('finish', 'repair')
+          and body -> 'attempt' = to_jsonb(e.attempt))
+$$;
+
+create or replace function store_repair(become effect, detail jsonb default '{}') returns effect
+language plpgsql as $$
+declare
+    entered saga := enter(become.saga, -1);
+begin
+    perform store('repair', entered, entered, find_effect(become.saga, become.key), become, detail);
+    return find_effect(become.saga, become.key);
+end $$;
+
+-- Record an attempt whose `begin` was lost. Without a recorded tool version, the effect is never called again or undone.
+create or replace function add_lost_attempt(
+    saga_id text, effect_key text, place int[], step jsonb, request_body jsonb
+) returns effect language plpgsql as $$
+declare
+    entered saga := enter(saga_id, -1);
+    this saga := entered;
+    was effect := find_effect(saga_id, effect_key);
+    become effect := was;
+begin
+    if was.key is null then
+        become := jsonb_populate_record(was, step - array['attempt', 'changed', 'error', 'restoration']);
+        become.key := effect_key;
+        become.saga := saga_id;
+        become.seq := place;
+        become.request := request_body;
+        become.first_turn := nextval('turn');
+    end if;
+    if was.unproven = '{}' then  -- `begin` discarded the image of the earlier attempts
+        become.before := lost_before_image();
+    end if;
+    become.state := 'intended';
+    become.attempt := greatest(was.attempt + 1, (step ->> 'attempt')::int);
+    become.unproven := was.unproven || become.attempt;
+    become := may_land(become, become.attempt, (step ->> 'in_flight')::float8);
+    this.owner := coalesce(this.owner, step #>> '{origin,run_id}');
+    this.min_version := greatest(this.min_version, 5);  -- older workers would take the marker for a before-image
+    perform store('repair', entered, this, was, become);
+    insert into incomplete_effect select effect_key where was.key is null;
+    return find_effect(saga_id, effect_key);
+end $$;
+
+create or replace function accepts_attempt(e effect) returns boolean language sql immutable as $$
+    select e.key is null or (e.state in ('intended', 'absent') and not e.fenced)
+$$;
+
+-- Restore an attempt from the memory of its worker, which reports the outcome once sagas resume.
+create or replace function restore_attempt(
+    saga_id text, effect_key text, place int[], step jsonb, request_body jsonb, before_image jsonb
+) returns jsonb language plpgsql as $$
+declare
+    entered saga := enter(saga_id, -1);
+    e effect := find_effect(saga_id, effect_key);
+    attempt_n int := step ->> 'attempt';
+    is_lost boolean := accepts_attempt(e) and e.attempt < attempt_n;
+begin
+    if is_lost then
+        e := add_lost_attempt(saga_id, effect_key, place, step, request_body);
+    end if;
+    if e.state = 'intended' and attempt_n = any (e.unproven) then
+        e.before := coalesce(before_image, case when e.attempt > attempt_n then e.before end);
+        perform store_repair(e, jsonb_build_object('attempt', attempt_n));
+    end if;
+    return jsonb_build_object('changed', is_lost);
+end $$;
+
+-- Bring an effect up to the outcome of its forward or settle activity.
+create or replace function restore_outcome(e effect, step jsonb, result_body jsonb) returns effect
+language plpgsql as $$
+begin
+    if may_lack_before(e) then
+        e.before := lost_before_image();
+    end if;
+    if step ->> 'state' in ('absent', 'in_doubt') then
+        e.state := step ->> 'state';
+        e.fenced := true;
+        e.error := coalesce(step ->> 'error', e.error);
+    elsif step ->> 'state' <> 'intended' then
+        e := has_landed(e, e.attempt);
+        e.state := 'applied';
+        e.result := result_body;
+        e.changed := step ->> 'changed';
+    end if;
+    return case when e is distinct from find_effect(e.saga, e.key) then store_repair(e) else e end;
+end $$;
+
+-- Bring an effect up to the outcome of its undo. One with a restoration was applied again after that undo.
+create or replace function restore_undo(e effect, step jsonb) returns effect language plpgsql as $$
+begin
+    if e.restoration is not null or e.state = step ->> 'state' then
+        return e;
+    end if;
+    e.fenced := true;
+    if step ->> 'state' = 'stuck' then
+        e.state := 'stuck';
+        e.error := step ->> 'error';
+        return store_repair(e, jsonb_build_object('outcome', step -> 'undo_outcome'));
+    end if;
+    e.state := 'undoing';
+    e := store_repair(e);
+    e.state := 'undone';
+    e.undo_landing := '-infinity';
+    e.restoration := step -> 'restoration';
+    return store_repair(e);
+end $$;
+
+-- Restore what the histories show of a step. `RestoredStep` describes `step`.
+create or replace function restore_step(
+    saga_id text, effect_key text, place int[], step jsonb, request_body jsonb, result_body jsonb
+) returns jsonb language plpgsql as $$
+declare
+    saga_state text := coalesce((select state from saga where id = saga_id for no key update), 'open');
+    was effect := find_effect(saga_id, effect_key);
+    e effect := was;
+begin
+    if not exists (
+        select from watermark
+        where namespace = split_part(saga_id, '/', 1) and (behind is not null or needs_repair(namespace))
+    ) then  -- another worker has finished the repair, so the caller's histories are out of date
+        return '{"changed": false}';
+    end if;
+    if accepts_attempt(e) and (case step ->> 'state'
+        when 'absent' then false
+        when 'intended' then saga_state = 'open' and count_unknown_attempts(e, effect_key, step) > 0
+        else e.unproven = '{}' or e.state = 'absent' end)
+    then
+        e := add_lost_attempt(saga_id, effect_key, place, step, request_body);
+    end if;
+    if e.state = 'intended' then
+        e := restore_outcome(e, step, result_body);
+    end if;
+    if e.state in ('applied', 'undoing', 'stuck') and step ->> 'state' in ('undone', 'stuck') then
+        e := restore_undo(e, step);
+    end if;
+    return jsonb_build_object('changed', (e.state, e.attempt) is distinct from (was.state, was.attempt));
+end $$;
+
+-- Restore a seal, a commit or the start of an unwind (`wanted`), or a claim with a higher epoch.
+create or replace function restore_saga(saga_id text, wanted text, claim_epoch int, claimant text, keys text[])
+returns jsonb language plpgsql as $$
+declare
+    entered saga;
+    this saga;
+begin
+    select * into entered from saga where id = saga_id for no key update;
+    if entered.state = 'open' and wanted = 'committed' then
+        perform restore_saga(saga_id, 'sealed', 0, null, null);
+        entered := enter(saga_id, -1);
+    end if;
+    this := entered;
+    if this.state in ('open', 'sealed') or (this.state = 'committed' and claim_epoch > this.epoch) then
+        this.state := wanted;
+    end if;
+    if claim_epoch > this.epoch then
+        this.epoch := claim_epoch;
+        this.owner := claimant;
+        this.part := array(select key from effect as e
+            where e.saga = saga_id and key = any (this.part || keys) and may_be_applied(e) and not is_left(e)
+              and not is_no_op(e) order by seq, key);
+    end if;
+    if this is distinct from entered then
+        perform store('repair', entered, this, null, null);
+    end if;
+    return jsonb_build_object('changed', this is distinct from entered);
+end $$;
+
+create or replace function list_incomplete(namespace_id text, task_queue text, tools text[]) returns jsonb
+language sql stable as $$
+    select jsonb_build_object('effects', coalesce(jsonb_agg(found), '[]'))
+    from (
+        select e.saga, e.key, e.tool, e.request from incomplete_effect join effect as e using (key)
+        where starts_with(e.saga, namespace_id || '/') and e.origin ->> 'task_queue' = task_queue
+          and e.tool = any (tools)
+        limit 100) as found
+$$;
+
+create or replace function complete_effect(saga_id text, effect_key text, settings jsonb) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter(saga_id, -1);
+    e effect := known_effect(saga_id, effect_key);
+begin
+    delete from incomplete_effect where key = effect_key;
+    if not found then
+        return '{"changed": false}';
+    elsif e.version = 0 then
+        e.version := settings ->> 'version';
+        e.repeat := settings ->> 'repeat';
+        e.origin := e.origin || (settings -> 'origin');
+        if e.attempt = any (e.unproven) then
+            e := may_land(e, e.attempt, seconds_until(e.landing) + (settings ->> 'late')::float8);
+        end if;
+    end if;
+    e.resources := json_texts(settings -> 'resources');
+    e.detects_conflicts := settings ->> 'detects_conflicts';
+    perform index_resources(store_repair(e));
+    return '{"changed": true}';
+end $$;
+
+select grant_to_workers('watch_timeline', 'force_repair', 'finish_repair', 'report_attempts', 'effect_states',
+    'restore_attempt', 'restore_step', 'restore_saga', 'list_incomplete', 'complete_effect');

@@ -1,0 +1,215 @@
+"""Repeats the ledger writes of the activities in Temporal's histories. Writes that were not lost change nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+
+from pydantic import JsonValue
+
+from rescind.approvals._payloads import (
+    RECORD_DECISION_ACTIVITY,
+    REQUEST_APPROVAL_ACTIVITY,
+    RecordDecisionInput,
+    RequestApprovalInput,
+)
+from rescind.contract._errors import truncate_and_escape
+from rescind.contract._tool import Risk
+from rescind.ledger import EffectAddress, IllegalTransition, Ledger, LookupFinding
+from rescind.ledger._failover import REPAIR_EPOCH, RestoredStep
+from rescind.protocol import _saga_activities
+from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
+from rescind.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
+from rescind.protocol._origin import StepOrigin
+from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC
+from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
+from rescind.protocol._system_workflows import undo_id
+from rescind.protocol._task_queues import get_application_queue
+from rescind.reconciliation._activities import VERDICT_BY_ACTION
+from rescind.reconciliation._payloads import OperatorActionInput, OperatorActionResult
+from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
+from rescind.recovery._history import root_failure_message
+from rescind.recovery._history_scan import SagaActivity
+from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY
+from rescind.worker._approvals import record_approval_request
+
+_INTERNAL_STEP_ACTIVITIES = (
+    GENERIC_SETTLE_ACTIVITY,
+    _saga_activities.MARK_STUCK_ACTIVITY.name,
+    "rescind.finish_remote",
+)
+
+
+class LedgerRebuilder:
+    """Restores the steps first, and then the locks, approvals, seals, claims and decisions in their original order.
+
+    Attributes:
+        restored: The IDs of the sagas of which a step or a state was missing.
+    """
+
+    def __init__(self, ledger: Ledger, namespace_id: str) -> None:
+        self._ledger, self._namespace_id = ledger, namespace_id
+        self.restored: set[str] = set()
+
+    async def apply(self, activities: Sequence[SagaActivity]) -> None:
+        """Restore the writes of activities that are in the order in which they ended."""
+        activities = [activity for activity in activities if not get_foreign_namespace_id(activity.saga)]
+        await self._restore_steps([activity for activity in activities if _is_step_activity(activity)])
+        last_requests = {
+            self._address(item): item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name
+        }
+        for activity in activities:
+            is_superseded = (
+                activity.name == REQUEST_APPROVAL_ACTIVITY.name
+                and last_requests[self._address(activity)] is not activity
+            )
+            if activity.has_succeeded and not is_superseded:
+                with suppress(IllegalTransition):  # the saga was purged, or has moved on
+                    await self._restore_decision(activity)
+                    if await self._restore_saga_state(activity):
+                        self.restored.add(activity.saga)
+
+    def _address(self, activity: SagaActivity) -> EffectAddress:
+        params = activity.params
+        key = make_effect_key(activity.saga, params.get("step") or params.get("requester", ""))
+        return EffectAddress(
+            f"{self._namespace_id}/{activity.saga}", REPAIR_EPOCH, key, tuple(params.get("seq", ()))
+        )
+
+    async def _restore_steps(self, activities: Sequence[SagaActivity]) -> None:
+        steps: dict[EffectAddress, RestoredStep] = {}
+        for activity in activities:
+            address = self._address(activity)
+            known = steps.get(address)
+            if known is None or (
+                "request" in activity.params and known.state in (RecordState.INTENDED, RecordState.ABSENT)
+            ):
+                known = steps[address] = _start_step(activity)
+            _advance_step(known, activity)
+        recorded = await self._ledger.effect_states(address.key for address in steps)
+        for address, step in steps.items():
+            if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key):
+                with suppress(IllegalTransition):
+                    if await self._ledger.restore_step(address, step):
+                        self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
+
+    async def _restore_saga_state(self, activity: SagaActivity) -> bool:
+        ledger, saga, params = self._ledger, self._address(activity).saga, activity.params
+        match activity.name:
+            case _saga_activities.SEAL_ACTIVITY_NAME:
+                return await ledger.restore_saga(
+                    saga, SagaState.COMMITTED if params.get("final") else SagaState.SEALED
+                )
+            case _saga_activities.BEGIN_UNWIND_ACTIVITY.name:
+                return await ledger.restore_saga(saga, SagaState.UNWINDING)
+            case _saga_activities.STORE_REPORT_ACTIVITY.name if activity.saga in self.restored:
+                await ledger.report(saga, REPAIR_EPOCH, params["report"])
+                return True
+            case CLAIM_SAGA_ACTIVITY.name if epoch := activity.result["epoch"]:
+                state = SagaState.UNWINDING if params["steps"] is None else SagaState.COMMITTED
+                part = [make_effect_key(activity.saga, step) for step in params["steps"] or ()]
+                return await ledger.restore_saga(
+                    saga, state, epoch=epoch, owner=undo_id(activity.saga), part=part
+                )
+            case _:
+                return False
+
+    async def _restore_decision(self, activity: SagaActivity) -> None:
+        address, run = self._address(activity), activity.run
+        match activity.name:
+            case WAIT_FOR_LOCKS_ACTIVITY.name if activity.params["take"]:
+                await self._ledger.restore_locks(address, activity.params["resources"])
+            case REQUEST_APPROVAL_ACTIVITY.name if run.close_time is None:
+                seconds = max(0, activity.params["seconds"] - _seconds_since(activity.last_active))
+                request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
+                await record_approval_request(
+                    self._ledger, address, request, workflow_id=run.id, run_id=run.run_id
+                )
+            case RECORD_DECISION_ACTIVITY.name if run.close_time is None and not activity.result["refused"]:
+                vote = RecordDecisionInput.model_validate(activity.params)
+                await self._ledger.decide(
+                    address,
+                    digest=vote.digest,
+                    verdict=vote.verdict.value,
+                    who=vote.who,
+                    note=vote.note,
+                    word=vote.word,
+                )
+            case OPERATOR_ACTION_ACTIVITY.name if activity.result["state"] in CLEARED_STATES:
+                action = OperatorActionInput.model_validate(activity.params)
+                result = OperatorActionResult.model_validate(activity.result)
+                await self._ledger.resolve(
+                    address,
+                    VERDICT_BY_ACTION[action.verb],
+                    who=action.word.who,
+                    note=action.word.note,
+                    word=f"{run.run_id}/{activity.scheduled.activity_id}",
+                    seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
+                )
+            case _:
+                pass
+
+
+def _seconds_since(moment: datetime) -> float:
+    return (datetime.now(UTC) - moment).total_seconds()
+
+
+def _is_step_activity(activity: SagaActivity) -> bool:
+    """Return whether the activity runs, settles or undoes a step. Read-only steps have no position."""
+    is_internal = activity.name.startswith("rescind.") and activity.name not in _INTERNAL_STEP_ACTIVITIES
+    return bool(activity.params.get("seq")) and ("asked" in activity.params or not is_internal)
+
+
+def _start_step(activity: SagaActivity) -> RestoredStep:
+    """Describe a step from its first activity. A worker that has the tool replaces the placeholders later."""
+    scheduled, run, is_forward = activity.scheduled, activity.run, "request" in activity.params
+    queue = get_application_queue(scheduled.task_queue.name)
+    origin = StepOrigin(
+        task_queue=queue,
+        workflow_id=run.id,
+        run_id=run.run_id,
+        workflow_type=run.workflow_type,
+        activity_id=scheduled.activity_id,
+        scheduled_at=activity.scheduled_at if is_forward else None,
+        dropped_headers=tuple(sorted(scheduled.header.fields)),
+        undo=UNKNOWN_TOOL_UNDO_SPEC.model_copy(update={"queue": queue, "sensitive": _list_fields(activity)}),
+        risk=Risk.HIGH,
+    )
+    timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
+    return RestoredStep(
+        tool=activity.params["tool"],
+        origin=origin.model_dump(mode="json"),
+        request=activity.params.get("request"),
+        activity_attempts=activity.attempts,
+        in_flight=max(0, timeout - _seconds_since(activity.last_active)),
+    )
+
+
+def _list_fields(activity: SagaActivity) -> tuple[str, ...]:
+    """Return the request's fields, all of which are masked as long as the tool is unknown."""
+    request: JsonValue = activity.params.get("request")
+    return tuple(request) if isinstance(request, dict) else ()
+
+
+def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
+    """Apply what an activity's result or failure proves. A timeout or a cancellation proves nothing."""
+    failure, is_undo = activity.failure, "whole" in activity.params
+    match activity.result:
+        case _ if activity.name == _saga_activities.MARK_STUCK_ACTIVITY.name and activity.has_succeeded:
+            step.state, step.error = RecordState.STUCK, f"{step.tool} cannot be undone and needs an operator"
+        case {"grade": _} if is_undo:
+            step.state, step.restoration = RecordState.UNDONE, activity.result
+        case {"state": RecordState.STUCK} if failure:
+            step.state, step.error = RecordState.STUCK, truncate_and_escape(failure.message)
+            outcomes = {"Conflict": "conflict", "Stuck": "failed"}
+            step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
+        case {"state": RecordState.APPLIED, "changed": bool(changed)} if not failure:
+            step.state, step.result, step.changed = RecordState.APPLIED, activity.result["result"], changed
+        case {"state": RecordState.ABSENT | RecordState.IN_DOUBT as state} if not is_undo:
+            step.state = RecordState(state)
+            step.error = (
+                truncate_and_escape(root_failure_message(failure)) if failure else activity.result["why"]
+            )
+        case _:
+            pass
