@@ -23,7 +23,7 @@ from temporalio.service import RPCError
 
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id, recheck_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.cli._find_saga import find_saga, open_ledger
+from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
@@ -32,8 +32,7 @@ from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
 from rescind.ledger._recovery import StalledSaga
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
-from rescind.protocol._formatting import format_step_summary
-from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import (
     RECONCILE_WORKFLOW,
@@ -160,7 +159,7 @@ async def _print_unresolved_sagas(dsn: str | None, limit: int, command: str, *, 
     for saga in sagas:
         _print_unresolved_steps(console, saga, command)
     for stall in stalls:
-        name, since = parse_saga_id(strip_namespace(stall.saga)).short_name, stall.since.astimezone()
+        name, since = get_short_name(stall.saga), stall.since.astimezone()
         console.print(
             Text(f"{name}: no progress, reported since {since:%Y-%m-%d %H:%M}", "bold"), soft_wrap=True
         )
@@ -186,15 +185,15 @@ def _build_json_listing(sagas: list[OpenSaga], stalls: list[StalledSaga]) -> lis
 
 def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> None:
     reason = f": {format_undo_reason(saga.failed_at, saga.error)}" if saga.error else ""
-    console.print(
-        Text(f"{parse_saga_id(strip_namespace(saga.id)).short_name}{reason}", "bold"), soft_wrap=True
-    )
+    console.print(Text(f"{get_short_name(saga.id)}{reason}", "bold"), soft_wrap=True)
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("step", "state", "since", "details", "next action"):
         table.add_column(name, no_wrap=name in ("step", "state", "since"), overflow="fold")
     for effect in saga.effects:
         error = (effect.error or "reason unknown")[:_MAX_ERROR_CHARS]
-        details = f"{format_step_summary(effect.tool, effect.request)}; {error}"
+        details = (
+            f"{format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}; {error}"
+        )
         since = f"{effect.since.astimezone():%Y-%m-%d %H:%M}"
         status = messages.format_unresolved_cause(effect.how)
         action = messages.get_suggested_action(effect.how)

@@ -153,7 +153,7 @@ class FailoverCalls(LedgerConnection):
         )
 
     async def complete_effect(self, effect: IncompleteEffect, settings: JsonValue) -> None:
-        """Add a tool's settings and resources to a rebuilt effect."""
+        """Add a tool's settings to a rebuilt effect."""
         await self._call_function(
             _DECODE_CHANGED, "complete_effect", effect.saga, effect.key, JsonDocument(settings)
         )

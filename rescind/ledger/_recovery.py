@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
-from rescind.ledger._results import LedgerRefusal, OutstandingEffectRow
+from rescind.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
 from rescind.ledger._values import StoredJson, truncate_message
 from rescind.protocol._states import SagaState
 
@@ -47,6 +47,8 @@ class Unfinished:
         has_quick_step: Whether a step may have run as a local activity.
         task_queues: The task queues on which steps ran, as far as they are stored.
         is_stalled: Whether the sweeper has recorded a stall.
+        has_cleared_conflict: Whether a step is stuck on a conflict with sagas that have been undone since.
+        contended_lock_age: Seconds for which the saga has held a lock that another saga waits for.
     """
 
     saga: str
@@ -64,6 +66,8 @@ class Unfinished:
     has_quick_step: bool = False
     task_queues: tuple[str, ...] = ()
     is_stalled: bool = False
+    has_cleared_conflict: bool = False
+    contended_lock_age: float = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +119,8 @@ class SagaOutline:
 _DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
 _DECODE_COUNT: ResultDecoder[int] = single_value_decoder(int)
 _DECODE_STALLS: ResultDecoder[list[StalledSaga]] = single_value_decoder(list[StalledSaga])
-_DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal] = tagged_union_decoder(
-    claimed=Claimed, refused=LedgerRefusal
+_DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal | Blocked] = tagged_union_decoder(
+    claimed=Claimed, refused=LedgerRefusal, blocked=Blocked
 )
 _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 _DECODE_OUTLINE: ResultDecoder[SagaOutline | None] = object_decoder(SagaOutline | None)
@@ -140,7 +144,7 @@ class RecoveryCalls(LedgerConnection):
         why: str | None = None,
         part: Iterable[str] = (),
         agreed: str | None = None,
-    ) -> Claimed | LedgerRefusal:
+    ) -> Claimed | LedgerRefusal | Blocked:
         """Claim a saga for an undo, locking out all callers with an earlier epoch. The call is idempotent.
 
         The saga becomes unwinding. In a partial undo it stays committed, and the selected keys stay recorded until
@@ -177,6 +181,10 @@ class RecoveryCalls(LedgerConnection):
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
         """Return current `sweep` rows for the given sagas, even if they have finished since."""
         return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas), "{}")
+
+    async def cleared_conflicts(self, saga: str) -> list[str]:
+        """Return the sagas that were stuck on a conflict with this one and can be retried now."""
+        return await self._call_function(_DECODE_STRINGS, "cleared_conflicts", saga)
 
     async def record_stall(self, saga: str, *, kind: str, problem: str, action: str) -> None:
         """Record why a saga makes no progress, replacing an earlier reason."""

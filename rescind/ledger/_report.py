@@ -4,8 +4,8 @@ from pydantic import JsonValue, ValidationError
 
 from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
-from rescind.protocol._formatting import format_step_summary
-from rescind.protocol._keys import split_saga_id
+from rescind.protocol._formatting import format_step_summary, mask_stored_request
+from rescind.protocol._keys import parse_saga_id, split_saga_id
 from rescind.protocol._report import (
     CompensationStatus,
     Outcome,
@@ -69,7 +69,8 @@ def _derive_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome
         case SagaState.SEALED | SagaState.COMMITTED:
             if any(effect.state in _UNRESOLVED_STATES for effect in view.effects):
                 return Outcome.INCOMPLETE
-            return Outcome.RUNNING if view.part else Outcome.COMPLETED
+            awaits_commit = view.state is SagaState.SEALED and parse_saga_id(view.id).key
+            return Outcome.RUNNING if view.part or awaits_commit else Outcome.COMPLETED
         case SagaState.CLOSED if any(map(_is_resolved_with_residue, view.effects)):
             return Outcome.LEFT
         case SagaState.CLOSED:
@@ -94,7 +95,9 @@ def _build_step_report(
     return StepReport(
         step=name,
         tool=effect.tool or (reported.tool if reported else ""),
-        summary=reported.summary if reported else format_step_summary(effect.tool, effect.request),
+        summary=reported.summary
+        if reported
+        else format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin)),
         state=effect.state,
         compensation=_derive_compensation_status(effect) if failed else None,
         restoration=_parse_restoration(effect.restoration),

@@ -32,6 +32,7 @@ class OpenEffect:
     """An effect that has needed an operator from the time `since`.
 
     `undo_try` is the number of the last undo attempt, and `undo_tries` counts the attempts that made a call.
+    `is_conflict_cleared` means that `conflict_saga` and all other sagas in the way of the undo have been undone.
     """
 
     key: str
@@ -47,6 +48,8 @@ class OpenEffect:
     undo_try: int
     undo_tries: int = 0
     origin: StoredOrigin = None
+    conflict_saga: str | None = None
+    is_conflict_cleared: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -283,7 +283,7 @@ language sql stable as $$
         select e.saga, e.key, e.tool, e.request from incomplete_effect join effect as e using (key)
         where starts_with(e.saga, namespace_id || '/') and e.origin ->> 'task_queue' = task_queue
           and e.tool = any (tools)
-        limit 100) as found
+        order by e.first_turn limit 100) as found
 $$;
 
 create or replace function complete_effect(saga_id text, effect_key text, settings jsonb) returns jsonb
@@ -302,10 +302,8 @@ begin
         if e.attempt = any (e.unproven) then
             e := may_land(e, e.attempt, seconds_until(e.landing) + (settings ->> 'late')::float8);
         end if;
+        perform store_repair(e);
     end if;
-    e.resources := json_texts(settings -> 'resources');
-    e.detects_conflicts := settings ->> 'detects_conflicts';
-    perform index_resources(store_repair(e));
     return '{"changed": true}';
 end $$;
 

@@ -9,6 +9,7 @@ create or replace function open_saga(saga_id text, row_limit int) returns jsonb 
         group by body ->> 'key'
     ), found as (
         select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
+            e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
             e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, handed.since,
             case when e.state = 'in_doubt' then 'in_doubt'
                  when handed.outcome in ('conflict', 'final') then handed.outcome

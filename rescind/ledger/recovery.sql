@@ -1,4 +1,4 @@
--- Functions for the sweeper, for undo after completion, and for checking earlier sagas of a workflow ID.
+-- Functions for the sweeper and for undo after completion.
 
 create index if not exists saga_in_part on saga (id) where part <> '{}';
 
@@ -42,6 +42,8 @@ create or replace function claim(
 declare
     entered saga := known_saga(saga_id);
     this saga := entered;
+    locks jsonb;
+    blocker jsonb;
 begin
     if this.epoch = caller_epoch + 1 and this.owner = who then
         return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);  -- resent after a lost response
@@ -53,6 +55,12 @@ begin
         return refused('saga_committed', 'saga', this.state);
     elsif extent = 'part' and this.state <> 'committed' then
         return refused('not_committed', 'saga', this.state);
+    elsif this.state = 'committed' then
+        locks := locks_to_retake(saga_id);
+        blocker := queue_undo(saga_id, locks);
+    end if;
+    if blocker is not null then
+        return blocker;
     elsif agreed is not null and use_gate(undo_question(saga_id), agreed, who) is null then
         return refused('not_approved', 'saga', this.state);
     elsif extent = 'part' then
@@ -64,7 +72,8 @@ begin
     end if;
     this.epoch := this.epoch + 1;
     this.owner := who;
-    perform store('claim', entered, this, null, null, jsonb_build_object('why', why));
+    perform store('claim', entered, this, null, null,
+        jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', locks)));
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
 end $$;
 
@@ -141,6 +150,22 @@ create or replace function last_progress(saga_id text) returns timestamptz langu
     order by n desc limit 1
 $$;
 
+-- The seconds for which the saga has held a lock that another saga is waiting for, or 0.
+create or replace function contended_lock_age(saga_id text) returns float8 language sql stable as $$
+    select coalesce(extract(epoch from clock_timestamp() - min(l.since)), 0)::float8
+    from resource_lock as l join lock_request as r on paths_overlap(r.path, l.path)
+    where l.saga = saga_id and l.state <> 'released' and r.saga <> saga_id and r.expires > now()
+$$;
+
+-- The sagas that were stuck on a conflict with this one and can be retried now.
+create or replace function cleared_conflicts(saga_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(distinct e.saga), '[]'))
+    from effect as e
+    where e.state in ('stuck', 'in_doubt') and e.conflict_saga is not null and case
+        when e.conflict_saga = saga_id or e.resources && array(select unnest(resources) from effect where saga = saga_id)
+        then is_conflict_cleared(e) end
+$$;
+
 -- The state and effect counts that the sweeper needs for these sagas.
 create or replace function looked_at(ids text[], options jsonb) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.saga collate "C"), '[]'))
@@ -156,6 +181,8 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
             seconds_until(coalesce(max(greatest(e.landing, e.undo_landing)), '-infinity')) as in_flight,
             coalesce(bool_or(e.origin #> '{undo,quick}' = 'true'), false) as has_quick_step,
             array_remove(array_agg(distinct e.origin ->> 'task_queue'), null) as task_queues,
+            coalesce(bool_or(is_conflict_cleared(e)), false) as has_cleared_conflict,
+            contended_lock_age(s.id) as contended_lock_age,
             exists (select from stall where stall.saga = s.id) as is_stalled
         from saga as s left join effect as e on e.saga = s.id
         where s.id = any (ids)
@@ -206,7 +233,7 @@ create or replace function list_stalls(prefix text, row_limit int) returns jsonb
     ) as found
 $$;
 
-select grant_to_workers('record_stall', 'clear_stalls', 'list_stalls');
+select grant_to_workers('record_stall', 'clear_stalls', 'list_stalls', 'cleared_conflicts');
 
 -- The IDs of other namespaces that have unfinished sagas and were not swept in the last `seconds`. The index is read
 -- once per namespace.
@@ -223,16 +250,3 @@ create or replace function unattended(namespace_id text, seconds float8) returns
         select from watermark as w
         where w.namespace = space and w.looked_at > clock_timestamp() - make_interval(secs => seconds))
 $$;
-
--- Whether another saga with the same workflow ID has an effect in doubt. IDs are 'namespace/workflow/run'.
-create or replace function sibling_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
-declare
-    -- Everything up to the last slash. A workflow ID can contain slashes, but a run ID cannot.
-    beginning text := left(saga_id, -length(substring(saga_id from '[^/]*$')));
-begin
-    return exists (
-        select from effect
-        where saga >= beginning collate "C" and saga < (left(beginning, -1) || '0') collate "C"
-          and state in ('stuck', 'in_doubt') and state = 'in_doubt'  -- the first test selects the partial index
-          and strpos(substr(saga, length(beginning) + 1), '/') = 0 and saga <> saga_id);
-end $$;

@@ -24,6 +24,7 @@ from rescind.ledger import (
     Wait,
 )
 from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._origin import parse_origin
 from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, SagaRef
@@ -46,6 +47,7 @@ from rescind.reconciliation._search_attributes import SAGA_ATTRIBUTE, SEVERITY_A
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._failures import truncated_message
 from rescind.worker._receipts import StoredStep, read_call, upgrade_step
+from rescind.worker._recovery_request import retry_cleared_conflicts
 from rescind.worker._result import serialize_result
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 from rescind.worker._search_attributes import has_attributes, has_state_attribute
@@ -79,6 +81,7 @@ def create_reconciliation_activities(
 
     @activity.defn(name=_reconciler.CLOSE_RECONCILIATION_ACTIVITY.name)
     async def close(params: SagaRef) -> None:
+        await retry_cleared_conflicts(activity.client(), runtime, params.saga)
         view = await runtime.ledger.show(runtime.ledger_saga_id(params.saga))
         if view is not None and view.state is SagaState.CLOSED:
             with suppress(TakenOver):  # the new owner writes the final report
@@ -140,7 +143,7 @@ def _to_unresolved_step(
         step=effect.key.removeprefix(make_effect_key(params.saga, "")),
         seq=effect.seq,
         tool=effect.tool,
-        summary=runtime.summarize_step(effect.tool, effect.request),
+        summary=runtime.summarize_step(effect.tool, mask_stored_request(effect.request, effect.origin)),
         state=effect.state,
         how=cause,
         since=effect.since,
@@ -148,6 +151,7 @@ def _to_unresolved_step(
         undo_try=effect.undo_tries,
         tries=tool.undo_retries.tries if tool else 1,
         reversal=undo_spec,
+        is_conflict_cleared=effect.is_conflict_cleared,
         has_lookup=undo_spec is not None and undo_spec.settle != GENERIC_SETTLE_ACTIVITY,
     )
 

@@ -47,6 +47,7 @@ class UnresolvedStep(FrozenModel):
         tries: Attempts allowed for one manual retry.
         reversal: How to settle and undo the step, or None if the tool is not registered.
         has_lookup: Whether the tool has a lookup.
+        is_conflict_cleared: Whether the sagas with which the undo conflicted have been undone since.
     """
 
     step: str
@@ -61,6 +62,7 @@ class UnresolvedStep(FrozenModel):
     tries: int = 1
     reversal: UndoSpec | None = None
     has_lookup: bool = False
+    is_conflict_cleared: bool = False
 
     @property
     def is_irreversible(self) -> bool:

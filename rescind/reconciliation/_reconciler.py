@@ -45,7 +45,7 @@ from rescind.reconciliation._search_attributes import MAX_KEYWORD_BYTES, SAGA_AT
 from rescind.reconciliation._ui_details import format_reconciliation_details
 from rescind.saga import _step_activities
 from rescind.saga._start_activity import start_internal_activity
-from rescind.saga._step_queues import StepQueues
+from rescind.saga._step_queues import STEP_ORIGINS_PATCH, StepQueues
 
 LIST_UNRESOLVED_ACTIVITY = ActivitySpec(
     "rescind.look_what_is_open", SagaRef, ReconciliationStatus, wait_for_cancellation=False
@@ -90,6 +90,7 @@ class Reconciler:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._refresh_lock = asyncio.Lock()
         self._severity: Severity | None = None
+        self._just_retried: list[str] = []
 
     async def refresh_status(self) -> ReconciliationStatus:
         """Reload the unresolved steps. A new step makes an alert due immediately and restarts the schedule."""
@@ -126,6 +127,20 @@ class Reconciler:
         progress.retries += 1
         progress.next_retry = workflow.now() + status.pace.before_retry(progress.retries + 1)
         return bool(steps)
+
+    async def retry_cleared_conflicts(self, status: ReconciliationStatus) -> bool:
+        """Retry the steps whose conflicting sagas have been undone. Return True if there were any."""
+        retried, self._just_retried = self._just_retried, []
+        steps = [step for step in status.steps if step.is_conflict_cleared and step.step not in retried]
+        if not steps or not workflow.patched(STEP_ORIGINS_PATCH):
+            return False
+        self._just_retried = [
+            *retried,
+            *(step.step for step in steps),
+        ]  # one that is still stuck must not loop
+        for step in steps:
+            await self._retry_automatically(step)
+        return True
 
     def time_until_due(self) -> timedelta:
         """Return the time until the next alert or retry."""
@@ -164,7 +179,7 @@ class Reconciler:
         await self._alerts.cancel_pending()
         if self.status is not None and _can_set_state_attribute(self.status):
             workflow.upsert_search_attributes([STATE_ATTRIBUTE.value_unset()])
-        if self.status is not None and self.progress.all_alerts:
+        if self.status is not None and (self.progress.all_alerts or self._just_retried):
             await self._activities.store_report()
             await self._alerts.send_all_clear(self.status)
 
@@ -238,7 +253,8 @@ class Reconciler:
         workflow.set_current_details(
             format_reconciliation_details(status, self.progress, reference, self._alerts.delivery_errors)
         )
-        if status.is_searchable and status.steps and get_alert_severity(status) is not self._severity:
+        can_upsert = status.is_searchable or not workflow.patched(STEP_ORIGINS_PATCH)
+        if can_upsert and status.steps and get_alert_severity(status) is not self._severity:
             self._severity = get_alert_severity(status)
             saga = self._params.saga.encode()[:MAX_KEYWORD_BYTES].decode(errors="ignore")
             attributes = [SAGA_ATTRIBUTE.value_set(saga), SEVERITY_ATTRIBUTE.value_set(self._severity.value)]
@@ -283,7 +299,7 @@ class ReconcileActivityCaller:
             )
 
         status = await self._queues.run_with_fallback(self._queue, start)
-        if status.served_queue is None:
+        if status.served_queue is None or not workflow.patched(STEP_ORIGINS_PATCH):
             return status
         self._queue = status.served_queue
         self._queues.mark_served(self._queue)

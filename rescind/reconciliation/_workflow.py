@@ -49,6 +49,8 @@ class ReconcileWorkflow:
                     lambda: self._refresh_requested or workflow.all_handlers_finished()
                 )
                 continue
+            if await reconciler.retry_cleared_conflicts(status):
+                continue
             reconciler.alert_if_due()
             if await reconciler.retry_if_due():
                 continue

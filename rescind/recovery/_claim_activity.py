@@ -13,7 +13,9 @@ from temporalio.service import RPCError
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
 from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver, Unfinished
-from rescind.protocol._keys import make_effect_key, parse_saga_id, split_saga_id
+from rescind.protocol._formatting import mask_stored_request
+from rescind.protocol._keys import make_effect_key, parse_saga_id
+from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT
 from rescind.protocol._origin import parse_origin
 from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
@@ -22,6 +24,7 @@ from rescind.protocol._system_workflows import UndoSagaInput, undo_id
 from rescind.recovery._payloads import ClaimSagaResult, undo_rejected_error
 from rescind.recovery._undo_workflow import summarize_critical_steps, undo_approval_digest
 from rescind.saga._saga import QUERY
+from rescind.worker._admission import admit_undo
 from rescind.worker._failures import taken_over_error
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._step_queues import choose_undo_spec, find_local_tool
@@ -58,10 +61,15 @@ class SagaClaimer:
         """Query the workflow, even if closed, for calls that ran in the saga's block without an undo."""
         if activity.info().task_queue != (self.params.task_queue or activity.info().task_queue):
             return []  # the workflow's queue has no workers
-        workflow_id = split_saga_id(self.params.saga)[0]
+        saga = parse_saga_id(self.params.saga)
         try:
-            handle = activity.client().get_workflow_handle(workflow_id)
-            report = await handle.query(QUERY, result_type=SagaReport, rpc_timeout=_REPORT_QUERY_TIMEOUT)
+            handle = activity.client().get_workflow_handle(saga.workflow_id)
+            report = await handle.query(
+                QUERY,
+                args=[saga.key] if saga.key else [],
+                result_type=SagaReport,
+                rpc_timeout=_REPORT_QUERY_TIMEOUT,
+            )
         except (RPCError, WorkflowQueryFailedError):
             return []
         return report.beside if report.saga == self.params.saga else []
@@ -120,9 +128,23 @@ class SagaClaimer:
         step_keys = [make_effect_key(params.saga, step) for step in params.steps or ()]
         try:
             claimant = undo_id(params.saga)
-            claim = await self.runtime.ledger.claim(
-                self.saga, outline.epoch, claimant, extent, why=reason, part=step_keys, agreed=required_digest
+            claim = await admit_undo(
+                self.runtime,
+                lambda: self.runtime.ledger.claim(
+                    self.saga,
+                    outline.epoch,
+                    claimant,
+                    extent,
+                    why=reason,
+                    part=step_keys,
+                    agreed=required_digest,
+                ),
             )
+        except ApplicationError as waiting:
+            info = activity.info()
+            if params.committed and info.started_time - info.scheduled_time > DEFAULT_LOCK_TIMEOUT:
+                raise undo_rejected_error(waiting.message.removesuffix("; nothing was changed")) from None
+            raise
         except TakenOver as error:
             raise ApplicationError(f"{error}; the claim will be retried", type="ClaimedMeanwhile") from error
         if isinstance(claim, Refused):
@@ -183,7 +205,9 @@ class SagaClaimer:
             step=self._get_step_id(effect),
             seq=effect.seq,
             tool=effect.tool,
-            summary=self.runtime.summarize_step(effect.tool, effect.request),
+            summary=self.runtime.summarize_step(
+                effect.tool, mask_stored_request(effect.request, effect.origin)
+            ),
             state=effect.state,
             reversal=choose_undo_spec(self.runtime.catalogue, effect),
             changed=not effect.no_op if effect.state is RecordState.APPLIED else effect.changed,

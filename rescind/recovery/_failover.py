@@ -15,12 +15,11 @@ from temporalio.client import Client
 from rescind.contract._catalogue import AnyTool
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.ledger._failover import REPAIR_EPOCH
-from rescind.ledger._resource_paths import index_by_path
-from rescind.protocol._locks import render_resources
 from rescind.protocol._payloads import build_undo_spec
 from rescind.recovery._history_scan import scan_histories
 from rescind.recovery._ledger_rebuild import LedgerRebuilder
 from rescind.recovery._sweep_schedule import fetch_sweep_count
+from rescind.worker._admission import build_step_isolation
 from rescind.worker._attempt_memory import AttemptMemory
 from rescind.worker._recovery_request import request_recovery
 from rescind.worker._runtime import WorkerRuntime
@@ -153,13 +152,9 @@ class FailoverWatcher(AttemptMemory):
         while effects := await ledger.list_incomplete(self._runtime.namespace_id, task_queue, names):
             for effect in effects:
                 tool = catalogue[effect.tool]
-                resources = render_resources(tool, effect.request)
-                if tool.lock:
-                    await ledger.restore_locks(
-                        EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ()), resources
-                    )
-                paths: JsonValue = [*index_by_path(effect.saga, resources)]
-                await ledger.complete_effect(effect, {**_describe_tool(tool, task_queue), "resources": paths})
+                address = EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
+                await ledger.restore_locks(address, build_step_isolation(tool, effect.request))
+                await ledger.complete_effect(effect, _describe_tool(tool, task_queue))
 
 
 def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
@@ -167,7 +162,6 @@ def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
         "version": tool.version,
         "repeat": tool.repeats.value,
         "late": tool.late_for.total_seconds(),
-        "detects_conflicts": tool.lock or None if tool.detect_conflicts is None else tool.detect_conflicts,
         "origin": {
             "undo": build_undo_spec(tool).model_dump(mode="json") | {"queue": task_queue},
             "risk": tool.risk.value,

@@ -16,14 +16,17 @@ from temporalio.converter import DataConverter
 
 from rescind.contract._models import Restoration
 from rescind.contract._tool import ATTEMPT_OVERHEAD, MAX_QUICK_TIMEOUT
+from rescind.encryption._failures import decode_failure_messages
+from rescind.encryption._keys import EncryptionError, is_encrypted, make_missing_key_error
+from rescind.protocol._keys import prefix_with_saga_key
 from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepRef, StepResult, UndoInput
 from rescind.protocol._report import StepReport
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES, RecordState
+from rescind.worker._workflow_status import LOCAL_ACTIVITY_MARKER
 
 _QUICK_STEP_TIMEOUT_SECONDS = (MAX_QUICK_TIMEOUT + ATTEMPT_OVERHEAD).total_seconds()
 
-_LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
@@ -83,7 +86,7 @@ class _HistoryParser:
         if params is None or not params.seq:  # read-only steps have no position and no record
             return
         self._scheduled_inputs[event.event_id] = (scheduled.activity_type.name, params)
-        is_first = type(params) is StepRef and params.step not in self.steps  # settling a quick step
+        is_first = type(params) is StepRef and _get_step_id(params) not in self.steps  # settling a quick step
         if isinstance(params, ForwardInput) or is_first:
             seconds = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
             await self._add_step(event, params, RecordState.INTENDED, seconds)
@@ -95,12 +98,12 @@ class _HistoryParser:
     ) -> None:
         summary = await self._decode_text(event.user_metadata.summary) or params.tool
         report = StepReport(step=params.step, tool=params.tool, summary=summary, state=state, **fields)
-        self.steps[params.step] = HistoryStep(params, seconds, report)
+        self.steps[_get_step_id(params)] = HistoryStep(params, seconds, report)
 
     async def _on_marker(self, event: HistoryEvent) -> None:
         """Process the local activity marker of a quick step or of its undo."""
         marker = event.marker_recorded_event_attributes
-        if marker.marker_name != _LOCAL_ACTIVITY_MARKER:  # a patch marker, or one from another SDK
+        if marker.marker_name != LOCAL_ACTIVITY_MARKER:  # a patch marker, or one from another SDK
             return
         result = marker.details["result"].payloads if "result" in marker.details else ()
         step_result = await self._decode_model(result, StepResult)
@@ -122,6 +125,7 @@ class _HistoryParser:
                 activity_id = marker_data["activity_id"]
                 tool = marker_data["activity_type"]
                 params = StepRef(saga="", epoch=0, step=activity_id, seq=(), tool=tool)
+                await decode_failure_messages(marker.failure, self._converter)
                 error = root_failure_message(marker.failure)
                 await self._add_step(
                     event, params, RecordState.ABSENT, _QUICK_STEP_TIMEOUT_SECONDS, error=error
@@ -151,10 +155,11 @@ class _HistoryParser:
             )
             had_no_effect = failed_attempt is not None and failed_attempt.state in CLEARED_STATES
             state = RecordState.ABSENT if had_no_effect else RecordState.INTENDED
+        await decode_failure_messages(failure, self._converter)
         self._set_step_state(params, state, error=root_failure_message(failure))
 
     def _set_step_state(self, params: StepRef, state: RecordState, **fields: Any) -> None:
-        if step := self.steps.get(params.step):
+        if step := self.steps.get(_get_step_id(params)):
             step.report = step.report.model_copy(update={"state": state, **fields})
 
     async def _decode_input(self, payloads: Sequence[Payload]) -> StepRef | None:
@@ -179,8 +184,17 @@ class _HistoryParser:
     async def _decode_or_none(self, payloads: Sequence[Payload], model: type[Any]) -> Any:
         try:
             return (await self._converter.decode(payloads, [model]))[0]
+        except EncryptionError:
+            raise
         except Exception:  # noqa: BLE001  (a custom codec may raise anything)
+            if is_encrypted(payloads[0]) and not self._converter.payload_codec:
+                raise make_missing_key_error(payloads[0]) from None
             return None
+
+
+def _get_step_id(params: StepRef) -> str:
+    """Return an ID that is unique among the sagas of one run."""
+    return prefix_with_saga_key(params.saga, params.step)
 
 
 def _report_fields_from_result(step_result: StepResult) -> dict[str, Any]:

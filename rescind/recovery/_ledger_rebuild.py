@@ -18,9 +18,10 @@ from rescind.contract._errors import truncate_and_escape
 from rescind.contract._tool import Risk
 from rescind.ledger import EffectAddress, IllegalTransition, Ledger, LookupFinding
 from rescind.ledger._failover import REPAIR_EPOCH, RestoredStep
+from rescind.ledger._results import StepIsolation
 from rescind.protocol import _saga_activities
 from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
-from rescind.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
+from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
 from rescind.protocol._origin import StepOrigin
 from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC
 from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
@@ -119,7 +120,9 @@ class LedgerRebuilder:
         address, run = self._address(activity), activity.run
         match activity.name:
             case WAIT_FOR_LOCKS_ACTIVITY.name if activity.params["take"]:
-                await self._ledger.restore_locks(address, activity.params["resources"])
+                await self._ledger.restore_locks(
+                    address, StepIsolation(tuple(activity.params["resources"]), lock=True)
+                )
             case REQUEST_APPROVAL_ACTIVITY.name if run.close_time is None:
                 seconds = max(0, activity.params["seconds"] - _seconds_since(activity.last_active))
                 request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
@@ -176,12 +179,16 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         undo=UNKNOWN_TOOL_UNDO_SPEC.model_copy(update={"queue": queue, "sensitive": _list_fields(activity)}),
         risk=Risk.HIGH,
     )
+    was_blocked = (
+        activity.failure is not None
+        and activity.failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
+    )
     timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
     return RestoredStep(
         tool=activity.params["tool"],
         origin=origin.model_dump(mode="json"),
         request=activity.params.get("request"),
-        activity_attempts=activity.attempts,
+        activity_attempts=activity.attempts - was_blocked,
         in_flight=max(0, timeout - _seconds_since(activity.last_active)),
     )
 

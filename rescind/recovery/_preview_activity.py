@@ -17,6 +17,7 @@ from rescind.contract._errors import truncate_and_escape
 from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectOutline, SagaOutline
 from rescind.ledger._report import build_report_from_ledger
+from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.recovery._claim_activity import format_expired_windows, undo_window_seconds_left
@@ -110,7 +111,9 @@ class UndoPreviewBuilder:
         preview = StepUndoPreview(
             step=self._get_step_id(effect),
             tool=effect.tool,
-            summary=self.runtime.summarize_step(effect.tool, effect.request),
+            summary=self.runtime.summarize_step(
+                effect.tool, mask_stored_request(effect.request, effect.origin)
+            ),
             state=effect.state,
             risk=tool.risk.value if tool else None,
             undo=tool.description if tool and tool.compensate and not tool.stands(effect.request) else "",

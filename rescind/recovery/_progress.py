@@ -12,6 +12,7 @@ from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 
 from rescind.contract._errors import truncate_and_escape
+from rescind.encryption._failures import decode_failure_messages
 from rescind.ledger import Unfinished
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._keys import parse_saga_id, prefix_with_saga_key
@@ -41,8 +42,18 @@ class ProgressCheck:
     async def find_stall(self, run: WorkflowExecutionDescription | None) -> SweepFinding | None:
         """Return the most specific reason why the saga makes no progress, or None if it does or need not."""
         runs = await self._add_children(run) if run and run.status is WorkflowExecutionStatus.RUNNING else []
+        for pending in (pending for run in runs for pending in self._list_activities(run)):
+            await decode_failure_messages(pending.last_failure, self.client.data_converter)
         if finding := next(filter(None, map(self._check_run, runs)), None):
             return finding
+        return self._check_undo(runs) or self._check_locks()
+
+    def _check_locks(self) -> SweepFinding | None:
+        """Report an old lock after half the limit, because by default its waiters give up at the full limit."""
+        age = self.saga.contended_lock_age
+        return _sweep_alerts.old_lock_finding(self._name, age) if age >= self._limit / 2 else None
+
+    def _check_undo(self, runs: Sequence[WorkflowExecutionDescription]) -> SweepFinding | None:
         seconds = self.saga.since_progress
         is_unclaimed = bool(runs) and runs[0].id == undo_id(self._name) and not self._is_undoing
         if is_unclaimed:
@@ -166,5 +177,5 @@ def _describe_failing_activity(activities: Sequence[PendingActivityInfo]) -> str
     return None
 
 
-_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded"})
+_INFRASTRUCTURE_FAILURE_TYPES = frozenset({"LedgerUnavailable", "InFlight", "Overloaded", "WaitingForSaga"})
 """Failures caused by Rescind's own infrastructure, which operators learn about in other ways."""

@@ -15,6 +15,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.ledger import LedgerBehind, LedgerUnavailable, Unfinished
+from rescind.ledger._errors import LedgerKeyUnavailable
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import reconciliation_id, undo_id
@@ -37,6 +38,8 @@ _MAX_CONCURRENT_RPCS = 10
 
 _MAX_LISTED_SAGAS = 50
 
+_MAX_REPAIR_SECONDS = 60
+
 _UNSWEPT_NAMESPACE_AGE = timedelta(hours=1)
 """Another namespace with unfinished sagas is reported if it has not been swept for this long."""
 
@@ -55,7 +58,7 @@ _TRANSIENT_RPC_STATUSES = (
 
 
 def _is_transient(error: Exception) -> bool:
-    return isinstance(error, LedgerUnavailable) or (
+    return (isinstance(error, LedgerUnavailable) and not isinstance(error, LedgerKeyUnavailable)) or (
         isinstance(error, RPCError) and error.status in _TRANSIENT_RPC_STATUSES
     )
 
@@ -102,10 +105,12 @@ class Sweeper:
                 self.runtime.namespace_id, params.looks, is_look=True
             )
         except LedgerBehind as error:
-            # Preserve Temporal's count.
-            behind = SweepResult(looks=params.looks or 0, next_after=params.after)
-            self.tally.findings.append(_sweep_alerts.ledger_behind_finding(error))
-            return self._add_alert_state(behind, round_over=False)
+            return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
+        if (status := await self.runtime.ledger.watch_timeline(self.runtime.namespace_id)).is_paused:
+            is_slow = status.paused_seconds > _MAX_REPAIR_SECONDS
+            return self._skip_sweep(
+                _sweep_alerts.slow_repair_finding(status.paused_seconds) if is_slow else None
+            )
         next_after = await self._sweep_pages(params.after)
         await self.runtime.ledger.clear_stalls(self.tally.resumed)
         if self.tally.too_many_gone:
@@ -116,6 +121,12 @@ class Sweeper:
             await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
         )
         return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
+
+    def _skip_sweep(self, finding: SweepFinding | None) -> SweepResult:
+        """End the sweep without acting on a ledger that may lack writes, preserving Temporal's count."""
+        self.tally.findings += [finding] if finding else []
+        result = SweepResult(looks=self.params.looks or 0, next_after=self.params.after)
+        return self._add_alert_state(result, round_over=False)
 
     async def _sweep_pages(self, after: str) -> str:
         """Sweep pages until none remain or time runs out. Return the cursor for the next sweep."""

@@ -166,7 +166,7 @@ def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
         key=f"not-committed/{saga}",
         what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
         world=f"{outstanding} of its steps are still applied; nothing was undone",
-        to_do="stop the workers and run `rescind restored --force`",
+        to_do="run `rescind restored --force`",
     )
 
 
@@ -256,6 +256,26 @@ def in_flight_finding(saga: str, activity_id: str, seconds: float) -> SweepFindi
         ),
         world="the outcome of that attempt is unknown, and the saga keeps its locks",
         to_do="check that attempt's worker; the saga continues automatically when it reports or the time has passed",
+    )
+
+
+def old_lock_finding(saga: str, seconds: float) -> SweepFinding:
+    """Report a saga that has long held a lock for which others wait."""
+    return SweepFinding(
+        key=f"old-lock/{saga}",
+        what=f"{saga} has held a lock for {format_duration(seconds)}, and other sagas are waiting for it",
+        world="the waiting sagas fail when their lock_timeout passes",
+        to_do="run `rescind locks`, then let the holder finish (it may need an approval) or cancel it",
+    )
+
+
+def slow_repair_finding(seconds: float) -> SweepFinding:
+    """Report a failover whose repair has not finished."""
+    return SweepFinding(
+        key="ledger-repair",
+        what=f"the ledger's database failed over, and its repair has not finished after {format_duration(seconds)}",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="look for the repair's error in the workers' logs, or run `rescind restored` to see it",
     )
 
 

@@ -22,6 +22,7 @@ from temporalio.client import (
 )
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind.encryption._keys import make_missing_key_error
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW, Sweeping, SweepResult
 
@@ -47,7 +48,8 @@ async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
         except ScheduleAlreadyRunningError:
             return  # another worker created it first
     else:
-        if existing.state.note != wanted.state.note:
+        # With a codec, the stored input must be encoded again in case its key has been rotated.
+        if existing.state.note != wanted.state.note or client.data_converter.payload_codec:
             await handle.update(lambda update: _build_schedule_update(update, wanted))
 
 
@@ -120,5 +122,8 @@ async def _decode_sweep_count(client: Client, result_payloads: Payloads) -> int 
     payloads: Sequence[Payload] = result_payloads.payloads
     if not payloads:
         return None
-    result: SweepResult = (await client.data_converter.decode(payloads[:1], [SweepResult]))[0]
+    try:
+        result: SweepResult = (await client.data_converter.decode(payloads[:1], [SweepResult]))[0]
+    except KeyError as error:  # the payload's encoding is unknown
+        raise make_missing_key_error(payloads[0]) from error
     return result.looks

@@ -21,7 +21,7 @@ from rescind.contract._errors import (
 from rescind.contract._models import Grade, Restoration
 from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
-from rescind.protocol._formatting import format_step_summary
+from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._keys import approval_digest, make_effect_key
 from rescind.protocol._operator_input import MAX_NOTE_CHARS
 from rescind.protocol._origin import parse_origin
@@ -68,7 +68,8 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
     """Summarize the outstanding, undoable steps of critical tools, newest first."""
     # This text is hashed into the approval digest. Rewording it invalidates pending approvals.
     summaries = [
-        f"{effect.key.rpartition('/')[2]}: {format_step_summary(effect.tool, effect.request)}"
+        f"{effect.key.rpartition('/')[2]}: "
+        f"{format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}"
         for effect in effects
         if effect.state in OUTSTANDING_STATES
         and not effect.no_op

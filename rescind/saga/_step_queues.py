@@ -1,7 +1,4 @@
-"""Runs a step's lookup and compensation on the task queue that ran the step, or escalates the step.
-
-The extra commands follow only results and timeouts that earlier releases could not produce, so they need no patch.
-"""
+"""Runs a step's lookup and compensation on the task queue that ran the step, or escalates the step."""
 
 from __future__ import annotations
 
@@ -16,6 +13,9 @@ from rescind.protocol._step_queue import CHECK_QUEUE_ACTIVITY, CHECK_TOOL_ACTIVI
 from rescind.saga._start_activity import start_internal_activity
 
 T = TypeVar("T")
+
+STEP_ORIGINS_PATCH = "rescind-step-origins"
+"""Guards the commands that follow from result fields which workflow code of earlier releases ignored."""
 
 WORKER_WAIT = timedelta(minutes=1)
 """How long a recovery waits for a worker on another task queue. Long enough for a restart."""
@@ -98,7 +98,8 @@ async def _run_with_current_spec(
     step: StepRef, undo: UndoSpec, work: Callable[[UndoSpec], Awaitable[T]], wait: timedelta | None
 ) -> T | StepResult:
     options = {"queue": undo.queue, "schedule_to_start": wait.total_seconds() if wait else None}
-    if undo.is_stored:  # a deployment may have renamed or removed the stored activities
+    # A deployment may have renamed or removed the stored activities.
+    if undo.is_stored and workflow.patched(STEP_ORIGINS_PATCH):
         check = await start_internal_activity(
             CHECK_TOOL_ACTIVITY,
             step,

@@ -87,7 +87,8 @@ class AttemptMemory(worker.Interceptor):
         self._attempts: OrderedDict[_Attempt, None] = OrderedDict()
 
     def intercept_activity(
-        self, next: worker.ActivityInboundInterceptor
+        self,
+        next: worker.ActivityInboundInterceptor,  # noqa: A002  (Temporal's own parameter name)
     ) -> worker.ActivityInboundInterceptor:
         """Wrap the next activity interceptor."""
         return _RememberAttempts(next, self._attempts)

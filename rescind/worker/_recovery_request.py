@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum, auto
@@ -14,7 +15,13 @@ from rescind.ledger import Claimed, Ledger, TakenOver, Unfinished
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._states import SagaState
-from rescind.protocol._system_workflows import ReconcileInput, UndoSagaInput, reconciliation_id, undo_id
+from rescind.protocol._system_workflows import (
+    REFRESH_SIGNAL,
+    ReconcileInput,
+    UndoSagaInput,
+    reconciliation_id,
+    undo_id,
+)
 from rescind.worker import _workflow_status
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._start_recovery import choose_application_queue, start_reconciliation, start_undo
@@ -60,6 +67,15 @@ async def request_recovery(client: Client, runtime: WorkerRuntime, saga: str) ->
         _LOG.warning("could not start the recovery of saga %s: %s", saga, error.message)
 
 
+async def retry_cleared_conflicts(client: Client, runtime: WorkerRuntime, undone_saga: str) -> None:
+    """Wake the reconciliations that waited for this saga's undo. The sweeper covers any that this misses."""
+    for ledger_id in await runtime.ledger.cleared_conflicts(runtime.ledger_saga_id(undone_saga)):
+        with suppress(RPCError):
+            await client.get_workflow_handle(reconciliation_id(strip_namespace(ledger_id))).signal(
+                REFRESH_SIGNAL
+            )
+
+
 @dataclass(frozen=True)
 class SagaRecovery:
     """Decides and starts the recovery of a saga. `grace` is `Sweeping.grace`."""
@@ -91,10 +107,10 @@ class SagaRecovery:
         return await self._close(saga, owner)
 
     async def ensure_reconciliation(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> RecoveryOutcome:
-        """Start the saga's reconciliation unless it is running."""
+        """Start the saga's reconciliation, or wake the running one if it has a conflict to retry."""
         name = strip_namespace(saga.saga)
         existing = await describe_workflow_or_none(self.client, reconciliation_id(name))
-        if existing is not None and existing.status is WorkflowExecutionStatus.RUNNING:
+        if existing and existing.status is WorkflowExecutionStatus.RUNNING and not saga.has_cleared_conflict:
             return RecoveryOutcome.UNCHANGED
         params = ReconcileInput(
             saga=name, task_queue=choose_application_queue(owner.task_queue, saga.task_queues)

@@ -8,14 +8,12 @@ from typing import Any
 from temporalio import activity
 
 from rescind.ledger import EffectAddress, IllegalTransition, OutstandingEffectRow, Refused, TakenOver
-from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
 from rescind.protocol._checkpoint import BeginUnwindInput
-from rescind.protocol._keys import make_effect_key, split_saga_id
+from rescind.protocol._keys import make_effect_key
 from rescind.protocol._payloads import (
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,
-    CompletedSagaIds,
     OutstandingEffect,
     SagaRef,
     SealInput,
@@ -28,19 +26,22 @@ from rescind.protocol._payloads import (
 from rescind.protocol._saga_activities import (
     BEGIN_CHILD_UNWIND_ACTIVITY,
     BEGIN_UNWIND_ACTIVITY,
-    FIND_COMPLETED_SAGAS_ACTIVITY,
     HAS_CHILD_CLOSED_ACTIVITY,
     MARK_STUCK_ACTIVITY,
     SEAL_ACTIVITY_NAME,
     STORE_REPORT_ACTIVITY,
 )
+from rescind.protocol._states import SagaState
 from rescind.protocol._step_queue import (
     CHECK_QUEUE_ACTIVITY,
     CHECK_TOOL_ACTIVITY,
     CheckQueueInput,
     StepQueueCheck,
 )
+from rescind.worker._earlier_effects import create_earlier_effect_activities
 from rescind.worker._failures import seal_rejected_error, taken_over_error
+from rescind.worker._lock_activities import create_lock_activities
+from rescind.worker._recovery_request import retry_cleared_conflicts
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._search_attributes import has_state_attribute
 from rescind.worker._step_queues import choose_undo_spec, format_missing_tool, has_activity_workers
@@ -89,22 +90,18 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
             sealed = await runtime.ledger.seal(saga_id, params.epoch, params.digest)
         if isinstance(sealed, Refused):
             raise seal_rejected_error(sealed)
-        if params.final:
-            await runtime.ledger.promote(runtime.ledger_saga_id(params.saga))
+        if params.final and await runtime.ledger.promote(saga_id) is not SagaState.COMMITTED:
+            raise taken_over_error(
+                IllegalTransition(f"Saga {params.saga} began to be undone before its commit.")
+            )
         return params.table
 
     @activity.defn(name=STORE_REPORT_ACTIVITY.name)
     async def report(params: StoreReportInput) -> list[str]:
         with _fail_on_takeover():
             await runtime.ledger.report(runtime.ledger_saga_id(params.saga), params.epoch, params.report)
+        await retry_cleared_conflicts(activity.client(), runtime, params.saga)
         return params.table
-
-    @activity.defn(name=FIND_COMPLETED_SAGAS_ACTIVITY.name)
-    async def done_before(params: SagaRef) -> CompletedSagaIds:
-        workflow_id = split_saga_id(params.saga)[0]
-        summaries = await list_workflow_sagas(runtime.ledger, runtime.namespace_id, workflow_id)
-        committed = (strip_namespace(saga.id) for saga in summaries if has_committed_effects(saga))
-        return CompletedSagaIds(sagas=[saga for saga in committed if saga != params.saga])
 
     @activity.defn(name=HAS_CHILD_CLOSED_ACTIVITY.name)
     async def has_closed(params: ChildWorkflowRef) -> bool:
@@ -117,9 +114,10 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         give_up,
         seal,
         report,
-        done_before,
         has_closed,
         *_create_queue_checks(runtime),
+        *create_lock_activities(runtime),
+        *create_earlier_effect_activities(runtime),
     )
 
 
