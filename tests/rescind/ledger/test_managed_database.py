@@ -38,7 +38,7 @@ async def test_transaction_pooling(database: DurablePostgres, address: At) -> No
         with psycopg.connect(dsn) as other:
             state = other.execute(
                 "select name from pg_prepared_statements union all select name from pg_settings"
-                " where setting <> reset_val"
+                " where source = 'session'"
             )
             assert state.fetchall() == []
 
