@@ -150,6 +150,9 @@ class ConnectionPool:
         connection = await self._acquire(pool, _ACQUIRE_TIMEOUT_SECONDS)
         try:
             return await connection.run_with_deadline(work(connection))
+        except psycopg.errors.ObjectNotInPrerequisiteState:  # writes are paused after a failover
+            self.last_outage = time.monotonic()
+            raise
         except psycopg.errors.ReadOnlySqlTransaction:
             await connection.close()  # a demoted primary; a new connection may reach the current one
             raise

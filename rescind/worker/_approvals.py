@@ -18,7 +18,7 @@ from rescind.approvals._payloads import (
     RequestApprovalInput,
 )
 from rescind.contract._sensitive import mask_fields
-from rescind.ledger import ApproverVote, GateAnswer, Refused, TakenOver
+from rescind.ledger import ApproverVote, EffectAddress, GateAnswer, Ledger, Refused, TakenOver
 from rescind.protocol._keys import approval_digest
 from rescind.protocol._states import GateState
 from rescind.worker._failures import ledger_rejection_error, taken_over_error
@@ -32,19 +32,12 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
     @activity.defn(name=REQUEST_APPROVAL_ACTIVITY.name)
     async def ask(params: RequestApprovalInput) -> ApprovalStatus:
         info = activity.info()
-        display = {
-            "step": params.step,
-            "workflow": info.workflow_id,
-            "tool": params.tool,
-            "request": mask_fields(params.request, params.sensitive),
-        }
-        ledger_call = runtime.ledger.ask(
+        ledger_call = record_approval_request(
+            runtime.ledger,
             runtime.effect_address(params),
-            run=info.workflow_run_id or "",
-            digest=approval_digest(params.tool, params.request, params.key),
-            people=params.people,
-            seconds=params.seconds,
-            shown=display,
+            params,
+            workflow_id=info.workflow_id or "",
+            run_id=info.workflow_run_id or "",
         )
         status = await _await_approval_ledger_call(ledger_call, params)
         client = activity.client()
@@ -77,6 +70,21 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
         return _to_approval_status(status)
 
     return [ask, look, decide]
+
+
+async def record_approval_request(
+    ledger: Ledger, address: EffectAddress, params: RequestApprovalInput, *, workflow_id: str, run_id: str
+) -> GateAnswer | Refused:
+    """Record an approval request with the details that approvers see."""
+    request = mask_fields(params.request, params.sensitive)
+    return await ledger.ask(
+        address,
+        run=run_id,
+        digest=approval_digest(params.tool, params.request, params.key),
+        people=params.people,
+        seconds=params.seconds,
+        shown={"step": params.step, "workflow": workflow_id, "tool": params.tool, "request": request},
+    )
 
 
 async def _await_approval_ledger_call(

@@ -13,10 +13,11 @@ from typing import Any, LiteralString, TypeVar, cast
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.ledger import EffectAddress, GateAnswer, Ledger, LedgerError, LedgerUnavailable, Refusal, Refused
+from rescind.ledger import EffectAddress, GateAnswer, LedgerError, LedgerUnavailable, Refusal, Refused
 from rescind.ledger._decoders import ResultDecoder, object_decoder
 from rescind.ledger._errors import LedgerKeyUnavailable
 from rescind.ledger._values import JsonDocument
+from rescind.worker._attempt_memory import RememberingLedger
 from rescind.worker._failures import TooLate
 
 T = TypeVar("T")
@@ -33,7 +34,7 @@ _OUTAGE_GRACE_SECONDS = 2.0
 _KEY_ID_SEPARATOR = "~"
 
 
-class WorkerLedger(Ledger):
+class WorkerLedger(RememberingLedger):
     """Ensures that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives."""
 
     def __init__(self, dsn: str, **options: Any) -> None:
