@@ -8,6 +8,7 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
+from rescind.adapters._remote import REMOTE_DECLARATIONS
 from rescind.contract._catalogue import AnyTool
 from rescind.plans import _payloads
 from rescind.plans._preview import format_replan, validate_replan
@@ -43,8 +44,12 @@ def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
 
 
 def _get_plan_tools(runtime: WorkerRuntime) -> list[AnyTool]:
-    """Return the tools that a plan may use. The replan tool is excluded: a plan cannot extend itself."""
-    return [tool for tool in runtime.catalogue if tool.name != REPLAN_TOOL.name]
+    """Return the tools that a plan may use. A plan can neither extend itself nor make a remote call."""
+    return [
+        tool
+        for tool in runtime.catalogue
+        if tool.name != REPLAN_TOOL.name and tool.name not in REMOTE_DECLARATIONS
+    ]
 
 
 def _to_validation_result(checked: Checked, dry_run: str = "") -> _payloads.PlanValidationResult:

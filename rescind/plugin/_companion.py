@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from temporalio import activity
 from temporalio.client import Client
 from temporalio.client import Interceptor as ClientInterceptor
 from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterceptor, Interceptor, Worker
 
 from rescind.plugin._routing import ServedQueue, make_companion_identity
+from rescind.worker._foreign_calls import ReplacedInfoInterceptor
 
 
 def create_companion(worker: Worker, served: ServedQueue, activities: Sequence[Callable[..., Any]]) -> Worker:
@@ -80,13 +79,4 @@ class _QueueNameInbound(ActivityInboundInterceptor):
         self._task_queue = task_queue
 
     def init(self, outbound: ActivityOutboundInterceptor) -> None:
-        super().init(_QueueNameOutbound(outbound, self._task_queue))
-
-
-class _QueueNameOutbound(ActivityOutboundInterceptor):
-    def __init__(self, outbound: ActivityOutboundInterceptor, task_queue: str) -> None:
-        super().__init__(outbound)
-        self._info = dataclasses.replace(outbound.info(), task_queue=task_queue)
-
-    def info(self) -> activity.Info:
-        return self._info
+        super().init(ReplacedInfoInterceptor(outbound, task_queue=self._task_queue))

@@ -29,8 +29,9 @@ from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
 from rescind.plugin._system_worker import SystemWorker
 from rescind.plugin._worker_setup import WorkerSetup, get_worker_setup
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
-from rescind.reconciliation import AlertChannel, Pace, ensure_search_attributes
+from rescind.reconciliation import AlertChannel, Pace
 from rescind.reconciliation._alerts import AlertConfig
+from rescind.reconciliation._search_attributes import try_ensure_search_attributes
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
@@ -212,7 +213,7 @@ class RescindPlugin(SimplePlugin):
         request = DescribeNamespaceRequest(namespace=client.namespace)
         # The server closes connections every few minutes, which fails calls in flight.
         namespace = await client.workflow_service.describe_namespace(request, retry=True)
-        await ensure_search_attributes(client)
+        await try_ensure_search_attributes(client)
         self._runtime.ledger_options = {
             "password": self._ledger_password,
             "keys": self._encryption,

@@ -21,6 +21,7 @@ from rescind.recovery._sweep_alerts import SendSweepAlert
 from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping
 from rescind.recovery._sweep_workflow import Sweeping, SweepWorkflow
 from rescind.recovery._undo_workflow import UndoSagaWorkflow
+from rescind.saga._remote_call_workflow import RemoteCallWorkflow
 from rescind.worker._approvals import create_approval_activities
 from rescind.worker._runtime import WorkerRuntime
 
@@ -111,6 +112,7 @@ SYSTEM_WORKFLOWS: tuple[type, ...] = (
     PreviewUndoWorkflow,
     SweepWorkflow,
     SendSweepAlert,
+    RemoteCallWorkflow,
 )
 
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from temporalio.worker import Interceptor, Worker, WorkerConfig
 
-from rescind._temporal_compat import get_activity_name
+from rescind._temporal_compat import get_activity_name, get_workflow_name
+from rescind.adapters._remote import REMOTE_DECLARATIONS
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.plugin._companion import create_companion, run_with_companion
 from rescind.plugin._routing import ActivityRouter, ServedQueue
@@ -17,7 +20,13 @@ from rescind.plugin._system_worker import build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.reconciliation._alerts import AlertConfig
+from rescind.worker._foreign_calls import ForeignCallInterceptor
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
+from rescind.worker._remote_steps import (
+    build_remote_tools,
+    create_begin_remote_activity,
+    create_remote_step_activities,
+)
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._saga_activities import create_saga_activities
 from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
@@ -32,7 +41,7 @@ class _QueueRuntime(WorkerRuntime):
     def __init__(self, shared: WorkerRuntime, tools: Iterable[AnyTool]) -> None:
         from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
 
-        self._shared, self.catalogue = shared, Catalogue([*tools, REPLAN_TOOL])
+        self._shared, self.catalogue = shared, Catalogue([*tools, *build_remote_tools(), REPLAN_TOOL])
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._shared, name)
@@ -46,6 +55,7 @@ class WorkerSetup(Interceptor):
         self._generic = [
             *create_saga_activities(runtime),
             create_generic_settle_activity(runtime),
+            *create_remote_step_activities(runtime),
             *build_system_activities(runtime, alerting),
         ]
         self._by_tool = {tool.name: _build_tool_activities(tool, runtime) for tool in runtime.catalogue}
@@ -60,7 +70,11 @@ class WorkerSetup(Interceptor):
         self._needs_companion = self._declines_activities or (
             has_other_work and not own and config.get("task_queue") not in OPERATIONS_QUEUES
         )
-        config["interceptors"] = [*config.get("interceptors", ()), self]
+        undoable = UNDOABLE_ACTIVITIES.keys() & map(get_activity_name, own)
+        # A class without `@workflow.defn` is left for the SDK to reject.
+        with suppress(AttributeError):
+            guard = ForeignCallInterceptor(undoable, [*map(get_workflow_name, config.get("workflows", ()))])
+            config["interceptors"] = [*config.get("interceptors", ()), guard, self]
         if has_workflows or not self._needs_companion:  # a workflow worker runs some as local activities
             config["activities"] = [*own, *self._list_activities()]
             config["no_remote_activities"] = self._needs_companion
@@ -109,7 +123,10 @@ def get_worker_setup(worker: Worker) -> WorkerSetup:
 def _build_tool_activities(tool: AnyTool, runtime: WorkerRuntime) -> Activities:
     if tool.read_only:
         return [create_read_only_activity(tool, runtime)]
-    activities = [create_forward_activity(tool, runtime)]
+    create_forward = (
+        create_begin_remote_activity if tool.name in REMOTE_DECLARATIONS else create_forward_activity
+    )
+    activities = [create_forward(tool, runtime)]
     if tool.compensate:
         activities.append(create_undo_activity(tool, runtime))
     if tool.lookup:

@@ -4,9 +4,6 @@ from rescind.protocol._keys import MAX_ID_BYTES, shorten_id
 
 _COMPANION_SUFFIX = ".rescind"
 
-REMOTE_TOOL_PREFIX = "remote."
-"""Starts the name of every tool declared with `undoable_remote`. The workflow's own worker records its steps."""
-
 
 def get_companion_queue(task_queue: str) -> str:
     """Return the companion queue of an application's task queue."""

@@ -13,7 +13,9 @@ from rescind.approvals._payloads import (
     RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
 )
+from rescind.protocol._remote_calls import FENCE_STEP_ACTIVITY
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
+from rescind.saga._unregistered_steps import fail_if_unregistered
 
 ROUTE_EXTERN_FUNCTION = "rescind_route"
 
@@ -24,6 +26,7 @@ _LEDGER_ONLY_ACTIVITIES = frozenset(
         POLL_APPROVAL_ACTIVITY,
         RECORD_DECISION_ACTIVITY,
         MARK_STUCK_ACTIVITY,
+        FENCE_STEP_ACTIVITY,
     )
 )
 """These name a tool in their input but can run without it."""
@@ -39,6 +42,7 @@ class RoutingInterceptor(worker.WorkflowInboundInterceptor):
 
 class _RoutingOutboundInterceptor(worker.WorkflowOutboundInterceptor):
     def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
+        input = fail_if_unregistered(input)  # noqa: A001  (Temporal's own parameter name)
         if workflow.unsafe.is_replaying():
             return super().start_activity(input)
         functions = cast("Mapping[str, Callable[..., str]]", workflow.extern_functions())

@@ -105,6 +105,7 @@ def start_activity_with_undo_options(
         ),
         local=local,
         task_queue=reversal.queue or queue,
+        schedule_to_start_timeout=timedelta(seconds=reversal.schedule_to_start or 0) or None,
         heartbeat_timeout=choose_heartbeat_timeout(timeout),
     )
 

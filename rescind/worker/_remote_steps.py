@@ -1,0 +1,155 @@
+"""Records remote steps for their workflow, and calls their compensations and lookups."""
+
+from __future__ import annotations
+
+import functools
+import time
+import uuid
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+
+from pydantic import JsonValue
+from temporalio import activity, exceptions
+from temporalio.client import WorkflowFailureError
+
+from rescind.adapters._lookup import Baseline, Observation, dump_baseline
+from rescind.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
+from rescind.contract._catalogue import AnyTool, get_activity_names
+from rescind.contract._models import Call
+from rescind.evidence import Conflict, Unproven
+from rescind.evidence._classification import AttemptOutcome
+from rescind.evidence._exception_utils import error_message, iter_causes
+from rescind.ledger import EffectFenced, Go, TakenOver
+from rescind.protocol import _remote_calls
+from rescind.protocol._payloads import StepRef, StepResult
+from rescind.protocol._remote_calls import BeginRemoteInput, BeginRemoteResult, FinishRemoteInput
+from rescind.protocol._states import RecordState
+from rescind.protocol._system_workflows import OPERATIONS_QUEUE_V5
+from rescind.worker._attempt import time_left
+from rescind.worker._failures import taken_over_error
+from rescind.worker._foreign_calls import current_headers
+from rescind.worker._forward import ForwardAttempt
+from rescind.worker._runtime import WorkerRuntime, shield_attempt
+
+_BASELINE_SECONDS = 10.0
+"""The time for the lookup before a call. It must fit into a tool's default timeout."""
+
+
+def build_remote_tools() -> list[AnyTool]:
+    """Return a runnable tool for each `undoable_remote` declaration in this process."""
+    return [_build_tool(name) for name in REMOTE_DECLARATIONS]
+
+
+@functools.cache
+def _build_tool(name: str) -> AnyTool:
+    return REMOTE_DECLARATIONS[name].build_tool(_call_remote)
+
+
+async def _call_remote(
+    declared: RemoteDeclaration, name: str, call: Call[Any], args: list[JsonValue]
+) -> JsonValue:
+    """Run a compensation or lookup through a workflow, which ends by the current attempt's deadline."""
+    seconds = min(declared.tool.undo_timeout.total_seconds(), time_left(_BASELINE_SECONDS))
+    headers = (current_headers.get() or {}).items()
+    params = _remote_calls.RemoteCallInput(
+        name=name,
+        service=declared.service,
+        target=call.request.remote_target,
+        args=args,
+        key=call.request.remote_id or call.key,
+        headers={header: b64encode(value.SerializeToString()).decode() for header, value in headers},
+        seconds=0.9 * seconds,  # the call's own timeout has the better message
+    )
+    try:
+        result: _remote_calls.RemoteCallResult = await activity.client().execute_workflow(
+            _remote_calls.REMOTE_CALL_WORKFLOW,
+            params,
+            id=f"rescind-call/{call.key}/{uuid.uuid4()}",
+            task_queue=OPERATIONS_QUEUE_V5,
+            result_type=_remote_calls.RemoteCallResult,
+            execution_timeout=timedelta(seconds=seconds),
+            static_summary=name,
+        )
+    except WorkflowFailureError as error:
+        raise _translate_failure(error, f"{name} on {params.target!r}") from None
+    return result.value
+
+
+def _translate_failure(error: WorkflowFailureError, subject: str) -> Exception:
+    causes = list(iter_causes(error))
+    message = f"{subject} failed: {error_message(causes[-1])}"
+    if any(isinstance(cause, exceptions.TimeoutError) for cause in causes):
+        return TimeoutError(f"{message}; check that its worker is running")
+    reported = [cause for cause in causes if isinstance(cause, exceptions.ApplicationError)]
+    if any(cause.type == "Conflict" for cause in reported):
+        return Conflict(message)
+    return Unproven(message) if reported and reported[0].non_retryable else RuntimeError(message)
+
+
+def create_begin_remote_activity(tool: AnyTool, runtime: WorkerRuntime) -> Callable[..., Any]:
+    """Return a remote tool's forward activity. It admits and records the call, which the workflow then makes."""
+
+    @activity.defn(name=get_activity_names(tool)["forward"])
+    async def begin(params: BeginRemoteInput) -> BeginRemoteResult:
+        return BeginRemoteResult(**dict(await shield_attempt(_RemoteAttempt(tool, runtime, params).run())))
+
+    return begin
+
+
+class _RemoteAttempt(ForwardAttempt):
+    def __init__(self, tool: AnyTool, runtime: WorkerRuntime, params: BeginRemoteInput) -> None:
+        super().__init__(tool, runtime, params)
+        self.timeout = timedelta(seconds=params.seconds)
+        self._baseline: Baseline | None = None
+        self._began_at = activity.info().started_time
+
+    async def _begin_and_execute(self, call: Call[Any]) -> StepResult:
+        declared, started = REMOTE_DECLARATIONS[self.tool.name], time.monotonic()
+        if declared.needs_baseline:
+            self._baseline = Baseline(lookup="unavailable")
+            with suppress(Exception):
+                found = await _call_remote(
+                    declared, str(declared.lookup), call, declared.list_arguments(call.request)
+                )
+                self._baseline = Observation(found).to_baseline()
+        self._began_at += timedelta(seconds=time.monotonic() - started)
+        return await super()._begin_and_execute(call)
+
+    async def _execute_and_record(self, call: Call[Any], admission: Go) -> StepResult:
+        del call
+        if self._baseline:
+            await self.runtime.ledger.remember(self.address, admission.attempt, dump_baseline(self._baseline))
+        return BeginRemoteResult(
+            state=RecordState.INTENDED, attempt=admission.attempt, began_at=self._began_at
+        )
+
+
+def create_remote_step_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
+    """Return the activities that record what a workflow has learned about a call to another worker."""
+
+    @activity.defn(name=_remote_calls.FINISH_REMOTE_ACTIVITY.name)
+    async def finish(params: FinishRemoteInput) -> StepResult:
+        address = runtime.effect_address(params.step)
+        if params.contradicts_lookup:
+            with suppress(EffectFenced, TakenOver):
+                await runtime.ledger.remember(
+                    address, params.attempt, dump_baseline(Baseline(lookup="contradicted"))
+                )
+        is_applied = params.outcome is AttemptOutcome.APPLIED
+        result: JsonValue = {"changed": True, "value": params.result} if is_applied else None
+        finished = await runtime.ledger.finish(
+            address, params.attempt, params.outcome, result=result, late=params.seconds, error=params.error
+        )
+        return StepResult(state=finished.state, result=result)
+
+    @activity.defn(name=_remote_calls.FENCE_STEP_ACTIVITY.name)
+    async def fence(params: StepRef) -> StepResult:
+        try:
+            return StepResult(state=(await runtime.ledger.fence(runtime.effect_address(params))).state)
+        except TakenOver as error:
+            raise taken_over_error(error) from error
+
+    return [finish, fence]
