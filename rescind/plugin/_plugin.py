@@ -37,6 +37,7 @@ from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._masking import MaskingInterceptor
+from rescind.worker._origin import OriginInterceptor
 from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
 
 _LOG = logging.getLogger(__name__)
@@ -75,6 +76,10 @@ class RescindPlugin(SimplePlugin):
             outside the sandbox, with a warning.
         quick_steps: Run the steps of `Tool(quick=True)` as local activities. Workers of 0.1.0 cannot replay such
             workflows, so upgrade all workers in the namespace first.
+        stored_headers: Activity headers, such as a tenant, that the ledger stores for a step's lookup and compensation.
+            Others are read from the workflow's history; if that is gone, the undo is escalated.
+        ignored_headers: Headers that no lookup or compensation needs from the original call. Temporal's tracing headers
+            are always ignored.
         ledger_password: Function, sync or async, that returns the password for each new ledger connection, such as an
             IAM token.
         keys: Encryption keys as `ID:BASE64` entries, one of them named `digest`. Defaults to `RESCIND_KEYS`. With only
@@ -104,6 +109,8 @@ class RescindPlugin(SimplePlugin):
         undo_page: int = MAX_UNDO_STEPS_PER_RUN,
         strict_sandbox: bool = False,
         quick_steps: bool = False,
+        stored_headers: Iterable[str] = (),
+        ignored_headers: Iterable[str] = (),
         ledger_password: PasswordCallback | None = None,
         keys: str | None = None,
         encrypt: bool | None = None,
@@ -123,6 +130,9 @@ class RescindPlugin(SimplePlugin):
             connections=ledger_connections,
             threads=threads,
             page=undo_page,
+        )
+        self._origin = OriginInterceptor(
+            self._runtime.fetch_origin, stored_headers=stored_headers, ignored_headers=ignored_headers
         )
         self._alerting = AlertConfig(tuple(alerts), pace or Pace())
         self._encryption = EncryptionConfig.load(keys, encrypt=encrypt)
@@ -145,6 +155,8 @@ class RescindPlugin(SimplePlugin):
         original, plugins = config.get("data_converter"), list(config.get("plugins", ()))
         later = plugins[plugins.index(self) + 1 :] if self in plugins else []
         config = super().configure_client(config)
+        others = (item for item in config.get("interceptors", ()) if not isinstance(item, OriginInterceptor))
+        config["interceptors"] = [self._origin, *others]  # restores the headers that the others read
         if original and _payload_converter.any_plugin_sets_converter(original, later):
             config["data_converter"] = original
         converter = config["data_converter"] = self._encryption.configure_converter(

@@ -230,7 +230,7 @@ async def test_a_step_waits_for_approval(shop):
     handle = await shop.order("approved", then="commit")
     await shop.until(handle, "timer_started")
     assert not shop.payments
-    await shop.cli("approve", handle.id, "--yes")
+    await shop.cli("approve", handle.id)
     assert await handle.result() == "receipt"
 
 
