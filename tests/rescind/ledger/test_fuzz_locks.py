@@ -1,0 +1,33 @@
+"""Locks and conflict detection under random interleavings, and with one rule removed."""
+
+import pytest
+
+from rescind.ledger import Ledger
+from tests.rescind.ledger.fuzz.locks import fuzz_locks
+from tests.rescind.ledger.fuzz.rules import Rule
+from tests.rescind.ledger.test_fuzz import SAGAS, SEED
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + SAGAS)]
+
+RULES: dict[str, Rule] = {
+    "a child path ignores its parent": (
+        "resources.sql",
+        "indexed = any (path_prefixes(path))",
+        "indexed = path",
+    ),
+    "locks are released when the unwind begins": ("locks.sql", " or has_active_effects(this)", ""),
+    "later writes are ignored": ("undo.sql", ":= conflict.other_saga;", ":= null;"),
+}
+
+
+@pytest.mark.parametrize("locks", [True, False])
+async def test_random_contention(ledger: Ledger, locks: bool) -> None:
+    """Every saga ends, none removes or exposes another's write, and no lock is left behind."""
+    findings = await fuzz_locks(ledger, seed=SEED, sagas=SAGAS, locks=locks)
+    assert findings.bad == []
+    assert findings.ended["commit"]
+
+
+@pytest.mark.parametrize("broken", RULES, indirect=True)
+async def test_removed_rule_is_found(broken: Ledger) -> None:
+    assert (await fuzz_locks(broken, seed=SEED, sagas=1000, locks=True)).bad
