@@ -65,7 +65,8 @@ class BookTrip:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
-        async with Saga(reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
+        locks = [("trips", trip.trip)]
+        async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
             flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")
             rooms = await _book_rooms(saga, trip)
             mail = await saga.step(

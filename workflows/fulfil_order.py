@@ -62,7 +62,8 @@ class FulfilOrder:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         order.require()
-        async with Saga(reference=f"Order {order.order}", on_failure=NOTICES) as saga:
+        locks = [f"crm/{order.order}"]
+        async with Saga(locks=locks, reference=f"Order {order.order}", on_failure=NOTICES) as saga:
             await saga.step(SET_STATUS, SetStatus(order=order.order, status=order.status))
             invoice = await saga.step(CREATE_INVOICE, _build_invoice_request(order))
             text = _build_confirmation_email(order, invoice.number or invoice.invoice)

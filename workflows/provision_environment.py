@@ -89,7 +89,7 @@ class ProvisionEnvironment:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         environment.require()
-        async with Saga(approved=environment.pre_approved) as saga:
+        async with Saga(locks=_list_resources(environment), approved=environment.pre_approved) as saga:
             branch = await saga.step(CREATE_BRANCH, environment.branch)
             bucket = await saga.step(CREATE_BUCKET, environment.bucket)
             await _change_schema(saga, environment)
@@ -99,6 +99,20 @@ class ProvisionEnvironment:
         return Provisioned(
             branch=branch.branch, commit=branch.commit, bucket=bucket.bucket, deployment=deployment
         )
+
+
+def _list_resources(environment: Environment) -> list[tuple[str, ...]]:
+    """Name the environment's own resources as the tools' `acts_on` does. Environments can share a database."""
+    branch = environment.branch
+    resources: list[tuple[str, ...]] = [
+        ("git", branch.remote, branch.branch),
+        ("s3", environment.bucket.bucket),
+    ]
+    if environment.container:
+        resources.append(("container", environment.container.service))
+    if environment.service:
+        resources.append(("ecs", environment.service.cluster, environment.service.service))
+    return resources
 
 
 async def _change_schema(saga: Saga, environment: Environment) -> None:

@@ -29,6 +29,10 @@ class SetFields(FrozenModel, extra="forbid"):
     Only these fields are compared, so later changes to other fields cause no conflict. Do not use this class for
     counters or balances that other writers also change; subtract the added amount instead.
 
+    Equal values do not prove that no other saga wrote the fields, so the ledger also reports a conflict if a later saga
+    set or relied on one of them. It identifies the record by the tool's `acts_on` or, without that, by the request
+    fields that do not supply the new values.
+
     Attributes:
         was: The values before the call.
         left: The values that the call sets.

@@ -4,7 +4,8 @@
 -- An effect reads and writes its resources between its `first_turn` and its `last_turn`. Storing a before-image renews
 -- the first turn, so an effect that read another's write always has the higher one.
 
--- An index of `effect.resources`. `last_turn` is the largest possible value while the outcome is unknown.
+-- An index of `effect.resources`. Here `last_turn` also covers the compensation, and is the largest possible value while
+-- a call is running.
 create table if not exists resource_use (
     key       text collate "C" not null references effect on delete cascade,
     path      text collate "C" not null,
@@ -13,10 +14,10 @@ create table if not exists resource_use (
 );
 create index if not exists resource_use_order on resource_use (path, last_turn);
 
--- Called by `store`: return the effect with the turn at which its last change of the resources had ended.
+-- Called by `store`: return the effect with the turn at which its forward call had ended.
 create or replace function with_last_turn(was effect, become effect) returns effect language plpgsql as $$
 begin
-    if become.state in ('intended', 'undoing') then
+    if become.state = 'intended' then
         become.last_turn := null;
     elsif become.last_turn is null or (become.state = 'applied' and was.state in ('absent', 'undone', 'resolved')) then
         become.last_turn := nextval('turn');
@@ -25,10 +26,12 @@ begin
 end $$;
 
 create or replace function index_resources(e effect) returns void language plpgsql as $$
+declare
+    ended bigint := case when e.state in ('intended', 'undoing') then 9223372036854775807
+                         when e.state = 'undone' then nextval('turn') else e.last_turn end;
 begin
     delete from resource_use where key = e.key;
-    insert into resource_use
-    select distinct e.key, path, coalesce(e.last_turn, 9223372036854775807) from unnest(e.resources) as path;
+    insert into resource_use select distinct e.key, path, ended from unnest(e.resources) as path;
 end $$;
 
 create or replace function may_be_applied(e effect) returns boolean language plpgsql immutable as $$
@@ -103,17 +106,20 @@ begin
         and (select at from journal where saga = s.id and n = s.n) > now() - interval '10 seconds'
     into other_saga, undecided
     from (
-        select later as found from uses_since(e.saga, e.resources, e.first_turn) as later
+        select later as found, later.before is not null and e.before is not null as is_ordered
+        from uses_since(e.saga, e.resources, e.first_turn) as later
         where e.detects_conflicts and coalesce(later.fields && e.fields, true)
+          and coalesce(later.last_turn > e.first_turn, true)
         union all
-        select shared from shared_effects(e) as shared where e.fingerprint is not null or e.unproven <> '{}'
+        select shared, true from shared_effects(e) as shared where e.fingerprint is not null or e.unproven <> '{}'
     ) as candidate
     cross join lateral (select (candidate.found).*) as other
     join saga as s on s.id = other.saga
     cross join lateral (
         select s.state in ('unwinding', 'closed') or other.key = any (s.part) or other.undo_try > 0 as is_due) as undo
-    -- An earlier effect that is being undone waits for this one, and not the other way around.
-    where may_be_applied(candidate.found) and (other.first_turn > e.first_turn or not undo.is_due)
+    -- An earlier effect that is being undone waits for this one, and not the other way around. Of two concurrent
+    -- calls, only the before-images show which was earlier.
+    where may_be_applied(candidate.found) and (other.first_turn > e.first_turn or not (undo.is_due and is_ordered))
     order by 2, other.first_turn desc limit 1;
 end $$;
 

@@ -174,7 +174,8 @@ begin
             become := with_last_turn(was, become);
         end if;
         perform write_effect(was, become);
-        if (become.resources, become.last_turn) is distinct from (was.resources, was.last_turn) then
+        if become.resources is distinct from was.resources or (was.resources is not null and become.state <> was.state)
+        then
             perform index_resources(become);
         end if;
         line_body := line_body || jsonb_build_object(

@@ -107,4 +107,3 @@ create or replace function list_locks(prefix text, wanted text, row_limit int) r
 $$;
 
 select grant_to_workers('acquire', 'poll_request', 'withdraw_request', 'restore_locks', 'force_release', 'list_locks');
-grant select on locks to rescind_reader;

@@ -101,7 +101,7 @@ create or replace function earlier_outcomes(saga_id text) returns jsonb language
 begin
     perform admit_writer(saga_id, null);
     return jsonb_build_object('sagas', (
-        select coalesce(jsonb_agg(found order by started desc), '[]')
+        select coalesce(jsonb_agg(earlier order by started desc), '[]')
         from (
             select id as saga, started, state = 'committed' and part = '{}' as completed
             from saga as s
@@ -109,7 +109,7 @@ begin
                 select from effect as e
                 where e.saga = s.id and (e.state in ('stuck', 'in_doubt') or is_left(e)
                     or (e.state in ('applied', 'undoing') and (s.state = 'committed' or not is_no_op(e)))))
-            order by started desc limit 10) as found));
+            order by started desc limit 10) as earlier));
 end $$;
 
 select grant_to_workers('earlier_outcomes');

@@ -22,6 +22,7 @@ from rescind.ledger._results import Blocked, BlockReason, StepIsolation
 from rescind.protocol._keys import split_saga_id
 from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, render_resources
 from rescind.protocol._payloads import FailedAttempt, ForwardInput
+from rescind.protocol._states import SagaState
 from rescind.worker import _workflow_status
 from rescind.worker._failures import permanent_error
 from rescind.worker._recovery_request import request_recovery
@@ -67,6 +68,9 @@ async def admit_step(
         return begin(replace(isolation, replaces=replaces))
 
     result = await _outwait_running_call(lambda: call_as_current_execution(params.saga, begin_as_owner))
+    if isinstance(result, Blocked) and result.state is SagaState.SEALED and not result.ahead:
+        await recover_blocker(runtime, result)  # usually its workflow has completed since the last sweep
+        result = await call_as_current_execution(params.saga, begin_as_owner)
     if not isinstance(result, Blocked):
         return result
     message = f"{describe_blocker(runtime, result, resources)}; nothing was sent"

@@ -4,7 +4,7 @@ from pydantic import JsonValue
 
 from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
+from rescind.ledger import Blocked, Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
 from rescind.protocol._states import RecordState, UndoOutcome
 
 EXACT: JsonValue = {"grade": "exact", "detail": None}
@@ -18,7 +18,7 @@ async def begin(
     *,
     digest: str = "digest",
     ttl: float = 30,
-) -> Go | Replay | Busy | Refused:
+) -> Go | Replay | Busy | Blocked | Refused:
     """Begin an attempt of a tool that is called test.tool."""
     return await ledger.begin(
         at,

@@ -216,7 +216,6 @@ async def test_approver_sees_the_blocked_sagas(ledger: Ledger) -> None:
     [
         "claim(%s, 0, 'old', 'whole', null, '{}', null)",
         "undo_begin(%s, 0, 'key', '{1}', 1, true)",
-        "promote(%s)",
     ],
 )
 async def test_older_worker_cannot_take_a_saga_with_locks(ledger: Ledger, admin_dsn: str, call: str) -> None:

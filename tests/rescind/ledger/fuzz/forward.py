@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
+    Blocked,
     Busy,
     EffectAddress,
     EffectFenced,
@@ -105,7 +106,7 @@ class Forward:
         if isinstance(answer, Busy):
             await asyncio.sleep(min(answer.wait, TTL))
             return "busy"
-        if isinstance(answer, Refused):
+        if isinstance(answer, Refused | Blocked):
             return "refused"
         if answer.ask and step.world.stands():
             await self.ledger.finish(at, answer.attempt, AttemptOutcome.APPLIED, result={}, found=True)
@@ -126,7 +127,7 @@ class Forward:
             return "too late"
         return await self._call(step, answer.attempt, end)
 
-    async def _begin(self, at: EffectAddress, step: Step) -> Go | Replay | Busy | Refused:
+    async def _begin(self, at: EffectAddress, step: Step) -> Go | Replay | Busy | Blocked | Refused:
         try:
             return await self.ledger.begin(
                 at,

@@ -45,6 +45,8 @@ async def fuzz_locks(ledger: Ledger, *, seed: int, sagas: int, locks: bool = Tru
 
 @dataclass
 class CompetingSaga:
+    """One saga, with the operator who waives its stuck steps."""
+
     saga: Contender
     rng: random.Random
     findings: Findings

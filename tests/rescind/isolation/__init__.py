@@ -1,0 +1,1 @@
+"""Locks, conflicts between sagas and restarts of a workflow ID."""

@@ -1,0 +1,59 @@
+"""Without locks, an undo reports a conflict instead of removing another saga's work."""
+
+import pytest
+
+from tests.rescind.isolation.conftest import Club
+from tests.rescind.sagas import eventually
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("tool", ["set", "inferred"])
+@pytest.mark.parametrize("later", [["silver", "gold"], ["gold"]], ids=["A-B-A", "no-op"])
+async def test_committed_value_remains(club: Club, tool: str, later: list[str]) -> None:
+    first = other = await club.hold(f"{tool} gold")
+    for value in later:
+        other = await club.launch(f"{tool} {value}", "commit")
+        await other.result()
+    assert await club.end(first, "fail") == "UndoIncomplete"
+    assert other.id in str((await club.report(first)).steps[0].error)
+    assert club.member.fields["plan"] == "gold"
+
+
+async def test_conflict_is_retried_once_the_later_saga_is_undone(club: Club) -> None:
+    first, second = await club.hold("inferred gold"), await club.hold("inferred basic")
+    assert (await club.end(first, "fail"), await club.end(second, "fail")) == ("UndoIncomplete", "SagaUndone")
+    await eventually(lambda: "undo gold" in club.member.writes, within=50)
+    assert club.member.fields["plan"] == "basic"
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [("set gold", "phone 123"), ("inferred gold", "inferred gold another")]
+)
+async def test_other_fields_and_records_are_no_conflict(club: Club, first: str, second: str) -> None:
+    failing = await club.hold(first)
+    assert (await club.run(second, "commit"), await club.end(failing, "fail")) == ("completed", "SagaUndone")
+    assert club.member.fields["plan"] == "basic"
+
+
+async def test_counter_is_compensated_in_any_order(club: Club) -> None:
+    failing = await club.hold("reward")
+    await club.run("reward", "commit")
+    await club.run("reward", "fail")
+    await club.end(failing, "fail")
+    assert club.member.points == 1
+
+
+@pytest.mark.parametrize("committed", [0, 1])
+async def test_shared_payment_is_not_refunded(club: Club, committed: int) -> None:
+    sagas = [await club.hold("declared_charge") for _ in range(2)]
+    assert await club.end(sagas[committed], "commit") == "completed"
+    assert await club.end(sagas[1 - committed], "fail") == "UndoIncomplete"
+    assert club.member.paid
+
+
+@pytest.mark.parametrize("direction", [1, -1])
+async def test_shared_payment_is_refunded_if_both_sagas_fail(club: Club, direction: int) -> None:
+    for saga in [await club.hold("declared_charge") for _ in range(2)][::direction]:
+        await club.end(saga, "fail")
+    await eventually(lambda: not club.member.paid, within=50)
