@@ -7,7 +7,19 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind import Call, Receipt, Request, Restoration, Result, Retries, SetFields, Tool, remember, undoable
+from rescind import (
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Retries,
+    Risk,
+    SetFields,
+    Tool,
+    remember,
+    undoable,
+)
 
 
 @dataclass
@@ -72,7 +84,7 @@ TOOLS = {
     "quick": define_tool(
         "quick", acts_on=_MEMBER, lock=True, quick=True, timeout=_SHORT, undo_timeout=_SHORT
     ),
-    "permanent": define_tool("permanent", reversible=False),
+    "permanent": define_tool("permanent", reversible=False, risk=Risk.HIGH),
 }
 
 
