@@ -34,13 +34,13 @@ from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 from rescind import RescindPlugin
 from rescind.cli import connect, run
-from long_stays import BookGroup, BookInBatches, BookStay, BookWithFallback
+from long_stays import BookGroup, BookInBatches, BookStay, BookWithFallback, FrontDesk, TryRoom
 from rooms import RESERVE_ROOM, open_hotel
 from run_plan import ExecutePlan, run_plan
 
 async def main():
     client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
-    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan]
+    workflows = [BookGroup, BookInBatches, BookStay, BookWithFallback, ExecutePlan, FrontDesk, TryRoom]
     async with Worker(client, task_queue="stays", workflows=workflows):
         step = {"id": "room", "tool": "hotel.reserve_room", "arguments": {"hotel": "grand", "room": 1}}
         await run_plan(client, {"steps": [step]})
@@ -53,6 +53,11 @@ async def main():
         ):
             with suppress(WorkflowFailureError):
                 await client.execute_workflow(workflow.run, rooms, id=str(uuid4()), task_queue="stays")
+        assert await client.execute_workflow(TryRoom.run, 13, id=str(uuid4()), task_queue="stays") == "cancelled"
+        desk = await client.start_workflow(FrontDesk.run, id=str(uuid4()), task_queue="stays")
+        for room in (9, 10):
+            await desk.execute_update(FrontDesk.book, args=[f"b-{room}", [room]])
+        await desk.terminate()
     for hotel in ("grand", "plaza"):
         print([room for (room,) in open_hotel(hotel).execute("select room from taken order by room")])
     return 0
@@ -107,4 +112,4 @@ def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -
     """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
     for page in ("tutorial", "long-sagas", "plans"):
         write_files(f"docs/{page}.md", project)
-    assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN) == "[1, 2, 3, 4, 5]\n[1]\n"
+    assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
