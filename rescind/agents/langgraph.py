@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypedDict, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, proxy
 
 from langchain_core.messages import AIMessage, AnyMessage, BaseMessage, HumanMessage, ToolCall, ToolMessage
 from langchain_core.messages.utils import convert_to_messages
@@ -69,7 +69,8 @@ def add_tools(
             problem = "the node `tools` has run outside of a saga"
             raise agent_config_error(problem, "Run the graph in `async with Saga()`")
         if saga not in calls_by_saga:
-            calls_by_saga[saga] = AgentCalls(saga, catalogue, limits=limits)
+            # A strong reference from the value would keep the key alive for as long as the graph.
+            calls_by_saga[saga] = AgentCalls(cast("Saga", proxy(saga)), catalogue, limits=limits)
         response = _get_last_message(state)
         tool_calls = _get_tool_calls(response)
         outputs = await calls_by_saga[saga].call_all((call["name"], call["args"]) for call in tool_calls)

@@ -30,6 +30,7 @@ from rescind.protocol._open_saga_query import OPEN_SAGA_MARKER, OPEN_SAGA_QUERY
 from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
 from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga
 from rescind.saga._registry import QUERY, find_registry, owns_saga
+from rescind.saga._remote_interceptor import RemoteCallInterceptor
 from rescind.saga._saga import Saga
 from rescind.saga._ui_details import LazyStepTable, current_live_details
 from rescind.saga._undoable_interceptor import UndoableCallInterceptor
@@ -124,7 +125,8 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         self._details = LazyStepTable()
         self._run_task: asyncio.Task[Any] | None = None
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
-        super().init(UndoableCallInterceptor(SagaHeaderInterceptor(outbound)))
+        direct = SagaHeaderInterceptor(outbound)
+        super().init(RemoteCallInterceptor(UndoableCallInterceptor(direct), direct))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         current_live_details.set(self._details)

@@ -390,7 +390,7 @@ class Saga:
         if self._context.undoable_only:
             raise SagaRefused(
                 f"{name} was not started: it has no undo, and this saga sets undoable_only. Declare its undo with "
-                "`undoable`, or call it after the saga block"
+                "`undoable` or `undoable_remote`, or call it after the saga block"
             )
         self._context.add_untracked_calls([name])
 

@@ -330,6 +330,8 @@ def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:
     """Return the failed step. For an incomplete rollback, return the step that triggered it."""
     if isinstance(error, RollbackIncomplete):
         error = error.__cause__ or error
+    if remote_step := getattr(error, "rescind_step", None):
+        return str(remote_step)
     if isinstance(error, ActivityError):  # from a call to an `undoable` activity
         step = error.activity_id.removeprefix(prefix_with_saga_key(context.saga, ""))
         return next((record.step for record in context.records if record.step == step), None)

@@ -71,12 +71,12 @@ def activities(events: list[str]) -> int:
 
 
 @pytest.mark.usefixtures("working")
-async def test_all_is_done_in_one_workflow_task(sagas: Sagas, world: World) -> None:
-    """One event for each step and the seal; the ledger knows of each what it always does."""
+async def test_all_steps_run_in_one_workflow_task(sagas: Sagas, world: World) -> None:
+    """The steps share one workflow task. The seal is a regular activity, so it runs once the history has them."""
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b", "c"]))
     assert await handle.result() == ["a", "b", "c"]
     events = await sagas.events(handle)
-    assert (events.count("workflow_task_completed"), activities(events)) == (1, 0)
+    assert (events.count("workflow_task_completed"), activities(events)) == (2, 1)
     assert await sagas.states(handle) == ["applied"] * 3
 
 
@@ -114,14 +114,14 @@ async def test_the_workflow_task_is_tried_again(sagas: Sagas, world: World) -> N
 
 @pytest.mark.usefixtures("working")
 async def test_a_signal_comes_meanwhile(sagas: Sagas, world: World) -> None:
-    """The server refuses the end of a workflow that has not heard it; the second try finds the saga sealed already."""
+    """The task that ran the steps does not close the workflow, so the server has no reason to discard it."""
     world.plan["make b"] = ["slow"]
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]))
     await eventually(lambda: "make b" in world.log)
     await handle.signal("go")
     assert await handle.result() == ["a", "b"]
     assert world.log == ["make a", "make b"]
-    assert "workflow_task_failed" in await sagas.events(handle)
+    assert "workflow_task_failed" not in await sagas.events(handle)
 
 
 @pytest.mark.usefixtures("working")
@@ -131,7 +131,7 @@ async def test_a_failure_is_on_record_before_the_next_step(sagas: Sagas, world: 
     plan = Plan(world=world.name, things=["a", "b", "c", "d"], catch=True)
     handle = await sagas.start(MakeThings.run, plan)
     assert await handle.result() == ["a", "c", "d"]
-    assert activities(await sagas.events(handle)) == 1
+    assert activities(await sagas.events(handle)) == 2  # with the seal
 
 
 @pytest.mark.usefixtures("working")
@@ -181,4 +181,4 @@ async def test_a_worker_without_a_cache(sagas: Sagas, world: World, new_worker: 
     async with new_worker():
         handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"]))
         await handle.result()
-    assert activities(await sagas.events(handle)) == 2
+    assert activities(await sagas.events(handle)) == 3  # with the seal
