@@ -26,6 +26,7 @@ MAY_IMPORT = {
 OURS = {*MAY_IMPORT, "tests", "demo", "benchmarks"}
 LIBRARIES = {
     "google",
+    "nexusrpc",
     "temporalio",
     "pydantic",
     "pydantic_core",
@@ -35,7 +36,7 @@ LIBRARIES = {
     "typer",
     "rich",
 }
-"""What the wheel declares, by module name; Pydantic brings `typing_extensions`, and temporalio `google`."""
+"""Declared modules; Pydantic brings `typing_extensions`, and temporalio `google` and `nexusrpc`."""
 
 EXTRAS = {
     "rescind/encryption/_keys.py": {"cryptography"},
