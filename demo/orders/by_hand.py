@@ -10,23 +10,23 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import FailureError
 
 with workflow.unsafe.imports_passed_through():
-    from demo.orders.shop import call_back, charge, find_parcel, find_payment, refund, release, reserve, ship
+    from demo.orders.shop import call_back, charge, find_record, refund, release, reserve, ship
 
 ResultT = TypeVar("ResultT")
 TIMEOUT = timedelta(seconds=10)
 
 
 @activity.defn
-def refund_if_charged(customer: str) -> None:
+def refund_if_charged(_customer: str) -> None:
     """Look up the payment, whose ID the workflow may never have received, and refund it."""
-    if payment := find_payment(customer):
+    if payment := find_record("payment", f"{activity.info().workflow_run_id}-charge"):
         refund(payment)
 
 
 @activity.defn
-def recall_if_shipped(customer: str) -> None:
+def recall_if_shipped(_customer: str) -> None:
     """Look up the parcel and recall it."""
-    if parcel := find_parcel(customer):
+    if parcel := find_record("parcel", f"{activity.info().workflow_run_id}-ship"):
         call_back(parcel)
 
 
@@ -56,6 +56,7 @@ async def _run_step(step: Callable[[str], ResultT], customer: str) -> ResultT:
     result = await workflow.execute_activity(
         step,
         customer,
+        activity_id=step.__name__,  # so that a compensation can derive the step's idempotency key
         start_to_close_timeout=TIMEOUT,
         retry_policy=RetryPolicy(maximum_attempts=3),
         # Otherwise a cancelled activity could take effect after its compensation.

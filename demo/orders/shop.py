@@ -1,4 +1,4 @@
-"""The activities and lookups that both sagas use. Nothing here depends on Rescind."""
+"""The activities and lookups that both sagas use. `idempotency_key` also works without a saga."""
 
 import sqlite3
 from collections.abc import Callable
@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from temporalio import activity
+
+from rescind import idempotency_key
 
 FILE = Path("shop.sqlite")
 """The SQLite database that acts as the external system. The demo puts it in its data directory."""
@@ -20,9 +22,16 @@ def ask(statement: str, *values: str) -> list[tuple[str]]:
 
 
 def create_record(kind: str, customer: str) -> str:
-    """Create a record idempotently and return its ID."""
-    ask("insert or ignore into did values (?, ?, ?)", f"{kind}-{customer}", kind, customer)
-    return f"{kind}-{customer}"
+    """Create a record once per idempotency key, and return its ID."""
+    record_id = f"{kind}-{idempotency_key()}"
+    ask("insert or ignore into did values (?, ?, ?)", record_id, kind, customer)
+    return record_id
+
+
+def find_record(kind: str, key: str) -> str | None:
+    """Return the ID of the record that the call with this idempotency key created, or None."""
+    rows = ask("select number from did where number = ?", f"{kind}-{key}")
+    return rows[0][0] if rows else None
 
 
 def stands(customer: str) -> list[str]:
@@ -66,14 +75,14 @@ def call_back(parcel: str) -> None:
     ask("delete from did where number = ?", parcel)
 
 
-def find_payment(customer: str) -> str | None:
-    """Return the payment ID, or None if the card was not charged."""
-    return f"payment-{customer}" if "payment" in stands(customer) else None
+def find_payment() -> str | None:
+    """Return the payment ID, or None if this call did not charge the card."""
+    return find_record("payment", idempotency_key())
 
 
-def find_parcel(customer: str) -> str | None:
-    """Return the parcel ID, or None if nothing was shipped."""
-    return f"parcel-{customer}" if "parcel" in stands(customer) else None
+def find_parcel() -> str | None:
+    """Return the parcel ID, or None if this call shipped nothing."""
+    return find_record("parcel", idempotency_key())
 
 
 ACTIVITIES: list[Callable[..., Any]] = [reserve, release, charge, refund, ship, call_back]

@@ -215,11 +215,11 @@ def is_async(function: AnyFunction) -> bool:
 
 def count_accepted_arguments(function: AnyFunction) -> range:
     """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable."""
-    items = [
-        item
-        for item in inspect.signature(_get_call_target(function)).parameters.values()
-        if item.name != "self"
-    ]
+    try:
+        parameters = inspect.signature(_get_call_target(function)).parameters
+    except ValueError:  # some built-in functions have no signature
+        return range(sys.maxsize)
+    items = [item for item in parameters.values() if item.name != "self"]
     positional = [item for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
     is_variadic = any(item.kind is item.VAR_POSITIONAL for item in items)
     return range(

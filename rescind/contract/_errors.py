@@ -93,8 +93,8 @@ class SagaTakenOver(ApplicationError):
 class SagaUndone(ApplicationError):
     """The saga failed and all its steps were undone. `details[0]` is the `SagaReport`."""
 
-    def __init__(self, message: str, report: object) -> None:
-        super().__init__(message, report, type="SagaUndone", non_retryable=True)
+    def __init__(self, message: str, report: object, *, non_retryable: bool = True) -> None:
+        super().__init__(message, report, type="SagaUndone", non_retryable=non_retryable)
 
 
 class UndoIncomplete(ApplicationError):

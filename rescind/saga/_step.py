@@ -24,6 +24,7 @@ from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
 from rescind.saga._locks import run_when_admitted
 from rescind.saga._state import SagaContext
+from rescind.saga._unregistered_steps import run_when_registered
 
 
 def raise_if_cancelled() -> None:
@@ -65,7 +66,9 @@ async def execute_step(
         )
 
     try:
-        result = await run_when_admitted(context, record, run_forward)
+        result = await run_when_admitted(
+            context, record, lambda: run_when_registered(context, record, run_forward)
+        )
     except ActivityError as error:
         await _handle_forward_failure(context, record, error)
     else:

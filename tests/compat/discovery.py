@@ -75,6 +75,8 @@ def find_product_patch_ids() -> set[str]:
     return {
         patch
         for name, tree in parse_modules("rescind", "workflows").items()
-        if not name.endswith("__main__")
+        if not name.endswith(
+            ("__main__", "._declaration_changes")
+        )  # its IDs contain activity names; tested separately
         for patch in find_patch_ids(tree, vars(importlib.import_module(name)))
     }

@@ -1,0 +1,48 @@
+"""A provider whose charges are not idempotent and fail as scripted."""
+
+import uuid
+from typing import Any
+
+from temporalio import activity
+from temporalio.exceptions import ApplicationError
+
+from rescind import idempotency_key, undoable
+
+
+class Bank:
+    """Each attempt to charge takes the next fault from the script."""
+
+    def __init__(self, *script: str) -> None:
+        self.script = list(script)
+        self.payments: dict[str, str] = {}
+        self.refunds: list[str] = []
+        self.activities = [self.charge, self.refund]
+
+    def declare(self, **options: Any) -> None:
+        undoable(Bank.charge, undo=Bank.refund, undo_args=lambda _, payment: [payment], **options)
+
+    @activity.defn
+    async def charge(self, customer: str) -> str:
+        fault, payment = self.script.pop(0) if self.script else "", f"{customer}-{uuid.uuid4()}"
+        if fault == "declined after another payment":
+            self.payments["other"] = "other key"
+        elif fault not in ("declined", "request lost"):
+            self.payments[payment] = idempotency_key()
+        if "declined" in fault:
+            raise ApplicationError(fault, type="Declined", non_retryable=True)
+        if fault:
+            raise ConnectionError(fault)
+        return payment
+
+    @activity.defn
+    async def refund(self, payment: str | None, reason: str = "rollback") -> str:
+        self.payments.pop(payment, None)
+        self.refunds.append(reason)
+        return "refunded"
+
+    async def find_by_key(self) -> str | None:
+        wanted = idempotency_key()
+        return next((payment for payment, key in self.payments.items() if key == wanted), None)
+
+    async def find_latest(self, _customer: str) -> str | None:
+        return next(reversed(self.payments), None)

@@ -1,0 +1,28 @@
+"""An application whose declarations are hidden from other tests."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.steps.app import App
+
+
+@pytest.fixture(scope="session")
+async def steps_namespace(stack_environment: dict[str, str]) -> str:
+    return await new_namespace(stack_environment["TEMPORAL_ADDRESS"], "steps")
+
+
+@pytest.fixture(autouse=True)
+def isolated_declarations() -> Iterator[None]:
+    others = dict(UNDOABLE_ACTIVITIES)
+    UNDOABLE_ACTIVITIES.clear()
+    yield
+    UNDOABLE_ACTIVITIES.clear()
+    UNDOABLE_ACTIVITIES.update(others)
+
+
+@pytest.fixture
+def app(stack_environment: dict[str, str], steps_namespace: str, ledger_dsn: str) -> App:
+    return App(stack_environment["TEMPORAL_ADDRESS"], steps_namespace, ledger_dsn)
