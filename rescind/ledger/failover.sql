@@ -120,7 +120,7 @@ begin
     return find_effect(become.saga, become.key);
 end $$;
 
--- Record an attempt whose `begin` was lost. Without a recorded tool version, the effect is never called again or undone.
+-- Record an attempt whose `begin` was lost. Until its tool's settings are added, the step is not called again.
 create or replace function add_lost_attempt(
     saga_id text, effect_key text, place int[], step jsonb, request_body jsonb
 ) returns effect language plpgsql as $$

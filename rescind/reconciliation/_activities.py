@@ -48,7 +48,7 @@ from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._failures import truncated_message
 from rescind.worker._receipts import StoredStep, read_call, upgrade_step
 from rescind.worker._recovery_request import retry_cleared_conflicts
-from rescind.worker._result import serialize_result
+from rescind.worker._result import serialize_result, tag_result_version
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
 from rescind.worker._search_attributes import has_attributes, has_state_attribute
 from rescind.worker._step_queues import choose_undo_spec, find_local_tool, has_activity_workers
@@ -185,10 +185,10 @@ class OperatorActionHandler:
         if effect and self.params.verb in ACTIONS_CHECKED_BY_LOOKUP:
             lookup_result = await self._run_lookup(effect)
         address = EffectAddress(saga.id, saga.epoch, self.params.key, self.params.seq)
-        return await self._record_decision(address, lookup_result)
+        return await self._record_decision(address, lookup_result, effect.version if effect else None)
 
     async def _record_decision(
-        self, address: EffectAddress, lookup_result: LookupResult | None
+        self, address: EffectAddress, lookup_result: LookupResult | None, version: int | None
     ) -> OperatorActionResult:
         action, decision, info = self.params.verb, self.params.word, activity.info()
         observation = None if lookup_result is None else _compare_lookup_with_action(action, lookup_result)
@@ -198,7 +198,9 @@ class OperatorActionHandler:
                 VERDICT_BY_ACTION[action],
                 who=decision.who,
                 note=decision.note,
-                result=self._get_confirmed_result(lookup_result) if action is Action.CONFIRM else None,
+                result=self._get_confirmed_result(lookup_result, version)
+                if action is Action.CONFIRM
+                else None,
                 word=f"{info.workflow_run_id}/{info.activity_id}",
                 seen=observation,
             )
@@ -248,7 +250,7 @@ class OperatorActionHandler:
             )
         return lookup_result
 
-    def _get_confirmed_result(self, lookup_result: LookupResult | None) -> JsonValue:
+    def _get_confirmed_result(self, lookup_result: LookupResult | None, version: int | None) -> JsonValue:
         """Return the result to pass to the compensation, validated against the tool's model."""
         if self.tool is None:
             raise action_rejected_error(
@@ -257,7 +259,9 @@ class OperatorActionHandler:
         supplied = self.params.word.result
         if supplied is None and isinstance(lookup_result, Applied):
             # If the result is not serializable, the undo looks it up.
-            return serialize_result(self.tool, lookup_result.result).value
+            return tag_result_version(
+                self.tool, serialize_result(self.tool, lookup_result.result).value, version
+            )
         if supplied is None:
             raise action_rejected_error(
                 f"confirm needs the result of {self.params.step} because no lookup found it; pass it as JSON with "
@@ -269,7 +273,7 @@ class OperatorActionHandler:
             name = self.tool.result_type.__name__
             problems = "; ".join(format_validation_errors(error, "result"))
             raise action_rejected_error(f"the result is not a valid {name}: {problems}") from None
-        return serialize_result(self.tool, result).value
+        return tag_result_version(self.tool, serialize_result(self.tool, result).value, version)
 
 
 def _compare_lookup_with_action(action: Action, lookup_result: LookupResult) -> LookupFinding:

@@ -18,7 +18,15 @@ from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._claim_activity import SagaClaimer
 from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind.recovery._preview_activity import UndoPreviewBuilder
-from rescind.recovery._preview_workflow import PREVIEW_UNDO_ACTIVITY, PreviewUndoInput, SagaUndoPreview
+from rescind.recovery._preview_step import preview_step
+from rescind.recovery._preview_workflow import (
+    PREVIEW_STEP_ACTIVITY,
+    PREVIEW_UNDO_ACTIVITY,
+    PreviewStepInput,
+    PreviewUndoInput,
+    SagaUndoPreview,
+    StepUndoPreview,
+)
 from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
@@ -50,7 +58,11 @@ def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) ->
     async def preview(params: PreviewUndoInput) -> SagaUndoPreview:
         return await UndoPreviewBuilder(runtime, params).run()
 
-    return (take_over, sweep, preview)
+    @activity.defn(name=PREVIEW_STEP_ACTIVITY.name)
+    async def preview_one_step(params: PreviewStepInput) -> StepUndoPreview:
+        return await preview_step(runtime, params)
+
+    return (take_over, sweep, preview, preview_one_step)
 
 
 async def _delete_sweep_execution(client: Client, sweep_run: IdleSweepRef) -> None:

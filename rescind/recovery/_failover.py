@@ -21,6 +21,7 @@ from rescind.recovery._ledger_rebuild import LedgerRebuilder
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.worker._admission import build_step_isolation
 from rescind.worker._attempt_memory import AttemptMemory
+from rescind.worker._duplicates import can_duplicate, choose_repeat
 from rescind.worker._recovery_request import request_recovery
 from rescind.worker._runtime import WorkerRuntime
 
@@ -158,12 +159,14 @@ class FailoverWatcher(AttemptMemory):
 
 
 def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
+    repeat = choose_repeat(tool, has_own_heartbeats=False)
     return {
         "version": tool.version,
-        "repeat": tool.repeats.value,
+        "repeat": repeat.value,
         "late": tool.late_for.total_seconds(),
         "origin": {
             "undo": build_undo_spec(tool).model_dump(mode="json") | {"queue": task_queue},
+            "may_duplicate": can_duplicate(tool, repeat),
             "risk": tool.risk.value,
             "undo_within": tool.undo_within.total_seconds() if tool.undo_within else None,
         },

@@ -20,6 +20,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.contract._errors import RescindError
 from rescind.encryption._failures import decode_failure_messages
+from rescind.protocol._keys import get_foreign_namespace_id
 from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW
 from rescind.worker._workflow_status import LOCAL_ACTIVITY_MARKER, is_unkeyed_seal
 
@@ -120,7 +121,11 @@ async def scan_histories(
 
 
 def _select_recent(activities: Sequence[SagaActivity], since: datetime) -> list[SagaActivity]:
-    recent = {(item.saga, item.params.get("step")) for item in activities if item.last_active >= since}
+    recent = {
+        (item.saga, item.params.get("step"))
+        for item in activities
+        if item.last_active >= since and not get_foreign_namespace_id(item.saga)
+    }
     return [item for item in activities if (item.saga, item.params.get("step")) in recent]
 
 

@@ -20,7 +20,7 @@ from rescind.ledger import EffectAddress, IllegalTransition, Ledger, LookupFindi
 from rescind.ledger._failover import REPAIR_EPOCH, RestoredStep
 from rescind.ledger._results import StepIsolation
 from rescind.protocol import _saga_activities
-from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
+from rescind.protocol._keys import make_effect_key
 from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
 from rescind.protocol._origin import StepOrigin
 from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC
@@ -55,8 +55,7 @@ class LedgerRebuilder:
 
     async def apply(self, activities: Sequence[SagaActivity]) -> None:
         """Restore the writes of activities that are in the order in which they ended."""
-        activities = [activity for activity in activities if not get_foreign_namespace_id(activity.saga)]
-        await self._restore_steps([activity for activity in activities if _is_step_activity(activity)])
+        await self._restore_steps(activities)
         last_requests = {
             self._address(item): item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name
         }
@@ -78,9 +77,10 @@ class LedgerRebuilder:
             f"{self._namespace_id}/{activity.saga}", REPAIR_EPOCH, key, tuple(params.get("seq", ()))
         )
 
-    async def _restore_steps(self, activities: Sequence[SagaActivity]) -> None:
+    def collect_steps(self, activities: Sequence[SagaActivity]) -> dict[EffectAddress, RestoredStep]:
+        """Return the last state of each step that the activities show."""
         steps: dict[EffectAddress, RestoredStep] = {}
-        for activity in activities:
+        for activity in filter(_is_step_activity, activities):
             address = self._address(activity)
             known = steps.get(address)
             if known is None or (
@@ -88,6 +88,10 @@ class LedgerRebuilder:
             ):
                 known = steps[address] = _start_step(activity)
             _advance_step(known, activity)
+        return steps
+
+    async def _restore_steps(self, activities: Sequence[SagaActivity]) -> None:
+        steps = self.collect_steps(activities)
         recorded = await self._ledger.effect_states(address.key for address in steps)
         for address, step in steps.items():
             if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key):

@@ -5,37 +5,40 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import timedelta
 from typing import Protocol
 
 from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import truncate_and_escape
-from rescind.contract._models import Absent, Applied, Unknown
 from rescind.ledger import EffectOutline, SagaOutline
 from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
+from rescind.protocol._origin import parse_origin
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind.recovery._claim_activity import format_expired_windows, undo_window_seconds_left
+from rescind.recovery._claim_activity import (
+    format_expired_windows,
+    format_still_running,
+    undo_window_seconds_left,
+)
 from rescind.recovery._payloads import MAX_PREVIEW_STEPS
-from rescind.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, StepUndoPreview
-from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_tool_call
-from rescind.worker._failures import truncated_message
-from rescind.worker._result import serialize_result
-from rescind.worker._runtime import WorkerRuntime, compute_attempt_deadline
-from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_workflow
+from rescind.recovery._preview_step import IRREVERSIBLE_MESSAGE, preview_step
+from rescind.recovery._preview_workflow import (
+    MAX_CONCURRENT_CHECKS,
+    PreviewStepInput,
+    PreviewUndoInput,
+    SagaUndoPreview,
+    StepCheck,
+    StepUndoPreview,
+)
+from rescind.worker._conflicts import format_conflict
+from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._step_queues import find_local_tool
+from rescind.worker._workflow_status import SagaWorkflowState, describe_saga_owner
 
 _MAX_PREVIEW_LOOKUPS = 100
 """Only the newest steps are looked up. The rest are listed without a lookup result."""
-
-_MAX_CONCURRENT_LOOKUPS = 5
-
-_PREVIEW_LOOKUP_TIMEOUT = timedelta(seconds=10)
 
 
 class UndoPreviewBuilder:
@@ -43,7 +46,8 @@ class UndoPreviewBuilder:
 
     def __init__(self, runtime: WorkerRuntime, params: PreviewUndoInput) -> None:
         self.runtime, self.params = runtime, params
-        self._lookup_slots = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._checks: list[StepCheck] = []
 
     async def run(self) -> SagaUndoPreview:
         """Return the preview without writing anything."""
@@ -59,7 +63,9 @@ class UndoPreviewBuilder:
             return await self._preview_already_undone(saga)
         rejection = await self._get_rejection_reason(saga, outstanding)
         previews = (
-            self._preview_step(saga, effect, run_lookup=number < _MAX_PREVIEW_LOOKUPS and rejection is None)
+            self._preview_step(
+                saga, effect, number, run_lookup=number < _MAX_PREVIEW_LOOKUPS and rejection is None
+            )
             for number, effect in enumerate(reversed(outstanding[-MAX_PREVIEW_STEPS:]))
         )
         steps = await asyncio.gather(*previews)
@@ -69,7 +75,11 @@ class UndoPreviewBuilder:
             if effect.state in OUTSTANDING_STATES and effect not in outstanding
         ]
         return SagaUndoPreview(
-            state=saga.state, refused=rejection, steps=steps, untouched=others[-MAX_PREVIEW_STEPS:]
+            state=saga.state,
+            refused=rejection,
+            steps=steps,
+            untouched=others[-MAX_PREVIEW_STEPS:],
+            checks=[] if rejection else self._checks,
         )
 
     def _select_requested_effects(self, saga: SagaOutline) -> Sequence[EffectOutline]:
@@ -94,9 +104,10 @@ class UndoPreviewBuilder:
         if expired := format_expired_windows(self.runtime.catalogue, saga, outstanding):
             return f"the undo window has expired: {'; '.join(expired)}"
         if not saga.epoch:
-            owner = await describe_owner_workflow(activity.client(), self.params.saga)
+            [row] = await self.runtime.ledger.look_again([self.runtime.ledger_saga_id(self.params.saga)])
+            owner = await describe_saga_owner(activity.client(), self.params.saga, row)
             if owner.state is SagaWorkflowState.RUNNING:
-                return "the workflow is running; cancel it to undo its steps"
+                return format_still_running(self.params.saga)
             completed = saga.state is SagaState.SEALED and owner.state is SagaWorkflowState.COMPLETED
         else:
             completed = False
@@ -105,77 +116,54 @@ class UndoPreviewBuilder:
         return None
 
     async def _preview_step(
-        self, saga: SagaOutline, effect: EffectOutline, *, run_lookup: bool
+        self, saga: SagaOutline, effect: EffectOutline, index: int, *, run_lookup: bool
     ) -> StepUndoPreview:
-        tool = self.runtime.catalogue.get(effect.tool)
-        preview = StepUndoPreview(
+        """Preview a step, leaving to the workflow the checks that need the step's own queue, identity or headers."""
+        tool, origin = find_local_tool(self.runtime.catalogue, effect), parse_origin(effect.origin)
+        async with self._slots:
+            preview = await self._preview_from_ledger(saga, effect)
+            if origin and (tool is None or origin.dropped_headers or (run_lookup and tool.lookup)):
+                self._checks.append(
+                    StepCheck(
+                        index=index, seq=effect.seq, task_queue=origin.task_queue, run_lookup=run_lookup
+                    )
+                )
+                return preview
+            params = PreviewStepInput(
+                saga=self.params.saga,
+                epoch=0,
+                step=preview.step,
+                seq=effect.seq,
+                tool=effect.tool,
+                preview=preview,
+                run_lookup=run_lookup,
+            )
+            return await preview_step(self.runtime, params)
+
+    async def _preview_from_ledger(self, saga: SagaOutline, effect: EffectOutline) -> StepUndoPreview:
+        origin = parse_origin(effect.origin)
+        is_irreversible = origin is not None and origin.undo.compensate is None
+        other_saga = None if is_irreversible else await self.runtime.ledger.conflict_of(effect.key)
+        left = IRREVERSIBLE_MESSAGE if is_irreversible else None
+        if effect.state is RecordState.IN_DOUBT:
+            left = f"outcome unknown: {effect.error or 'no reason recorded':.2000}; an operator must decide"
+        return StepUndoPreview(
             step=self._get_step_id(effect),
             tool=effect.tool,
             summary=self.runtime.summarize_step(
                 effect.tool, mask_stored_request(effect.request, effect.origin)
             ),
             state=effect.state,
-            risk=tool.risk.value if tool else None,
-            undo=tool.description if tool and tool.compensate and not tool.stands(effect.request) else "",
+            risk=origin.risk.value if origin else None,
             window_left=undo_window_seconds_left(self.runtime.catalogue, saga, effect),
-            left=_explain_not_undoable(effect, tool),
-            stays=effect.state is RecordState.APPLIED and tool is not None and _is_irreversible(effect, tool),
+            found=other_saga and format_conflict(other_saga),
+            conflict=other_saga is not None,
+            left=left,
+            stays=is_irreversible and effect.version > 0 and effect.state is RecordState.APPLIED,
         )
-        if tool is None or tool.lookup is None or effect.request is None or not run_lookup:
-            return preview
-        async with self._lookup_slots:
-            finding, conflict = await self._describe_lookup(effect, tool)
-        return preview.model_copy(update={"found": finding, "conflict": conflict})
-
-    async def _describe_lookup(self, effect: EffectOutline, tool: AnyTool) -> tuple[str, bool]:
-        """Return a description of the lookup's result and whether the undo should expect a conflict."""
-        limit = min(tool.undo_timeout, _PREVIEW_LOOKUP_TIMEOUT)
-        deadline = compute_attempt_deadline(limit)
-        attempt = AttemptContext(effect.before, forbid_before_image, deadline, asyncio.get_running_loop())
-        try:
-            call = build_tool_call(tool, effect.key, effect.request)
-            async with asyncio.timeout(limit.total_seconds()):
-                lookup_result = await self.runtime.run_lookup(tool, call, attempt, limit=limit)
-        except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)
-            return f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"[:300], False
-        match lookup_result:
-            case Absent():
-                return "not found by its lookup: it was removed or replaced", False
-            case Unknown(why=reason):
-                return f"the lookup was inconclusive: {truncate_and_escape(reason)}"[:300], False
-            case Applied(result=result):
-                changed = _list_changed_fields(effect.result, serialize_result(tool, result).value)
-                if changed and effect.state is RecordState.APPLIED:
-                    return f"exists, but was changed since: {', '.join(changed)}", True
-                return "exists", False
 
     def _get_step_id(self, effect: EffectOutline) -> str:
         return effect.key.removeprefix(make_effect_key(self.params.saga, ""))
-
-
-def _is_irreversible(effect: EffectOutline, tool: AnyTool) -> bool:
-    return tool.compensate is None or tool.stands(effect.request)
-
-
-def _explain_not_undoable(effect: EffectOutline, tool: AnyTool | None) -> str | None:
-    if tool is None:
-        return f"the tool {effect.tool!r} is not registered on the worker; an operator must undo the step"
-    if tool.compensate is None:
-        return "the step is irreversible"
-    if tool.stands(effect.request):
-        return "the request specifies that the effect is kept"
-    if effect.state is RecordState.IN_DOUBT:
-        return f"outcome unknown: {effect.error or 'no reason recorded'}; an operator must decide"
-    if effect.version > tool.version:
-        return f"it was written by version {effect.version} of the tool, and the worker has {tool.version}"
-    return None
-
-
-def _list_changed_fields(before: JsonValue, now: JsonValue) -> list[str]:
-    """Return the names of the result fields that differ, ignoring `changed`."""
-    if not isinstance(before, dict) or not isinstance(now, dict):
-        return []
-    return [name for name in before if name != "changed" and name in now and before[name] != now[name]]
 
 
 _MIN_IDENTIFIER_CHARS = 3

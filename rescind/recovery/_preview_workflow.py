@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 
 from pydantic import Field
 from temporalio import workflow
 from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError
 
+from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._payloads import StepRef
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import RecordState, SagaState
 from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._step_queues import STEP_ORIGINS_PATCH, is_schedule_to_start_timeout
 
 PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 
 _PREVIEW_TIMEOUT = timedelta(minutes=2)
+
+_WORKER_WAIT = timedelta(seconds=15)
+
+MAX_CONCURRENT_CHECKS = 5
 
 
 class PreviewUndoInput(FrozenModel):
@@ -58,6 +67,22 @@ class StepUndoPreview(FrozenModel):
     stays: bool = False
 
 
+class StepCheck(FrozenModel):
+    """A check of the step at `index` in the preview, which must run on that step's own task queue."""
+
+    index: int
+    seq: tuple[int, ...]
+    task_queue: str
+    run_lookup: bool
+
+
+class PreviewStepInput(StepRef):
+    """A step's preview from the ledger alone, to be completed by a worker that has the tool."""
+
+    preview: StepUndoPreview
+    run_lookup: bool
+
+
 class SagaUndoPreview(FrozenModel):
     """The dry run of an undo.
 
@@ -67,6 +92,7 @@ class SagaUndoPreview(FrozenModel):
         steps: The steps that would be undone, in undo order.
         untouched: Outstanding steps that a partial undo would keep.
         already: The saga's report, if none of the requested steps is outstanding.
+        checks: The checks that the workflow has yet to run.
     """
 
     state: SagaState
@@ -74,6 +100,7 @@ class SagaUndoPreview(FrozenModel):
     steps: list[StepUndoPreview] = Field(default=[])
     untouched: list[str] = Field(default=[])
     already: SagaReport | None = None
+    checks: list[StepCheck] = Field(default=[])
 
     @property
     def needs_approval(self) -> bool:
@@ -96,6 +123,14 @@ PREVIEW_UNDO_ACTIVITY = ActivitySpec(
     wait_for_cancellation=False,
 )
 
+PREVIEW_STEP_ACTIVITY = ActivitySpec(
+    "rescind.preview_step",
+    PreviewStepInput,
+    StepUndoPreview,
+    start_to_close=timedelta(seconds=30),
+    wait_for_cancellation=False,
+)
+
 
 @workflow.defn(name=PREVIEW_UNDO_WORKFLOW)
 class PreviewUndoWorkflow:
@@ -105,7 +140,7 @@ class PreviewUndoWorkflow:
     async def run(self, params: PreviewUndoInput) -> SagaUndoPreview:
         """Return the preview."""
         summary = "preview the undo"
-        return await start_internal_activity(
+        preview = await start_internal_activity(
             PREVIEW_UNDO_ACTIVITY,
             params,
             "preview",
@@ -113,3 +148,50 @@ class PreviewUndoWorkflow:
             queue=params.task_queue,
             schedule_to_close_timeout=_PREVIEW_TIMEOUT,
         )
+        if not preview.checks or not workflow.patched(STEP_ORIGINS_PATCH):
+            return preview
+        checker = _StepChecker(params.saga, list(preview.steps))
+        await asyncio.gather(*map(checker.check, preview.checks))
+        return preview.model_copy(update={"steps": checker.steps, "checks": []})
+
+
+class _StepChecker:
+    """Completes step previews on their own task queues. A queue that fails once is not tried again."""
+
+    def __init__(self, saga: str, steps: list[StepUndoPreview]) -> None:
+        self._saga, self.steps = saga, steps
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._problems: dict[str, str] = {}
+
+    async def check(self, check: StepCheck) -> None:
+        step, queue = self.steps[check.index], check.task_queue
+        params = PreviewStepInput(
+            saga=self._saga,
+            epoch=0,
+            step=step.step,
+            seq=check.seq,
+            tool=step.tool,
+            preview=step,
+            run_lookup=check.run_lookup,
+        )
+        async with self._slots:
+            checked = None if queue in self._problems else await self._run_activity(params, queue)
+        self.steps[check.index] = checked or step.model_copy(
+            update={"left": step.left or self._problems[queue]}
+        )
+
+    async def _run_activity(self, params: PreviewStepInput, queue: str) -> StepUndoPreview | None:
+        try:
+            return await start_internal_activity(
+                PREVIEW_STEP_ACTIVITY,
+                params,
+                None,
+                f"preview {params.step}",
+                queue=queue,
+                schedule_to_start_timeout=_WORKER_WAIT,
+                schedule_to_close_timeout=_PREVIEW_TIMEOUT / 2,
+            )
+        except ActivityError as error:
+            cause = "no worker polls it" if is_schedule_to_start_timeout(error) else get_cause_message(error)
+            self._problems[queue] = f"it cannot be checked on its task queue {queue!r}: {cause}"[:300]
+            return None
