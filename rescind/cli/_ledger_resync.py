@@ -1,19 +1,26 @@
-"""The `restored` command, which resyncs a ledger that was restored from a backup."""
+"""The `restored` command, which resyncs a ledger that has lost writes."""
 
 import asyncio
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Annotated
 
 import typer
+from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind.cli._connection import ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
 from rescind.cli._options import HelpPanel, WhoOption, get_login_name
-from rescind.ledger import LedgerBehind
+from rescind.encryption import EncryptionError
+from rescind.ledger import Ledger, LedgerBehind
 from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._states import RecordState
 from rescind.recovery import fetch_sweep_count, reconcile_restored_ledger
+from rescind.recovery._failover import repair_ledger
+from rescind.recovery._history_scan import UnreadableHistoryError, scan_histories
+from rescind.worker._ledger import WorkerLedger
 
 _LOST_STEP_MESSAGES = {
     RecordState.IN_DOUBT: "in doubt; it may have been called, and the ledger lost its record",
@@ -27,38 +34,88 @@ def add_restored_command(
     """Add the `restored` command to `app`."""
 
     @app.command(rich_help_panel=HelpPanel.MAINTAIN)
-    def restored(*, who: WhoOption = None) -> None:
-        """Resync the ledger with Temporal after restoring a backup.
+    def restored(
+        *,
+        force: Annotated[
+            bool, typer.Option("--force", help="Repair even if no lost write was detected.")
+        ] = False,
+        hours: Annotated[
+            int, typer.Option(min=1, max=24 * 365, help="With --force, how far back to check.")
+        ] = 24,
+        skip_unreadable: Annotated[
+            bool, typer.Option("--skip-unreadable", help="Ignore histories that cannot be decoded.")
+        ] = False,
+        who: WhoOption = None,
+    ) -> None:
+        """Resync the ledger with Temporal after restoring a backup, or after an undetected failover.
 
-        Stop all workers first. Steps that may have run since the backup are marked in doubt.
+        After a restore, stop all workers first. Steps that may have run since the backup are marked in doubt. Set
+        RESCIND_KEYS or RESCIND_CODEC if payloads are encrypted.
 
-        Exit codes: 0 in sync; 4 Temporal or the ledger is unreachable, and sagas remain blocked.
+        Exit codes: 0 in sync; 2 a key or codec is missing; 4 Temporal or the ledger is unreachable. After 2 or 4,
+        blocked sagas remain blocked.
         """
-        asyncio.run(resync_ledger(connect, ledger(), who or get_login_name()))
+        forced = timedelta(hours=hours) if force else None
+        asyncio.run(
+            resync_ledger(
+                connect, ledger(), who or get_login_name(), forced=forced, skip_unreadable=skip_unreadable
+            )
+        )
 
 
-async def resync_ledger(connect: ServerConnector, dsn: str | None, who: str) -> None:
+async def resync_ledger(
+    connect: ServerConnector,
+    dsn: str | None,
+    who: str,
+    *,
+    forced: timedelta | None = None,
+    skip_unreadable: bool = False,
+) -> None:
     """Resync the ledger and print the affected steps. Safe to retry if it raises `Stopped`."""
     server = await connect()
+    codec = server.client.data_converter.payload_codec
     try:
-        async with open_ledger(dsn) as ledger:
-            namespace = await fetch_namespace_id(server.client)
-            try:
-                await ledger.compare(namespace, await fetch_sweep_count(server.client), is_look=False)
-            except LedgerBehind as error:
-                typer.echo(f"{str(error).partition(':')[0]}.")
-            else:
-                typer.echo("The ledger is in sync with Temporal; nothing was changed.")
-                return
-            lost_steps = await reconcile_restored_ledger(server.client, ledger, namespace)
-            for key, state in lost_steps.items():
-                typer.echo(escape_control_characters(f"{key}: {_LOST_STEP_MESSAGES[state]}"))
-            await ledger.bring_in_step(namespace, who)
+        # `open_ledger` reports the errors. The writes need a worker's client, which keys the digests.
+        async with open_ledger(dsn), WorkerLedger(str(dsn), connections=2, codec=codec) as ledger:
+            await _resync(server.client, ledger, who, forced, skip_unreadable=skip_unreadable)
+    except (UnreadableHistoryError, EncryptionError) as error:
+        raise Stopped(str(error), ExitCode.BAD_INPUT) from None
     except RPCError as error:
         raise Stopped(
             f"The request to Temporal at {server.where} failed: {error.message}. Sagas remain blocked. Run this "
             "command again.",
             ExitCode.UNREACHABLE,
         ) from None
-    in_doubt = list(lost_steps.values()).count(RecordState.IN_DOUBT)
-    typer.echo(f"The ledger is in sync again, with {in_doubt} steps in doubt. Start the workers.")
+
+
+async def _resync(
+    client: Client, ledger: Ledger, who: str, forced: timedelta | None, *, skip_unreadable: bool
+) -> None:
+    namespace = await fetch_namespace_id(client)
+    try:
+        await ledger.compare(namespace, await fetch_sweep_count(client), is_look=False)
+    except LedgerBehind as error:
+        typer.echo(f"{str(error).partition(':')[0]}.")
+        lost_steps = await reconcile_restored_ledger(
+            client, ledger, namespace, skip_unreadable=skip_unreadable
+        )
+        for key, state in lost_steps.items():
+            typer.echo(escape_control_characters(f"{key}: {_LOST_STEP_MESSAGES[state]}"))
+        await ledger.bring_in_step(namespace, who)
+        in_doubt = list(lost_steps.values()).count(RecordState.IN_DOUBT)
+        typer.echo(f"The ledger is in sync again, with {in_doubt} steps in doubt. Start the workers.")
+        return
+    if forced:
+        # Fail for a missing codec before anything is paused.
+        await scan_histories(client, datetime.now(UTC) - forced, skip_unreadable=skip_unreadable)
+        await ledger.force_repair(namespace, forced, who)
+    elif not (await ledger.watch_timeline(namespace)).is_paused:
+        typer.echo(
+            "The ledger is in sync with Temporal; nothing was changed. To check every step, add --force."
+        )
+        return
+    typer.echo("Sagas are paused while the ledger is compared with the workflow histories.")
+    restored = await repair_ledger(client, ledger, namespace, who, skip_unreadable=skip_unreadable)
+    for saga in sorted(restored):
+        typer.echo(escape_control_characters(f"{saga}: restored from history"))
+    typer.echo(f"The ledger is in sync again; {len(restored)} sagas had lost writes.")

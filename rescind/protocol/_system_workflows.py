@@ -108,6 +108,7 @@ class Reconciled(FrozenModel):
 
 RECONCILE_WORKFLOW = "rescind.Reconcile"
 REFRESH_SIGNAL = "look_again"
+RETRY_NOW_SIGNAL = "rescind_retry_now"
 
 
 def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:

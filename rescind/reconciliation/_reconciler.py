@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, NoReturn, TypeVar
 
 from temporalio import workflow
@@ -67,6 +67,8 @@ _TAKEOVER_RETRY_DELAY = timedelta(seconds=5)
 
 _MAX_TAKEOVER_RETRIES = 12
 
+_MIN_REQUESTED_RETRY_INTERVAL = timedelta(seconds=10)
+
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 
 RetryOutcome = tuple[RecordState, str]
@@ -90,6 +92,7 @@ class Reconciler:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._refresh_lock = asyncio.Lock()
         self._severity: Severity | None = None
+        self._advanced_at: datetime | None = None
         self._just_retried: list[str] = []
 
     async def refresh_status(self) -> ReconciliationStatus:
@@ -127,6 +130,21 @@ class Reconciler:
         progress.retries += 1
         progress.next_retry = workflow.now() + status.pace.before_retry(progress.retries + 1)
         return bool(steps)
+
+    def advance_next_retry(self) -> bool:
+        """Make a pending retry due without using up the schedule. Return False if that was done recently."""
+        progress, now = self.progress, workflow.now()
+        is_recent = self._advanced_at is not None and now - self._advanced_at < _MIN_REQUESTED_RETRY_INTERVAL
+        if (
+            is_recent
+            or progress.next_retry is None
+            or progress.next_retry <= now
+            or not workflow.patched(STEP_ORIGINS_PATCH)
+        ):
+            return False
+        self._advanced_at = progress.next_retry = now
+        progress.retries -= 1
+        return True
 
     async def retry_cleared_conflicts(self, status: ReconciliationStatus) -> bool:
         """Retry the steps whose conflicting sagas have been undone. Return True if there were any."""

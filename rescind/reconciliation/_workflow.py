@@ -7,7 +7,13 @@ from datetime import timedelta
 from pydantic import JsonValue
 from temporalio import workflow
 
-from rescind.protocol._system_workflows import RECONCILE_WORKFLOW, REFRESH_SIGNAL, Reconciled, ReconcileInput
+from rescind.protocol._system_workflows import (
+    RECONCILE_WORKFLOW,
+    REFRESH_SIGNAL,
+    RETRY_NOW_SIGNAL,
+    Reconciled,
+    ReconcileInput,
+)
 from rescind.reconciliation._payloads import (
     Action,
     Answer,
@@ -81,6 +87,11 @@ class ReconcileWorkflow:
     def request_refresh(self) -> None:
         """Reload the unresolved steps because the saga has changed."""
         self._refresh_requested = True
+
+    @workflow.signal(name=RETRY_NOW_SIGNAL)
+    def request_retry(self) -> None:
+        """Run the next automatic retry now, because another saga waits for this one."""
+        self._refresh_requested |= self._reconciler.advance_next_retry()
 
     @workflow.query(name=UNRESOLVED_STEPS_QUERY)
     def get_status(self) -> ReconciliationStatus | None:

@@ -222,7 +222,7 @@ class _RunReader:
         except Exception as error:  # a custom codec may raise anything
             if activity.name.startswith("rescind.") or _STEP_NUMBER.search(activity.scheduled.activity_id):
                 raise UnreadableHistoryError(
-                    f"The history of workflow {self._run.id!r} cannot be decoded: {error}. Sagas remain paused. Run "
+                    f"The history of workflow {self._run.id!r} cannot be decoded: {error}. Nothing was repaired. Run "
                     "`rescind restored` with that application's codec or keys, or with --skip-unreadable."
                 ) from error
             return None

@@ -17,6 +17,7 @@ from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import (
     REFRESH_SIGNAL,
+    RETRY_NOW_SIGNAL,
     ReconcileInput,
     UndoSagaInput,
     reconciliation_id,
@@ -49,7 +50,8 @@ class RecoveryOutcome(Enum):
 async def request_recovery(client: Client, runtime: WorkerRuntime, saga: str) -> None:
     """Do now what the next sweep would do for one saga, without waiting for the result. Safe to repeat.
 
-    `saga` has no namespace prefix. If Temporal is unavailable, the error is only logged.
+    Pending automatic retries run now as well. `saga` has no namespace prefix. If Temporal is unavailable,
+    the error is only logged.
     """
     ledger, saga_ids = runtime.ledger, [runtime.ledger_saga_id(saga)]
     recovery = SagaRecovery(client, ledger, DEFAULT_GRACE)
@@ -63,6 +65,8 @@ async def request_recovery(client: Client, runtime: WorkerRuntime, saga: str) ->
             ):  # the workflow may have advanced before it closed
                 if current.epoch == row.epoch:
                     await recovery.recover(current, owner)
+                if current.needs_person and not current.undoable:
+                    await client.get_workflow_handle(reconciliation_id(saga)).signal(RETRY_NOW_SIGNAL)
     except RPCError as error:
         _LOG.warning("could not start the recovery of saga %s: %s", saga, error.message)
 
