@@ -1,0 +1,121 @@
+"""The work of the `ledger export` and `ledger purge` commands, and the verification of an exported file."""
+
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Generator
+from contextlib import contextmanager, nullcontext
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import IO
+
+import typer
+
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.encryption._config import EncryptionConfig
+from rescind.ledger import Ledger, LedgerError, Verified
+from rescind.ledger._export_file import verify_export
+from rescind.ledger._retention import PurgeResult
+
+_STANDARD_STREAM = Path("-")
+_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_PROGRESS_INTERVAL_SECONDS = 2.0
+
+
+def parse_age(text: str) -> timedelta | datetime:
+    """Parse an age with a unit, or an ISO 8601 time in the past. The default time zone is UTC."""
+    if age := re.fullmatch(r"([0-9]{1,9})([smhd])", text):
+        return timedelta(seconds=int(age[1]) * _SECONDS_PER_UNIT[age[2]])
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        message = "expected an age such as 90d, 12h, 30m (minutes) or 0s, or a date such as 2026-01-31"
+        raise typer.BadParameter(message, param_hint="--older-than") from None
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+
+
+async def export_to_file(dsn: str, path: Path, older_than: timedelta | datetime | None, prefix: str) -> None:
+    """Export the ledger. Messages go to standard error, because the export may go to standard output."""
+    progress = _ProgressPrinter()
+    try:
+        with nullcontext(sys.stdout.buffer) if path == _STANDARD_STREAM else _create_file(path) as file:
+            async with Ledger(dsn, connections=1, keys=EncryptionConfig()) as ledger:
+                result = await ledger.export(
+                    file,
+                    older_than=older_than,
+                    prefix=prefix,
+                    progress=lambda sagas: progress.print(f"{sagas} sagas exported"),
+                )
+    except (OSError, ValueError) as error:
+        message = f"Cannot export to {path}: {error}. The ledger is unchanged. Fix this and export again."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
+    typer.echo(f"Exported {result.sagas} sagas. SHA-256 of the file: {result.sha256}", err=True)
+
+
+@contextmanager
+def _create_file(path: Path) -> Generator[IO[bytes]]:
+    """Create a file that only its owner can read, and that appears once it is complete and on disk."""
+    if path.exists():
+        raise FileExistsError("it exists, and may be the only record of purged sagas")
+    descriptor, partial = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".partial")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        Path(partial).rename(path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
+
+
+def verify_file(path: Path) -> Verified:
+    """Verify an export in a file or on standard input."""
+    try:
+        with nullcontext(sys.stdin.buffer) if path == _STANDARD_STREAM else path.open("rb") as file:
+            return verify_export(file)
+    except OSError as error:
+        message = f"Cannot read {path}: {error.strerror}. Nothing was verified. Check --file."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
+
+
+async def purge_and_print(
+    dsn: str, older_than: timedelta | datetime, prefix: str, batch_size: int, *, dry_run: bool
+) -> None:
+    """Purge the ledger, and print how many sagas were purged and why others were kept."""
+    progress, verb = _ProgressPrinter(), "Would purge" if dry_run else "Purged"
+
+    def report(totals: PurgeResult) -> None:
+        progress.print(f"{verb} {totals.purged} sagas, keeping {totals.kept.total()}")
+
+    async with Ledger(dsn, connections=1, keys=EncryptionConfig()) as ledger:
+        try:
+            result = await ledger.purge(
+                older_than=older_than, prefix=prefix, dry_run=dry_run, batch_size=batch_size, progress=report
+            )
+        except ValueError as error:
+            raise Stopped(f"Cannot purge: {error}. Nothing was changed.", ExitCode.BAD_INPUT) from None
+        except LedgerError as error:
+            raise Stopped(
+                f"A batch failed: {error}\nAny earlier batches are complete. Check that --dsn names the role that "
+                "installed the ledger, and run the command again.",
+                ExitCode.UNREACHABLE,
+            ) from None
+    typer.echo(
+        f"{verb} {result.purged} sagas that last changed before {result.cutoff:%Y-%m-%d %H:%M:%S} UTC."
+    )
+    for reason, count in result.kept.most_common():
+        typer.echo(f"Kept {count}: {reason}.")
+
+
+class _ProgressPrinter:
+    """Prints a line to standard error every few seconds, which suits both a terminal and a job's log."""
+
+    def __init__(self) -> None:
+        self._due = 0.0
+
+    def print(self, message: str) -> None:
+        if time.monotonic() >= self._due:
+            self._due = time.monotonic() + _PROGRESS_INTERVAL_SECONDS
+            typer.echo(f"{message} so far", err=True)

@@ -1,0 +1,169 @@
+-- Export and purge. Only the ledger's owner can purge; tombstones.sql has what a purge leaves behind.
+
+create index if not exists gate_saga on gate (saga);
+
+-- Replaces the trigger function of tables.sql. Disabling the trigger for a purge would block all writers.
+create or replace function refuse_change() returns trigger language plpgsql as $$
+begin
+    if tg_op = 'DELETE' and exists (select from rescind.purged_saga where id = old.saga) then
+        return old;
+    end if;
+    raise 'The journal is append-only; % is not allowed. Nothing was changed.', lower(tg_op)
+        using errcode = 'RS003';
+end $$;
+
+create or replace function database_time() returns jsonb language sql as $$
+    select jsonb_build_object('now', clock_timestamp())
+$$;
+
+create or replace function last_change(s saga) returns timestamptz language plpgsql stable as $$
+begin
+    return coalesce((select at from journal where saga = s.id and n = s.n), s.started);
+end $$;
+
+-- One line of an export. With a cutoff, it is null for a tombstone and for a saga that has changed since.
+create or replace function export_line(saga_id text, cutoff timestamptz) returns jsonb language plpgsql stable as $$
+declare
+    s saga;
+begin
+    select * into s from saga where id = saga_id;
+    if not found and is_purged(saga_id) then
+        return (select to_jsonb(p) || '{"type": "purged"}' from purged_sagas as p where id = saga_id and cutoff is null);
+    elsif last_change(s) >= cutoff then
+        return null;
+    end if;
+    return jsonb_build_object(
+        'type', 'saga', 'id', saga_id,
+        'saga', case when s.id is not null then to_jsonb(s) || jsonb_build_object('head', encode(s.head, 'hex')) end,
+        'effects', array(select e from effect as e where e.saga = saga_id order by e.seq, e.key),
+        'lines', array(
+            select entry from (
+                select n, (extract(epoch from at) * 1000000)::bigint as at, event, body::text, encode(hash, 'hex') as hash
+                from journal where saga = saga_id) as entry
+            order by n));
+end $$;
+
+-- The lines of up to 200 sagas or about 1 MB, from one snapshot. They are text, so that no client rounds their numbers.
+create or replace function export_page(prefix text, after text, cutoff timestamptz) returns jsonb
+language plpgsql stable as $$
+declare
+    lines text[] := '{}';
+    line text;
+    size bigint := 0;
+begin
+    for visited in 1 .. 200 loop
+        after := least(
+            (select min(id) from saga where id > after and id >= prefix),
+            (select min(saga) from journal where saga > after and saga >= prefix),
+            (select min(id) from purged_saga where id > after and id >= prefix));
+        if after is null or not starts_with(after, prefix) then
+            return jsonb_build_object('lines', lines, 'after', null);
+        end if;
+        line := export_line(after, cutoff);
+        continue when line is null;
+        lines := lines || line;
+        size := size + octet_length(line);
+        exit when size > 1000000;
+    end loop;
+    return jsonb_build_object('lines', lines, 'after', after);
+end $$;
+
+-- Whether an attempt can still take effect, or never reported: a suspended worker may yet report a stray effect.
+create or replace function may_still_report(e effect) returns boolean language plpgsql stable as $$
+begin
+    return e.landing > now() or (e.landing > now() - interval '30 days' and exists (
+        select from unnest(e.unproven) as number
+        where not exists (
+            select from journal
+            where saga = e.saga and event = 'finish' and body @> jsonb_build_object('key', e.key, 'attempt', number))));
+end $$;
+
+-- Whether a running attempt started before one of the saga's compensations ended. `remember` checks for that.
+create or replace function has_concurrent_reader(s saga) returns boolean language plpgsql stable as $$
+declare
+    restored bigint := (
+        select max(u.last_turn) from effect join resource_use as u using (key) where saga = s.id and state = 'undone');
+begin
+    return restored is not null and exists (
+        select from saga as other join effect as e on e.saga = other.id
+        where other.state = 'open' and other.started < last_change(s)
+          and e.state = 'intended' and e.resources is null and e.first_turn < restored and e.landing > now());
+end $$;
+
+-- Why a saga must not be purged whatever its age, or null. `contested` has the sagas that stuck steps conflict with.
+create or replace function reason_to_keep(s saga, contested text[]) returns text language plpgsql stable as $$
+begin
+    return case
+        when exists (select from effect where saga = s.id and state in ('stuck', 'in_doubt')) then 'unresolved'
+        when is_unfinished(s) or exists (select from effect where saga = s.id and state in ('intended', 'undoing'))
+            then 'unfinished'
+        when exists (select from effect as e where e.saga = s.id and e.unproven <> '{}' and may_still_report(e))
+            then 'attempt in flight'
+        when exists (select from gate where key = undo_question(s.id) and state in ('waiting', 'granted') and until > now())
+            then 'undo requested'
+        when exists (select from locks where saga = s.id) then 'locked'
+        when s.id = any (contested) or (last_change(s) > now() - interval '1 day' and has_concurrent_reader(s))
+            then 'needed by another saga'
+        when exists (
+            select from watermark
+            where namespace = split_part(s.id, '/', 1) and (behind is not null or needs_repair(namespace))
+        ) then 'ledger paused'
+    end;
+end $$;
+
+-- Replace a saga with its tombstone. The caller has locked the saga's row.
+create or replace function purge_saga(s saga) returns void language plpgsql as $$
+begin
+    insert into purged_saga (id, state, has_effects, started, n, head)
+    values (s.id, s.state, exists (select from effect as e where e.saga = s.id and may_be_applied(e)), s.started, s.n, s.head);
+    insert into purged_effect
+    select s.id, u.path, u.last_turn, e.changed, e.fields, case when may_share then e.digest end, e.fingerprint
+    from effect as e left join resource_use as u using (key)
+    -- The fingerprint is unknown if a lookup found the effect or an older worker applied it.
+    cross join lateral (select e.fingerprint is not null or e.unproven <> '{}' or e.first_turn is null) as call (may_share)
+    where e.saga = s.id and may_be_applied(e) and (u.path is not null or may_share);
+    delete from journal where saga = s.id;
+    delete from gate where saga = s.id;
+    delete from effect where saga = s.id;
+    delete from saga where id = s.id;
+end $$;
+
+-- Purge the next sagas in the order of their start, for at most 0.2 seconds. It never waits for a saga's row.
+-- The plans are cached while the tombstone tables are still small, so they must not choose sequential scans.
+create or replace function purge_batch(
+    cutoff timestamptz, prefix text, after_started timestamptz, after_id text, row_limit int, dry_run boolean
+) returns jsonb language plpgsql
+set search_path = pg_catalog, rescind, pg_temp set enable_seqscan = off set jit = off as $$
+declare
+    deadline timestamptz := in_seconds(0.2);
+    contested text[] := array(select distinct conflict_saga from effect where state in ('stuck', 'in_doubt'));
+    s saga;
+    reason text;
+    kept text[] := '{}';
+    purged int := 0;
+    reached jsonb;
+begin
+    for s in
+        select * from saga
+        where started >= after_started and started < cutoff and (started > after_started or id > after_id)
+        order by started, id limit row_limit
+    loop
+        exit when reached is not null and clock_timestamp() > deadline;
+        reached := jsonb_build_array(s.started, s.id);
+        continue when not starts_with(s.id, prefix) or last_change(s) >= cutoff;
+        if not dry_run and not is_unfinished(s) then
+            select * into s from saga where id = s.id and n = s.n for update skip locked;
+        end if;
+        reason := case when s.id is null then 'in use' else reason_to_keep(s, contested) end;
+        if reason is not null then
+            kept := kept || reason;
+            continue;
+        elsif not dry_run then
+            perform purge_saga(s);
+        end if;
+        purged := purged + 1;
+    end loop;
+    return jsonb_build_object('purged', purged, 'kept', kept, 'after', reached);
+end $$;
+
+select grant_to_workers('database_time', 'export_page');
