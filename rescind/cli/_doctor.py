@@ -15,12 +15,12 @@ from temporalio.api.workflowservice.v1 import GetSystemInfoRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from rescind.cli._connection import RPC_TIMEOUT, Server, find_unpolled_task_types
+from rescind.cli._connection import RPC_TIMEOUT, Server, fetch_namespace_id, find_unpolled_task_types
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
-from rescind.ledger import LedgerUnavailable
+from rescind.ledger import Ledger, LedgerUnavailable
 from rescind.ledger._session_info import DatabaseSessionInfo, fetch_session_info
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.reconciliation._search_attributes import SEARCH_ATTRIBUTE_NAMES, find_missing_attributes
@@ -77,6 +77,7 @@ async def _run_and_print_checks(
 async def _run_health_checks(
     connect: Callable[[], Awaitable[Server]], ledger: Callable[[], str | None], queues: list[str]
 ) -> AsyncIterator[DoctorFinding]:
+    namespace_id = None
     try:
         server = await connect()
     except Stopped as stopped:
@@ -85,7 +86,9 @@ async def _run_health_checks(
     else:
         async for finding in _check_temporal(server, queues):
             yield finding
-    async for finding in _check_ledger(ledger()):
+        with suppress(RPCError):
+            namespace_id = await fetch_namespace_id(server.client)
+    async for finding in _check_ledger(ledger(), namespace_id):
         yield finding
 
 
@@ -147,10 +150,12 @@ async def _check_sweeper(client: Client) -> DoctorFinding:
     return DoctorFinding("sweeper", status)
 
 
-async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
+async def _check_ledger(dsn: str | None, namespace_id: str | None = None) -> AsyncIterator[DoctorFinding]:
     try:
-        async with open_ledger(dsn):
+        async with open_ledger(dsn) as ledger:
             yield DoctorFinding("ledger", "reachable, with a compatible schema version")
+            if namespace_id and (finding := await _check_failover(ledger, namespace_id)):
+                yield finding
     except Stopped as stopped:
         yield DoctorFinding("ledger", "unusable", str(stopped))
         return
@@ -159,6 +164,17 @@ async def _check_ledger(dsn: str | None) -> AsyncIterator[DoctorFinding]:
         yield _check_clock_skew(login.now)
         yield _check_ledger_role(login)
         yield _check_replication(login)
+
+
+async def _check_failover(ledger: Ledger, namespace_id: str) -> DoctorFinding | None:
+    status = await ledger.watch_timeline(namespace_id)
+    if status.is_paused:
+        remedy = "Workers repair the ledger automatically. Start one, or read its log."
+        return DoctorFinding("failover", "sagas are paused until lost writes are repaired", remedy)
+    if status.timeline is None:
+        problem = "cannot be detected, because the server does not report its timeline"
+        return DoctorFinding("failover", problem, "Use synchronous replication.", is_warning=True)
+    return None
 
 
 def _check_replication(login: DatabaseSessionInfo) -> DoctorFinding:

@@ -80,6 +80,11 @@ class EncryptionConfig:
             )
 
 
+def get_key_fingerprints(codec: PayloadCodec | None) -> tuple[str, ...]:
+    """Return the keys that the codec is certain to have. With an application's codec, nothing is certain."""
+    return codec.key_ring.fingerprints if isinstance(codec, _LayeredCodec) and codec.inner is None else ()
+
+
 def _read_switch() -> bool | None:
     value = os.environ.get("RESCIND_ENCRYPT", "").lower()
     if value not in _SWITCH_VALUES:

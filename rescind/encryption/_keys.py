@@ -70,8 +70,17 @@ class KeyRing(PayloadCodec):
             return AESGCM(hmac.digest(self._keys[key_id], b"rescind/payload" + salt, "sha256"))
 
         self._derive_cipher, self._invalid_tag = derive_cipher, InvalidTag
+        self._fingerprints = tuple(
+            hmac.digest(key, f"rescind/fingerprint/{name}".encode(), "sha256").hex()[:8]
+            for name, key in self._keys.items()
+        )
         self._current_id = next(iter(self._keys))
         self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
+
+    @property
+    def fingerprints(self) -> tuple[str, ...]:
+        """A short, non-secret hash of each key and its ID, starting with the key that encrypts."""
+        return self._fingerprints
 
     async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
         """Encrypt each payload, with its metadata, under the first key."""

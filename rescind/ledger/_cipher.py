@@ -1,7 +1,8 @@
 """Encrypts the marked parameters of ledger calls, and decrypts whatever ciphertext their results contain.
 
-A ciphertext is stored as `<rescind-encrypted:KIND:BASE64>`, where BASE64 is the payload that the codec returned. Kind
-`json` is a JSON string that replaces a whole value. Kind `text` may be part of a longer message that SQL composed.
+A ciphertext is stored as `<rescind-encrypted:KIND:KEY:BASE64>`, where BASE64 is the payload that the codec returned.
+Kind `json` is a JSON string that replaces a whole value. Kind `text` may be part of a longer message that SQL composed.
+KEY is the key's fingerprint, or `codec` if the application's codec took part.
 """
 
 import base64
@@ -14,13 +15,13 @@ from pydantic import JsonValue
 from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadCodec
 
+from rescind.encryption._config import get_key_fingerprints
 from rescind.encryption._keys import EncryptionError, make_missing_key_error
 from rescind.ledger._errors import LedgerKeyUnavailable
 from rescind.ledger._values import (
     EncryptableJson,
     EncryptableText,
     JsonDocument,
-    encode_jsonb,
     encode_optional_jsonb,
 )
 
@@ -29,7 +30,9 @@ _PREFIX = "<rescind-encrypted:"
 _ESCAPED_PREFIX = f"{_PREFIX}!"
 """How the prefix is stored if it occurs in plain text, so that no input can pose as a ciphertext."""
 
-_CIPHERTEXT = re.compile(rf'"{_PREFIX}json:([\w=-]+)>"|{_PREFIX}text:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode())
+_CIPHERTEXT = re.compile(
+    rf'"{_PREFIX}json:\w+:([\w=-]+)>"|{_PREFIX}text:\w+:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
+)
 
 _JSON_ENCODING = b"json/plain"
 
@@ -74,18 +77,17 @@ async def encrypt_parameter(codec: PayloadCodec, value: object) -> str | None:
 
 
 async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequence[Sequence[str]]) -> str:
-    """Return the JSON text of a value in which the members at `paths` are encrypted. `*` matches every member."""
-    if value is None:
-        return "null"
-    if not paths:
-        return str(encode_parameter(encode_jsonb(value)))
+    """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name."""
     if isinstance(value, str):
         return f'"{await encrypt_parameter(codec, EncryptableText(value))}"'
     if not isinstance(value, dict) or not all(paths):
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
         return f'"{await _encrypt(codec, "json", text)}"'
-    members: list[str] = []
-    for name, member in value.items():
+    heads = {path[0] for path in paths}
+    marked = {name: member for name, member in value.items() if member and (name in heads or "*" in heads)}
+    rest = {name: member for name, member in value.items() if name not in marked}
+    members = [str(encode_parameter(json.dumps(rest)))[1:-1]] if rest else []
+    for name, member in marked.items():
         text = await _encrypt_members(codec, member, [path[1:] for path in paths if path[0] in ("*", name)])
         members.append(f"{json.dumps(encode_parameter(name))}:{text}")
     return "{" + ",".join(members) + "}"
@@ -94,7 +96,8 @@ async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequenc
 async def _encrypt(codec: PayloadCodec, kind: str, json_text: str) -> str:
     payload = Payload(metadata={"encoding": _JSON_ENCODING}, data=json_text.encode(errors="replace"))
     encrypted = await _run_codec(codec.encode, payload)
-    return f"{_PREFIX}{kind}:{base64.urlsafe_b64encode(encrypted.SerializeToString()).decode()}>"
+    key = next(iter(get_key_fingerprints(codec)), "codec")
+    return f"{_PREFIX}{kind}:{key}:{base64.urlsafe_b64encode(encrypted.SerializeToString()).decode()}>"
 
 
 def has_ciphertext(parameter: str | None) -> bool:

@@ -9,7 +9,7 @@ from typing import LiteralString, Self, TypeVar
 import psycopg
 from temporalio.converter import PayloadCodec
 
-from rescind.encryption._config import EncryptionConfig
+from rescind.encryption._config import EncryptionConfig, get_key_fingerprints
 from rescind.ledger._cipher import decrypt_result, encode_parameter, encrypt_parameter, has_ciphertext
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import (
@@ -146,11 +146,11 @@ class LedgerConnection:
         if function not in _ATTEMPT_FUNCTIONS:
             result = await self._execute(select.format(call), parameters)
             return result if function in _CIPHERTEXT_FUNCTIONS else await decrypt_result(self._codec, result)
-        if (
-            function == "begin" or not self._encryption.is_enabled
-        ):  # expect no ciphertext and save two round trips
-            try:
-                result = await self._execute(select.format(f"rescind.require_plain({call})"), parameters)
+        keys = "|".join(get_key_fingerprints(self._codec))
+        if keys or function == "begin" or not self._encryption.is_enabled:
+            try:  # a check on the server saves the two round trips of an explicit transaction
+                checked = f"rescind.require_keys({call}, ${len(parameters) + 1})"
+                result = await self._execute(select.format(checked), [*parameters, keys])
                 return await decrypt_result(self._codec, result)
             except psycopg.Error as error:
                 if error.sqlstate != _ENCRYPTED_RESULT_SQLSTATE:

@@ -15,11 +15,12 @@ begin
     return true;
 end $$;
 
--- Roll back a call whose result is encrypted. The client repeats it and commits only after it has decrypted the result.
-create or replace function require_plain(result jsonb) returns jsonb language plpgsql as $$
+-- Roll back a call whose result needs a key that is not among the fingerprints in `keys`, separated by `|`. The client
+-- repeats the call, and commits only if it can decrypt the result.
+create or replace function require_keys(result jsonb, keys text) returns jsonb language plpgsql as $$
 begin
-    if result::text ~ '<rescind-encrypted:(json|text):' then
-        raise 'The result is encrypted; the client repeats the call in a transaction.' using errcode = 'RSE01';
+    if result::text ~ ('<rescind-encrypted:(json|text):(?!(' || keys || '):)') then
+        raise 'The client may lack a key for the result. Nothing was changed.' using errcode = 'RSE01';
     end if;
     return result;
 end $$;
@@ -63,4 +64,4 @@ begin
     return '{}';
 end $$;
 
-select grant_to_workers('prepare_call', 'require_plain', 'mark_encrypted', 'stored_digests', 'withdraw_attempt');
+select grant_to_workers('prepare_call', 'require_keys', 'mark_encrypted', 'stored_digests', 'withdraw_attempt');

@@ -47,7 +47,12 @@ class WorkerLedger(RememberingLedger):
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-        await super().__aexit__(*exc_info)
+        await super().__aexit__(kind, error, trace)
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether payloads are encrypted, so that an attempt can fail on another worker for lack of a key."""
+        return self._encryption.digest_key is not None
 
     async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
         if function in ("begin", "undo_begin"):

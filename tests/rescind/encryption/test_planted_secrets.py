@@ -89,7 +89,7 @@ class Site:
         """Return Temporal's files and a dump of the ledger, followed by its decoded ciphertexts."""
         command = [binaries() / "pg_dump", "--data-only", self.environment["RESCIND_LEDGER_ADMIN_DSN"]]
         ledger = subprocess.run(command, check=True, capture_output=True).stdout
-        decoded = map(base64.urlsafe_b64decode, re.findall(rb"<rescind-encrypted:\w+:([\w=-]+)>", ledger))
+        decoded = map(base64.urlsafe_b64decode, re.findall(rb"<rescind-encrypted:\w+:\w+:([\w=-]+)>", ledger))
         files = self.servers.directory.glob("temporal.db*")
         return b"".join(path.read_bytes() for path in files), b"".join([ledger, *decoded])
 

@@ -19,7 +19,7 @@ from tests.rescind.ledger.steps import applied, begin, undoing
 At = Callable[..., EffectAddress]
 
 KEYS = make_keys("old")
-LOOKALIKE = "<rescind-encrypted:json:AAAA>"
+LOOKALIKE = "<rescind-encrypted:json:codec:AAAA>"
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def read_row(dsn: str, at: EffectAddress, columns: str) -> Any:
 async def test_unusual_values(dsn: str, address: At, keys: str) -> None:
     """They come back unchanged, even if they look like a ciphertext."""
     values = [LOOKALIKE, "<rescind-encrypted:!", {"$json": "1"}, "\0\ud800", 1e300, [None, '"\\ä']]
-    message = 'a "b"\\\n<rescind-encrypted:text:AAAA>'
+    message = 'a "b"\\\n<rescind-encrypted:text:codec:AAAA>'
     async with Ledger(dsn, keys=keys) as ledger:
         await begin(ledger, at := address())
         for value in values:
