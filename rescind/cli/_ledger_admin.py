@@ -1,8 +1,9 @@
-"""The `ledger install` and `ledger verify` commands."""
+"""The `ledger` commands: install, verify, export and purge."""
 
 import asyncio
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Annotated
 
 import psycopg
@@ -10,20 +11,23 @@ import typer
 from psycopg.conninfo import conninfo_to_dict
 
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._ledger_retention import export_to_file, parse_age, purge_and_print, verify_file
 from rescind.encryption._config import EncryptionConfig
-from rescind.ledger import Ledger, LedgerError, install
+from rescind.ledger import Ledger, LedgerError, Verified, install
 from rescind.ledger._discovery import use_local_dev_servers
 from rescind.ledger._install_sql import build_install_sql, load_sql_scripts
+from rescind.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
+from rescind.protocol._formatting import escape_control_characters
 
 ledger_app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Install or verify the ledger database."
+    add_completion=False, no_args_is_help=True, help="Install, verify, export or purge the ledger database."
 )
 
 
 @ledger_app.callback()
 def discover_dev_ledger(context: typer.Context) -> None:
-    """Let `verify` find the dev ledger. For `install`, discovery would replace a configured administrator DSN."""
-    if context.invoked_subcommand == "verify":
+    """Let read-only commands find the dev ledger. For others, discovery would replace an administrator DSN."""
+    if context.invoked_subcommand in ("verify", "export"):
         use_local_dev_servers()
 
 
@@ -75,13 +79,23 @@ def install_ledger(
 def verify_ledger(
     dsn: Annotated[
         str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, help="A worker's DSN.")
-    ],
+    ] = "",
     saga: Annotated[str, typer.Option(help="Verify only sagas whose full ID has this prefix.")] = "",
+    file: Annotated[
+        Path | None, typer.Option(help="Verify this export offline; - reads standard input.")
+    ] = None,
 ) -> None:
     """Check the journal's hash chains and compare every row with the journal. Read-only.
 
     Exit codes: 0 consistent; 2 invalid input; 3 differences found; 4 ledger unreachable or unusable.
     """
+    if file and saga:
+        raise typer.BadParameter("an export is verified as a whole; omit --saga")
+    if file:
+        _print_verification(verify_file(file), "Use another copy, or verify the ledger and export it again.")
+        return
+    if not dsn:
+        raise typer.BadParameter("pass --dsn or set RESCIND_LEDGER_DSN, or use --file")
     with _map_errors_to_exit_codes():
         asyncio.run(_verify_and_print(dsn, saga))
 
@@ -95,15 +109,71 @@ async def _verify_and_print(dsn: str, prefix: str) -> None:
             "NAMESPACE_ID/WORKFLOW_ID/RUN_ID; omit --saga to verify all sagas.",
             ExitCode.BAD_INPUT,
         )
+    _print_verification(
+        result,
+        "The database was modified directly or is corrupt: stop the workers and restore a backup that passes this "
+        "check.",
+    )
+
+
+def _print_verification(result: Verified, remedy: str) -> None:
     counts = f"{result.sagas} sagas, {result.effects} effects, {result.lines} journal entries"
     if result.differences:
-        typer.echo("\n".join(map(str, result.differences)))
+        typer.echo(escape_control_characters("\n".join(map(str, result.differences))))
         raise Stopped(
-            f"{counts}: {len(result.differences)} differences. Nothing was changed. The database was modified "
-            "directly or is corrupt: stop the workers and restore a backup that passes this check.",
+            f"{counts}: {len(result.differences)} differences. Nothing was changed. {remedy}",
             ExitCode.NOT_CLEAN,
         )
     typer.echo(f"{counts}: all hash chains are intact and all rows match the journal.")
+
+
+_AGE_HELP = "Only sagas whose last change is older than this: an age (90d, 12h) or a date (2026-01-31, UTC)."
+_PrefixOption = Annotated[str, typer.Option(help="Only sagas whose full ID has this prefix.")]
+
+
+@ledger_app.command(name="export")
+def export_ledger(
+    dsn: Annotated[
+        str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, help="A worker's DSN.")
+    ],
+    file: Annotated[Path, typer.Argument(help="The file to create; - writes to standard output.")] = Path(
+        "-"
+    ),
+    older_than: Annotated[str | None, typer.Option(help=_AGE_HELP)] = None,
+    saga: _PrefixOption = "",
+) -> None:
+    """Write sagas and their journals as JSON Lines, which `verify --file` checks offline. Read-only.
+
+    Exit codes: 0 exported; 2 invalid input or file not writable; 4 ledger unreachable or unusable.
+    """
+    with _map_errors_to_exit_codes():
+        asyncio.run(export_to_file(dsn, file, None if older_than is None else parse_age(older_than), saga))
+
+
+@ledger_app.command(name="purge")
+def purge_ledger(
+    *,
+    dsn: Annotated[
+        str,
+        typer.Option(
+            envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, help="An administrator's DSN."
+        ),
+    ],
+    older_than: Annotated[str, typer.Option(help=_AGE_HELP)],
+    saga: _PrefixOption = "",
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Count the sagas and change nothing.")] = False,
+    batch_size: Annotated[
+        int, typer.Option(min=1, max=MAX_BATCH_SIZE, help="Maximum sagas per transaction.")
+    ] = DEFAULT_BATCH_SIZE,
+) -> None:
+    """Delete old, finished sagas, which then cannot be undone. Safe to interrupt, and while workers run.
+
+    Exit codes: 0 done; 2 invalid input; 4 ledger unreachable or unusable, or the role may not purge.
+    """
+    if not dsn:  # libpq would choose a default database
+        raise typer.BadParameter("--dsn cannot be empty")
+    with _map_errors_to_exit_codes():
+        asyncio.run(purge_and_print(dsn, parse_age(older_than), saga, batch_size, dry_run=dry_run))
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from rescind.ledger._errors import (
     LedgerError,
     LedgerNotInstalled,
     LedgerUnavailable,
+    SagaPurged,
     TakenOver,
 )
 from rescind.ledger._pool import ConnectionPool, PasswordCallback, PooledConnection
@@ -54,7 +55,7 @@ _ENCRYPTED_RESULT_SQLSTATE = "RSE01"
 _ATTEMPT_FUNCTIONS = frozenset({"begin", "undo_begin"})
 """These count an attempt, so they commit only if this process can decrypt their result."""
 
-_CIPHERTEXT_FUNCTIONS = frozenset({"on_record"})
+_CIPHERTEXT_FUNCTIONS = frozenset({"export_page", "on_record"})
 """These return rows as they were hashed, so their results are not decrypted."""
 
 _VERSION_FUNCTIONS = frozenset({"serves", "version"})
@@ -195,7 +196,7 @@ def _to_ledger_error(error: psycopg.Error, name: str) -> LedgerError:
     match error.sqlstate:
         case "RS001":
             epoch, owner, saga = (error.diag.message_detail or "0||").split("|", 2)
-            return TakenOver(saga, owner or None, int(epoch))
+            return (SagaPurged if int(epoch) < 0 else TakenOver)(saga, owner or None, int(epoch))
         case "RS002":
             return EffectFenced(text)
         case "RS003":

@@ -40,6 +40,16 @@ class IllegalTransition(LedgerError):
     """The operation is not allowed in the current state of the effect or saga. Nothing was changed."""
 
 
+class SagaPurged(TakenOver, IllegalTransition):
+    """The saga finished earlier and was purged, so it accepts no writes. The statement changed nothing."""
+
+    def __str__(self) -> str:
+        return (
+            f"Saga {self.saga} finished earlier and was purged from the ledger, so its steps can be neither repeated "
+            "nor undone. This statement changed nothing. To redo the work, start a new workflow."
+        )
+
+
 class LedgerUnavailable(LedgerError):
     """The ledger is unavailable. `ran` is False if the statement provably changed nothing."""
 

@@ -8,6 +8,7 @@ import logging
 import time
 import uuid
 from dataclasses import replace
+from types import TracebackType
 from typing import Any, LiteralString, TypeVar, cast
 
 from pydantic import JsonValue
@@ -19,6 +20,7 @@ from rescind.ledger._errors import LedgerKeyUnavailable
 from rescind.ledger._values import JsonDocument
 from rescind.worker._attempt_memory import RememberingLedger
 from rescind.worker._failures import TooLate
+from rescind.worker._observed_ledger import ObservedLedger
 
 T = TypeVar("T")
 
@@ -34,14 +36,16 @@ _OUTAGE_GRACE_SECONDS = 2.0
 _KEY_ID_SEPARATOR = "~"
 
 
-class WorkerLedger(RememberingLedger):
+class WorkerLedger(RememberingLedger, ObservedLedger):
     """Ensures that a database outage alone leaves no attempt with an unknown outcome, as long as the worker lives."""
 
     def __init__(self, dsn: str, **options: Any) -> None:
         super().__init__(dsn, **options)
         self._resends: dict[str, tuple[object, asyncio.Task[None]]] = {}
 
-    async def __aexit__(self, *exc_info: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         if tasks := [task for _, task in self._resends.values()]:
             await asyncio.wait(tasks, timeout=_OUTAGE_GRACE_SECONDS)
             for task in tasks:
