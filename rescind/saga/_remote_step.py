@@ -111,6 +111,7 @@ class RemoteStep:
         except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._error = error
+            vars(error)["rescind_step"] = params.step  # names the failed step in the report
             in_flight = self._bound_in_flight_time(error, deadline - workflow.now())
             await self._fail(params, began, error, self._classify(error), in_flight)
         if len(to_json(value)) > MAX_PAYLOAD_BYTES:
