@@ -59,6 +59,7 @@ def undoable_remote(
     undo_if_unsure: bool = False,
     refused: Collection[str] = (),
     ask: bool = False,
+    retired: bool = False,
     name: str | None = None,
     risk: Risk = Risk.MEDIUM,
     **options: Unpack[ToolOptions],
@@ -89,6 +90,7 @@ def undoable_remote(
             operator. `undo` must be harmless if nothing happened.
         refused: Failure types which guarantee that no attempt of the call had an effect.
         ask: Wait for an approval before each call.
+        retired: Run new calls without recording them. Existing steps still replay and can be undone.
         name: The tool name, stored permanently in the ledger. It starts with `remote.`, followed by default by the
             service and the name of `do`.
         risk: How much damage a wrong call can do.
@@ -119,6 +121,7 @@ def undoable_remote(
         idempotent=idempotent,
         refused=frozenset([refused] if isinstance(refused, str) else refused),
         ask=ask,
+        retired=retired,
         options={"risk": risk, "undo_if_unsure": undo_if_unsure, **options},
     )
     problems = list(declared.find_problems())
@@ -158,6 +161,7 @@ class RemoteDeclaration:
     idempotent: bool
     refused: frozenset[str]
     ask: bool
+    retired: bool
     options: Mapping[str, Any]
 
     @functools.cached_property

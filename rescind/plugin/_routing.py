@@ -21,6 +21,8 @@ from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest, Describe
 from temporalio.client import Client
 from temporalio.service import RPCError
 
+from rescind.adapters._remote import REMOTE_TOOL_PREFIX
+from rescind.adapters._undoable import are_all_undoable_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.saga._routing_interceptor import ROUTE_EXTERN_FUNCTION, RoutingInterceptor
@@ -33,6 +35,20 @@ _CACHE_SECONDS = 5.0
 _IDENTITY_MARKER = " tools:"
 _FILTER_BYTES = 96
 _BITS_PER_TOOL = 8
+
+ANY_TOOL = "*"
+"""Listed among a worker's tools if it runs at least one tool of the application."""
+
+
+def can_companion_report_missing(tool: str) -> bool:
+    """Return False for an `undoable` activity. Its activity worker may only be restarting."""
+    return not tool.startswith("activity.") and (
+        tool.startswith(REMOTE_TOOL_PREFIX) or not are_all_undoable_activities([tool])
+    )
+
+
+def _has_tool(tool_filter: int, tool: str) -> bool:
+    return tool_filter | _build_tool_filter([tool]) == tool_filter
 
 
 def _build_tool_filter(tools: Collection[str]) -> int:
@@ -87,7 +103,7 @@ class _Pollers:
     Attributes:
         companions: The tool filter of each companion.
         has_activity_worker: Whether the queue itself has activity pollers.
-        has_tools_elsewhere: The companions have only the built-in tool, and an activity worker has the plugin.
+        has_tools_elsewhere: The companions have none of the application's tools, and an activity worker has the plugin.
         expires: The `time.monotonic()` value after which the server is queried again.
     """
 
@@ -137,15 +153,14 @@ class ActivityRouter(worker.Interceptor):
         if tool is None and not is_generic:  # the application's own activity
             return task_queue
         pollers = self._get_pollers(task_queue)
-        # A generic activity reports a missing tool, unless an activity worker may have that tool.
-        needs_tool = pollers.has_activity_worker or not is_generic
-        needed = _build_tool_filter([tool] if tool and needs_tool else [])
-        has_companion = any(tools & needed == needed for tools in pollers.companions)
+        has_companion = any(tool is None or _has_tool(tools, tool) for tools in pollers.companions)
+        if tool and is_generic and not pollers.has_activity_worker and can_companion_report_missing(tool):
+            has_companion |= any(_has_tool(tools, ANY_TOOL) for tools in pollers.companions)
         return get_companion_queue(task_queue) if has_companion else task_queue
 
     def _should_recover_on_activity_worker(self, task_queue: str) -> bool:
         """Return True if only the activity worker has tools, which are needed to undo steps of earlier releases."""
-        if any(served.task_queue == task_queue and len(served.tools) > 1 for served in self._served):
+        if any(served.task_queue == task_queue and ANY_TOOL in served.tools for served in self._served):
             return False
         return self._get_pollers(task_queue).has_tools_elsewhere
 
@@ -174,6 +189,6 @@ class ActivityRouter(worker.Interceptor):
                 identity.partition(_IDENTITY_MARKER)[0] for identity in companions
             }
             filters = tuple(map(_read_tool_filter, companions))
-            has_tools = any(tools.bit_count() > _BITS_PER_TOOL for tools in filters)
+            has_tools = any(_has_tool(tools, ANY_TOOL) for tools in filters)
             found = _Pollers(filters, bool(workers), bool(with_plugin) and not has_tools)
         self._pollers[task_queue] = dataclasses.replace(found, expires=time.monotonic() + _CACHE_SECONDS)

@@ -10,6 +10,7 @@ import asyncio
 import json
 import logging
 import time
+from contextlib import suppress
 from typing import NoReturn
 
 from temporalio.api.activity.v1 import ActivityOptions
@@ -21,9 +22,15 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
-from rescind.plugin._routing import ServedQueue, describe_activity_queue
+from rescind.plugin._routing import (
+    ANY_TOOL,
+    ServedQueue,
+    can_companion_report_missing,
+    describe_activity_queue,
+)
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
+from rescind.saga._routing_interceptor import LEDGER_ONLY_ACTIVITIES
 
 _LOG = logging.getLogger(__name__)
 
@@ -95,6 +102,9 @@ async def _move_activities(
         and pending.activity_options.task_queue.name == source
         and pending.activity_type.name in served.activities
     ]
+    if stranded and source == served.task_queue:
+        foreign = await _find_activities_of_other_tools(client, execution, stranded, served)
+        stranded = [activity_id for activity_id in stranded if activity_id not in foreign]
     for activity_id in stranded:
         update = UpdateActivityOptionsRequest(
             namespace=client.namespace,
@@ -106,3 +116,22 @@ async def _move_activities(
         update.update_mask.paths.append("task_queue.name")
         await service.update_activity_options(update, retry=True)
     return len(stranded)
+
+
+async def _find_activities_of_other_tools(
+    client: Client, execution: WorkflowExecution, activity_ids: list[str], served: ServedQueue
+) -> set[str]:
+    """Return the generic activities, such as `rescind.settle`, that need a tool of the queue's activity worker."""
+    events = client.get_workflow_handle(execution.workflow_id, run_id=execution.run_id).fetch_history_events()
+    attributes = (event.activity_task_scheduled_event_attributes async for event in events)
+    latest = {item.activity_id: item async for item in attributes if item.activity_id in activity_ids}
+    foreign = set[str]()
+    for activity_id, scheduled in latest.items():
+        tool: str | None = None
+        with suppress(Exception):  # the codec may need a context, and not every input is an object
+            tool = (await client.data_converter.decode(scheduled.input.payloads))[0].get("tool")
+        if not tool or tool in served.tools or scheduled.activity_type.name in LEDGER_ONLY_ACTIVITIES:
+            continue
+        if not (ANY_TOOL in served.tools and can_companion_report_missing(tool)):
+            foreign.add(activity_id)
+    return foreign

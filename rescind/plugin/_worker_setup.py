@@ -14,12 +14,13 @@ from rescind.adapters._remote import REMOTE_DECLARATIONS
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.plugin._companion import create_companion, run_with_companion
-from rescind.plugin._routing import ActivityRouter, ServedQueue
+from rescind.plugin._routing import ANY_TOOL, ActivityRouter, ServedQueue
 from rescind.plugin._stranded_activities import move_stranded_activities
 from rescind.plugin._system_worker import build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.reconciliation._alerts import AlertConfig
+from rescind.recovery._failover import FailoverWatcher
 from rescind.worker._foreign_calls import ForeignCallInterceptor
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
 from rescind.worker._remote_steps import (
@@ -52,6 +53,7 @@ class WorkerSetup(Interceptor):
 
     def __init__(self, shared: WorkerRuntime, tools: Sequence[AnyTool], alerting: AlertConfig) -> None:
         runtime = _QueueRuntime(shared, tools)
+        self._failover = FailoverWatcher(runtime)
         self._generic = [
             *create_saga_activities(runtime),
             create_generic_settle_activity(runtime),
@@ -74,7 +76,7 @@ class WorkerSetup(Interceptor):
         # A class without `@workflow.defn` is left for the SDK to reject.
         with suppress(AttributeError):
             guard = ForeignCallInterceptor(undoable, [*map(get_workflow_name, config.get("workflows", ()))])
-            config["interceptors"] = [*config.get("interceptors", ()), guard, self]
+            config["interceptors"] = [*config.get("interceptors", ()), guard, self._failover, self]
         if has_workflows or not self._needs_companion:  # a workflow worker runs some as local activities
             config["activities"] = [*own, *self._list_activities()]
             config["no_remote_activities"] = self._needs_companion
@@ -96,16 +98,18 @@ class WorkerSetup(Interceptor):
             )
         elif self._needs_companion:
             queue = get_companion_queue(queue)
-        served = ServedQueue(worker.task_queue, queue, frozenset(self._by_tool), names)
+        marker = [ANY_TOOL] if self._application_tools and not self._declines_activities else []
+        served = ServedQueue(worker.task_queue, queue, frozenset([*self._by_tool, *marker]), names)
         watcher = None
         if config.get("workflows") and worker.task_queue not in OPERATIONS_QUEUES:
             watcher = asyncio.create_task(move_stranded_activities(worker, served))
         try:
             with router.register(served, worker):
-                if self._needs_companion:
-                    await run_with_companion(worker, create_companion(worker, served, activities), run)
-                else:
-                    await run(worker)
+                async with self._failover.watch(worker.client, worker.task_queue):
+                    if self._needs_companion:
+                        await run_with_companion(worker, create_companion(worker, served, activities), run)
+                    else:
+                        await run(worker)
         finally:
             if watcher:
                 watcher.cancel()

@@ -12,12 +12,13 @@ from temporalio.api.common.v1 import Payload
 from temporalio.worker import StartActivityInput, StartNexusOperationInput, WorkflowOutboundInterceptor
 from temporalio.workflow import ActivityHandle, NexusOperationHandle
 
-from rescind.adapters._remote import RemoteDeclaration, find_remote_declaration
+from rescind.adapters._remote import find_remote_declaration
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._errors import SagaRefused
 from rescind.protocol._payloads import ForwardInput
 from rescind.protocol._remote_calls import UNDECLARED_CALL_HEADER
 from rescind.saga._concurrency import raise_if_evicted
+from rescind.saga._declaration_changes import is_declared_step, note_untracked_call
 from rescind.saga._remote_call_workflow import forwarded_headers
 from rescind.saga._remote_step import RemoteStep, current_remote_step
 from rescind.saga._saga import Saga, get_current_saga
@@ -52,7 +53,7 @@ class RemoteCallInterceptor(WorkflowOutboundInterceptor):
         if declared is None:
             marked = {**input.headers, UNDECLARED_CALL_HEADER: Payload(metadata={"encoding": b"binary/null"})}
             return super().start_activity(dataclasses.replace(input, headers=marked))
-        if not _is_declared_for_run(declared):
+        if not is_declared_step(input.activity, is_retired=declared.retired):
             return super().start_activity(input)
         step = RemoteStep(declared, input, queue, self._direct)
         return cast("ActivityHandle[Any]", asyncio.create_task(step.run(saga)))
@@ -65,17 +66,14 @@ class RemoteCallInterceptor(WorkflowOutboundInterceptor):
         if input.endpoint.startswith(_SYSTEM_ENDPOINT_PREFIX) or (saga := get_current_saga()) is None:
             return await super().start_nexus_operation(input)
         declared = find_remote_declaration(input.service, input.operation_name, input.endpoint)
-        if declared is None or not _is_declared_for_run(declared):
-            _report_untracked_operation(saga, f"{input.endpoint}/{input.service}/{input.operation_name}")
+        name = f"{input.service}/{input.operation_name}"
+        if declared is None or not is_declared_step(name, is_retired=declared.retired):
+            _report_untracked_operation(saga, f"{input.endpoint}/{name}")
+            note_untracked_call(name)
             return await super().start_nexus_operation(input)
         handle = _NexusStepHandle(RemoteStep(declared, input, input.endpoint, self._direct), saga)
         await handle.wait_until_started()
         return handle
-
-
-def _is_declared_for_run(declared: RemoteDeclaration) -> bool:
-    """Return False in a run that made the call before the declaration was deployed."""
-    return workflow.patched(f"rescind-{declared.tool_name}")
 
 
 def _report_untracked_operation(saga: Saga, name: str) -> None:

@@ -19,7 +19,7 @@ from rescind.saga._unregistered_steps import fail_if_unregistered
 
 ROUTE_EXTERN_FUNCTION = "rescind_route"
 
-_LEDGER_ONLY_ACTIVITIES = frozenset(
+LEDGER_ONLY_ACTIVITIES = frozenset(
     spec.name
     for spec in (
         REQUEST_APPROVAL_ACTIVITY,
@@ -59,6 +59,6 @@ class _RoutingOutboundInterceptor(worker.WorkflowOutboundInterceptor):
 
 def _get_needed_tool(call: worker.StartActivityInput) -> str | None:
     params: object = call.args[0] if call.args else None
-    if not type(params).__module__.startswith("rescind.") or call.activity in _LEDGER_ONLY_ACTIVITIES:
+    if not type(params).__module__.startswith("rescind.") or call.activity in LEDGER_ONLY_ACTIVITIES:
         return None
     return getattr(params, "tool", None)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 from temporalio import activity
+from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.client import Client
 from temporalio.common import RawValue
 from temporalio.converter import DataConverter
@@ -13,13 +14,14 @@ from temporalio.plugin import SimplePlugin
 from temporalio.worker import CustomSlotSupplier, FixedSizeSlotSupplier, Worker, WorkerTuner
 
 from rescind import RescindPlugin
-from rescind.plugin._routing import describe_activity_queue
+from rescind.plugin._routing import ANY_TOOL, ServedQueue, describe_activity_queue
+from rescind.plugin._stranded_activities import _move_activities
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.recovery._undo_workflow import UndoSagaWorkflow
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.plugin.layout_workflows import Depot, HoldAndFail, Ping, ping
 from tests.rescind.plugin.test_payloads import Shouting
-from tests.rescind.sagas import get_undone_things
+from tests.rescind.sagas import get_undone_things, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS
 
@@ -169,3 +171,29 @@ async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, 
             UndoSagaWorkflow.run, params, id="undo", task_queue="rescind-operations"
         )
     assert get_undone_things(world) == ["a"]
+
+
+@pytest.mark.slow
+async def test_a_step_is_settled_by_its_restarted_activity_worker(connect, sagas, task_queue):
+    """The companion, which lacks the activity, leaves the waiting lookup alone."""
+    client = await connect(TOOLS)
+    async with Worker(client, task_queue=task_queue, workflows=WORKFLOWS):
+        handle = await sagas.start(HoldAndFail.run, [task_queue])
+        await sagas.until(handle, "activity_task_scheduled")
+        await handle.cancel()
+
+        async def is_settling():
+            pending = (await handle.describe()).raw_description.pending_activities
+            return [(item.activity_type.name, item.activity_options.task_queue.name) for item in pending] == [
+                ("rescind.settle", task_queue)
+            ]
+
+        await until(is_settling)
+        served = ServedQueue(
+            task_queue, f"{task_queue}.rescind", frozenset([ANY_TOOL]), frozenset(["rescind.settle"])
+        )
+        assert (
+            await _move_activities(client, WorkflowExecution(workflow_id=handle.id), task_queue, served) == 0
+        )
+        async with Worker(await connect(), task_queue=task_queue, activities=Depot().activities):
+            await sagas.cancelled(handle)

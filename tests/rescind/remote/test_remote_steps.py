@@ -195,7 +195,7 @@ async def test_undo_after_completion_and_its_dry_run(shop):
     assert await handle.result() == "receipt"
     await shop.cli("undo", handle.id, "--dry-run")
     assert (len(shop.payments), shop.count("find")) == (1, 1)
-    await shop.cli("undo", handle.id, "--yes", "--why", "returned")
+    await shop.cli("undo", handle.id, "--yes")
     assert not shop.payments
 
 
