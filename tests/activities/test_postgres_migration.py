@@ -231,15 +231,15 @@ async def test_a_down_that_forgets(database: str) -> None:
 @pytest.mark.parametrize(
     ("up", "down", "lost"),
     [
-        ("TRUNCATE orders", "SELECT 1", "the rows of public.orders"),
-        ("DELETE FROM orders WHERE id = 1", "SELECT 1", "1 rows of public.orders"),
-        ("TRUNCATE orders; INSERT INTO orders VALUES (9, 'x')", "SELECT 1", "the rows of public.orders"),
-        ("DROP TABLE orders", "CREATE TABLE orders (id int)", "the rows of public.orders"),
-        ("UPDATE orders SET item = 'x'", "SELECT 1", "values of public.orders"),
-        ("CREATE TABLE a (id int)", "DROP TABLE a, orders", "the rows of public.orders"),
-        ("CREATE TABLE a (id int)", "DROP TABLE a; TRUNCATE orders", "the rows of public.orders"),
-        ("INSERT INTO orders VALUES (9, 'x')", "DELETE FROM orders", "2 rows of public.orders"),
-        ("ALTER TABLE orders DROP item", "ALTER TABLE orders ADD item text", "a column of public.orders"),
+        ("TRUNCATE orders", "SELECT 1", "rows of public.orders"),
+        ("DELETE FROM orders WHERE id = 1", "SELECT 1", "rows of public.orders"),
+        ("TRUNCATE orders; INSERT INTO orders VALUES (9, 'x')", "SELECT 1", "rows of public.orders"),
+        ("DROP TABLE orders", "CREATE TABLE orders (id int)", "rows of public.orders"),
+        ("UPDATE orders SET item = 'x'", "SELECT 1", "column item of public.orders"),
+        ("CREATE TABLE a (id int)", "DROP TABLE a, orders", "rows of public.orders"),
+        ("CREATE TABLE a (id int)", "DROP TABLE a; TRUNCATE orders", "rows of public.orders"),
+        ("INSERT INTO orders VALUES (9, 'x')", "DELETE FROM orders", "rows of public.orders"),
+        ("ALTER TABLE orders DROP item", "ALTER TABLE orders ADD item text", "column item of public.orders"),
     ],
 )
 async def test_data_that_is_lost_for_good(database: str, up: str, down: str, lost: str) -> None:
@@ -266,16 +266,16 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
     ("up", "left"),
     one_quick(
         [
-            ("ALTER TABLE orders DISABLE TRIGGER t", "the table public.orders was not restored"),
+            ("ALTER TABLE orders DISABLE TRIGGER t", "the trigger t on public.orders was not restored"),
             ("GRANT SELECT ON orders TO pg_monitor", "the table public.orders was not restored"),
-            ("GRANT SELECT (id) ON orders TO pg_monitor", "the table public.orders was not restored"),
+            ("GRANT SELECT (id) ON orders TO pg_monitor", "column public.orders.id was not restored"),
             (
                 "CREATE RULE r AS ON DELETE TO orders DO INSTEAD NOTHING",
-                "the table public.orders was not restored",
+                "the rule r on public.orders still exists",
             ),
             (
                 'ALTER TABLE orders ALTER item TYPE text COLLATE "C"',
-                "the table public.orders was not restored",
+                "column public.orders.item was not restored",
             ),
             (
                 "ALTER TABLE parts ATTACH PARTITION part FOR VALUES FROM (1) TO (9)",
@@ -289,11 +289,11 @@ CREATE SEQUENCE numbers START 50; SELECT nextval('numbers');
             ("GRANT USAGE ON SEQUENCE numbers TO pg_monitor", "the sequence public.numbers was not restored"),
             ("SELECT setval('numbers', 7)", "the sequence public.numbers was reset to 7"),
             ("INSERT INTO orders VALUES (9, 'x')", "1 rows remain in public.orders"),
-            ("COMMENT ON FUNCTION f(int) IS 'x'", "catalog pg_description was not restored"),
-            ("CREATE PUBLICATION p FOR TABLE orders", "catalog pg_publication was not restored"),
+            ("COMMENT ON FUNCTION f(int) IS 'x'", "function public.f.integer. was not restored"),
+            ("CREATE PUBLICATION p FOR TABLE orders", "the publication p still exists"),
             (
                 "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO pg_monitor",
-                "catalog pg_default_acl was not restored",
+                "the default acl .* still exists",
             ),
             ("SELECT lo_create(0)", "catalog pg_largeobject_metadata was not restored"),
         ]
@@ -345,17 +345,6 @@ async def test_a_down_that_restores(database: str, up: str, down: str) -> None:
     assert snapshot(database) == before
 
 
-async def test_a_column_of_another_type(database: str) -> None:
-    """Its values may have been cut, which nobody compares, so the undo is not called exact."""
-    run(database, _FURNITURE)
-    made = call(
-        "ALTER TABLE prices ALTER price TYPE int",
-        "ALTER TABLE prices ALTER price TYPE numeric",
-        restores="exact",
-    )
-    assert (await migrate_back(receipt(made, await migrate(made)))).grade is Grade.EQUIVALENT
-
-
 async def test_sequences(database: str) -> None:
     """Trying `down` does not set them, and neither does a migration that is refused."""
     run(database, _FURNITURE)
@@ -393,7 +382,7 @@ async def test_sequences(database: str) -> None:
             "CREATE TABLE a (id int)",
             "DROP TABLE a, empty",
             "INSERT INTO empty VALUES (2)",
-            "the rows of public.empty",
+            "1 rows of public.empty",
         ),
     ],
 )
@@ -427,13 +416,6 @@ async def test_rows_that_down_writes_again(database: str) -> None:
     before = snapshot(database)
     await migrate_back(receipt(made, await migrate(made)))
     assert snapshot(database) == before
-
-
-async def test_rows_that_up_wrote_over(database: str) -> None:
-    """Nobody compares them, so the undo is not called exact."""
-    made = call("UPDATE orders SET item = 'x'", "UPDATE orders SET item = 'y'", restores="exact")
-    undone = await migrate_back(receipt(made, await migrate(made)))
-    assert (undone.grade, "not compared: public.orders" in (undone.detail or "")) == (Grade.EQUIVALENT, True)
 
 
 async def test_a_down_that_fails(database: str) -> None:
@@ -494,7 +476,7 @@ async def test_a_result_of_an_earlier_version(database: str) -> None:
     comment = sql.SQL("COMMENT ON VIEW rescind_marks.{} IS {}")
     with psycopg.connect(database, autocommit=True) as connection:
         connection.execute(comment.format(sql.Identifier("rsc-1"), sql.Literal(old.model_dump_json())))
-    assert (await migrate_back(receipt(made, old))).grade is Grade.EQUIVALENT
+    assert (await migrate_back(receipt(made, old))).grade is Grade.UNVERIFIED
 
 
 async def _as_before(database: str, oid: int) -> dict[int, TableDefinition]:

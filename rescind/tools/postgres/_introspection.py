@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import LiteralString
 
+from psycopg import sql
 from pydantic import BaseModel, ConfigDict
 
 from rescind.tools.postgres._transaction import Cursor, fetch_one
@@ -105,6 +106,20 @@ async def read_table_definitions(
             oid: TableDefinition(schema_name=schema, table=table, digest=prefix + digest, is_view=is_view)
             for oid, schema, table, is_view, digest in await cursor.fetchall()
         }
+
+
+async def hash_table_rows(cursor: Cursor, table: TableDefinition, *, whole_row: bool = True) -> str:
+    """Return the row count and an order-independent hash. Fails if row security hides rows.
+
+    Without `whole_row`, a column named `t` is hashed instead of the row, as in 0.1.0 and 0.2.0.
+    """
+    query = sql.SQL("SELECT concat_ws(' ', count(*), sum(hashtextextended(t::text, 0))) FROM {} AS t")
+    if whole_row:
+        query = sql.SQL("SELECT concat_ws(' ', count(*), sum(hashtextextended((t.*)::text, 0))) FROM {} AS t")
+    await cursor.execute("SET LOCAL row_security = off")
+    row = await fetch_one(cursor, query.format(sql.Identifier(table.schema_name, table.table)))
+    await cursor.execute("SET LOCAL row_security TO DEFAULT")
+    return str(row[0])
 
 
 async def read_created_or_altered_oids(cursor: Cursor) -> set[int]:

@@ -1,14 +1,9 @@
-"""Snapshots the schema objects that a migration can define, to verify what `down` restores.
+"""Hashes schema objects as 0.1.0 and 0.2.0 did, to undo their migrations.
 
 Display names such as "the table public.orders" are stored as keys in results and matched by prefix. Do not reword them.
 """
 
-from __future__ import annotations
-
-from dataclasses import dataclass
 from typing import LiteralString
-
-from pydantic import BaseModel, ConfigDict
 
 from rescind.tools.postgres._introspection import use_qualified_names
 from rescind.tools.postgres._transaction import Cursor
@@ -72,57 +67,8 @@ SELECT name, oid, md5(definition) FROM (
 """
 
 
-@dataclass(frozen=True, slots=True)
-class SchemaObject:
-    """The hash of an object's definition, and its OID if it is a table or view."""
-
-    digest: str
-    oid: int | None
-
-
-class SchemaChange(BaseModel):
-    """Hashes of an object's definition before and after a migration. None means that it did not exist."""
-
-    model_config = ConfigDict(frozen=True)
-
-    before: str | None
-    after: str | None
-
-
-async def read_schema_objects(cursor: Cursor) -> dict[str, SchemaObject]:
-    """Return all schema objects in the database, by display name."""
+async def read_old_digests(cursor: Cursor) -> dict[str, str]:
+    """Return the definition hashes of all schema objects, by display name."""
     async with use_qualified_names(cursor):
         await cursor.execute(_SCHEMA_OBJECTS_QUERY)
-        return {name: SchemaObject(digest, oid) for name, oid, digest in await cursor.fetchall()}
-
-
-def diff_schema_objects(
-    before: dict[str, SchemaObject], after: dict[str, SchemaObject], changed_oids: set[int]
-) -> dict[str, SchemaChange]:
-    """Return the changed objects. Tables and views outside `changed_oids` are ignored as concurrent changes."""
-    diff: dict[str, SchemaChange] = {}
-    for name in before.keys() | after.keys():
-        old, current = before.get(name), after.get(name)
-        oids = {version.oid for version in (old, current) if version}
-        if old != current and (oids == {None} or oids & changed_oids):
-            diff[name] = SchemaChange(before=old and old.digest, after=current and current.digest)
-    return diff
-
-
-def describe_unrestored_objects(
-    schema_changes: dict[str, SchemaChange], current: dict[str, SchemaObject]
-) -> list[str]:
-    """Describe the objects that differ from their state before the migration."""
-    findings: list[str] = []
-    for name, change in sorted(schema_changes.items()):
-        digest = current[name].digest if name in current else None
-        if digest != change.before:
-            state = (
-                "still exists"
-                if change.before is None
-                else "is missing"
-                if digest is None
-                else "was not restored"
-            )
-            findings.append(f"{name} {state}")
-    return findings
+        return {name: digest for name, _, digest in await cursor.fetchall()}

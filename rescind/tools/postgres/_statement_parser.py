@@ -1,97 +1,120 @@
-"""Splits an SQL script into statements and detects those that cannot run in a transaction."""
+"""Splits an SQL script into statements and line comments, by PostgreSQL's lexical rules.
+
+sqlparse and SQLGlot split some valid scripts differently from the server, which can hide a COMMIT. pglast is GPL.
+"""
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
 
 _TOKEN_PATTERN = re.compile(
     r"""
-    (?P<space>\s+ | --[^\n\r]*)
-  | (?P<comment>/\*)
-  | (?P<quoted>[eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
+    (?P<space>[\s\ufeff]+)
+  | (?P<comment>--[^\n\r]*)
+  | (?P<block>/\*)
+  | (?P<psql>\\[^\n\r]*)
+  | (?P<placeholder>\$\{[\w:.-]+\})
+  | (?P<string>[eE]'(?:[^'\\]|\\.|''|'[ \t]*[\r\n]\s*')*' | '(?:[^']|'')*'
               | (?P<tag>\$(?:[A-Za-z_\x80-\U0010ffff][\w\x80-\U0010ffff]*)?\$).*?(?P=tag))
-  | (?P<word>[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*)
-  | (?P<end>;)
-  | (?P<other>.)
+  | (?P<identifier>"(?:[^"]|"")*")
+  | (?P<unclosed>[eE]?' | " | \$(?:[A-Za-z_\x80-\U0010ffff][\w\x80-\U0010ffff]*)?\$)
+  | (?P<word>[A-Za-z_\x80-\U0010ffff](?:[\w\x80-\U0010ffff]|\$(?!\{))*)
+  | (?P<other>[0-9]+ | .)
     """,
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
-
-_NON_TRANSACTIONAL_PATTERN = re.compile(
-    r"""
-    (BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SAVEPOINT|RELEASE|VACUUM|COPY)\b
-  | PREPARE\ TRANSACTION\b | ALTER\ SYSTEM\b | (CREATE|DROP)\ (DATABASE|TABLESPACE|SUBSCRIPTION)\b
-  | ALTER\ (DATABASE|SUBSCRIPTION)\b | REINDEX\ (.*\ )?(SCHEMA|DATABASE|SYSTEM|CONCURRENTLY)\b
-  | (CREATE|DROP)\ (UNIQUE\ )?INDEX\ CONCURRENTLY\b | ALTER\ TABLE\ .*\ CONCURRENTLY\b
-    """,
-    re.VERBOSE,
-)
+_LINE_BREAK_PATTERN = re.compile(r"\r\n?|\n")
+_COMMENT_DELIMITER_PATTERN = re.compile(r"/\*|\*/")
 
 
-_SET_TIMEOUT_PATTERN = re.compile(
-    r"SET (LOCAL |SESSION )?(STATEMENT|LOCK|TRANSACTION|IDLE_IN_TRANSACTION_SESSION)_TIMEOUT\b"
-)
+class ScriptError(ValueError):
+    """A script is invalid or ambiguous at a line."""
+
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(f"line {line} of the SQL: {problem}")
+        self.line = line
 
 
-def find_non_transactional_statements(text: str) -> list[str]:
-    """Return the first tokens of each statement that cannot run in a transaction or would end it."""
-    return [
-        " ".join(lexemes.split()[:4])
-        for lexemes, _, _ in _split_statements(text)
-        if _NON_TRANSACTIONAL_PATTERN.match(lexemes)
-    ]
+class Token(NamedTuple):
+    """A token. `kind` is a group name of the token pattern."""
+
+    kind: str
+    text: str
+    line: int
+    offset: int
 
 
-def strip_timeout_settings(text: str) -> str:
-    """Remove statements that set timeouts, as pg_dump output does, because the attempt sets its own."""
-    for lexemes, start, end in reversed(list(_split_statements(text))):
-        if _SET_TIMEOUT_PATTERN.match(lexemes):
-            text = text[:start] + text[end:]
-    return text
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """A statement without its semicolon.
+
+    Attributes:
+        shape: The tokens in upper case, separated by spaces, with `?` for strings and quoted identifiers.
+    """
+
+    text: str
+    line: int
+    tokens: tuple[Token, ...]
+    shape: str
 
 
-def _split_statements(text: str) -> Iterator[tuple[str, int, int]]:
-    """Yield each statement as uppercase tokens, without strings or comments, with its start and end offsets."""
-    lexemes: list[str] = []
-    depth = start = 0
-    for lexeme, offset in _iter_tokens(text):
-        depth = _track_begin_atomic_depth(depth, lexemes, lexeme)
-        if lexeme != ";":
-            start = start if lexemes else offset
-            lexemes.append(lexeme)
-        elif depth == 0:
-            yield " ".join(lexemes), start, offset
-            lexemes = []
-    yield " ".join(lexemes), start, len(text)
-
-
-def _track_begin_atomic_depth(depth: int, before: list[str], lexeme: str) -> int:
-    """Return the BEGIN ATOMIC ... END nesting depth after a token. Semicolons inside do not end the statement."""
-    if lexeme == "ATOMIC" and before[:1] == ["CREATE"] and before[-1] == "BEGIN":
-        return depth + 1
-    if depth and lexeme == "CASE":
-        return depth + 1
-    return depth - 1 if depth and lexeme == "END" else depth
-
-
-def _iter_tokens(text: str) -> Iterator[tuple[str, int]]:
-    offset = 0
+def tokenize(text: str) -> Iterator[Token]:
+    """Yield all tokens except white space and block comments. Raise `ScriptError` at an unclosed quote or comment."""
+    offset, line = 0, 1
     while match := _TOKEN_PATTERN.match(text, offset):
-        offset = match.end()
-        if match["comment"]:
-            offset = _find_comment_end(text, offset)
-        elif match["word"]:
-            yield match["word"].upper(), match.start()
-        elif match["end"]:
-            yield ";", match.start()
-        elif match["quoted"]:
-            yield "?", match.start()
+        kind = str(match.lastgroup)
+        if kind == "unclosed":
+            raise ScriptError(line, f"the quote {match[0]} is never closed. Close it")
+        end = _find_comment_end(text, offset, line) if kind == "block" else match.end()
+        if kind not in ("space", "block"):
+            yield Token(kind, match[0], line, offset)
+        offset, line = end, line + len(_LINE_BREAK_PATTERN.findall(text, offset, end))
 
 
-def _find_comment_end(text: str, offset: int) -> int:
-    """Return the end of the block comment that opened just before `offset`. PostgreSQL comments nest."""
-    depth = 1
-    for match in re.finditer(r"/\*|\*/", text[offset:]):
+def split_statements(text: str, tokens: list[Token]) -> Iterator[Statement]:
+    """Group tokens of `text` into statements. Semicolons in parentheses and BEGIN ATOMIC bodies end none."""
+    pending: list[Token] = []
+    parentheses, in_body = 0, False
+    for token in tokens:
+        if token.kind in ("comment", "psql"):
+            continue
+        if token.text == ";" and parentheses <= 0 and not in_body:
+            yield from _build_statement(text, pending)
+            pending, parentheses = [], 0
+            continue
+        parentheses += (token.text == "(") - (token.text == ")")
+        if pending and not parentheses:
+            in_body = _is_in_function_body(pending, token, was_in_body=in_body)
+        pending.append(token)
+    if parentheses > 0 or in_body:
+        raise ScriptError(pending[0].line, "the statement lacks a closing parenthesis or END. Complete it")
+    yield from _build_statement(text, pending)
+
+
+def _is_in_function_body(earlier: list[Token], token: Token, *, was_in_body: bool) -> bool:
+    pair = earlier[-1].text.upper(), token.text.upper()
+    if was_in_body:
+        return pair not in ((";", "END"), ("ATOMIC", "END"))
+    return pair == ("BEGIN", "ATOMIC") and any(
+        word.text.upper() in ("FUNCTION", "PROCEDURE") for word in earlier[:4]
+    )
+
+
+def _build_statement(text: str, tokens: list[Token]) -> Iterator[Statement]:
+    if tokens:
+        first, last = tokens[0], tokens[-1]
+        shape = " ".join(
+            "?" if token.kind in ("string", "identifier") else token.text.upper() for token in tokens
+        )
+        yield Statement(text[first.offset : last.offset + len(last.text)], first.line, tuple(tokens), shape)
+
+
+def _find_comment_end(text: str, offset: int, line: int) -> int:
+    """Return the end of the block comment that opens at `offset`. PostgreSQL comments nest."""
+    depth = 0
+    for match in _COMMENT_DELIMITER_PATTERN.finditer(text, offset):
         depth += 1 if match[0] == "/*" else -1
         if depth == 0:
-            return offset + match.end()
-    return len(text)
+            return match.end()
+    raise ScriptError(line, "the comment is never closed. Add */")

@@ -10,7 +10,7 @@ earlier version is read, and dropped once it is empty.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from typing import Any, LiteralString, TypeAlias, TypeVar
 
@@ -18,7 +18,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import TupleRow
 
-from rescind import Absent, Applied, Restoration, Result, Retries, Unknown, time_left
+from rescind import Absent, Applied, Grade, Restoration, Result, Retries, Unknown, time_left
 from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.evidence.postgres import proves_uncommitted
 from rescind.tools._settings import settings
@@ -52,6 +52,11 @@ WHERE n.nspname = 'rescind_marks' AND c.relname = 'rescind_effects'
 _MARKER_VIEW_QUERY: LiteralString = """
 SELECT obj_description(c.oid, 'pg_class') FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = 'rescind_marks' AND c.relname = %s AND c.relkind = 'v'
+"""
+
+_LATER_MARKERS_QUERY: LiteralString = """
+SELECT obj_description(later.oid, 'pg_class') FROM pg_class own JOIN pg_class later USING (relnamespace, relkind)
+WHERE own.relnamespace = 'rescind_marks'::regnamespace AND own.relname = %s AND later.oid > own.oid
 """
 
 _MARKER_SCHEMA_QUERY: LiteralString = """
@@ -108,7 +113,7 @@ async def undo_once(
             restoration = await undo(cursor, result)
             await _remove_marker(cursor, key)
     leftover = await _drop_marker_schema_if_empty(database)
-    return Restoration.equivalent(leftover) if leftover and result is not None else restoration
+    return Restoration.equivalent(leftover) if leftover and restoration.grade is Grade.EXACT else restoration
 
 
 async def look_up_outcome(
@@ -120,6 +125,30 @@ async def look_up_outcome(
             return Unknown(why=f"the database {database!r} is a standby and may be out of date")
         result = await _read_marker(cursor, key, model)
         return Absent() if result is None else Applied[model](result=result)  # type: ignore[valid-type]
+
+
+async def read_marker_transaction_id(cursor: Cursor, key: str) -> str:
+    """Return the ID of the transaction that wrote an existing marker."""
+    view = (
+        "SELECT xmin::text FROM pg_class WHERE relnamespace = 'rescind_marks'::regnamespace AND relname = %s"
+    )
+    row = "SELECT xmin::text FROM rescind_marks.rescind_effects WHERE key = %s"
+    return str((await _fetch_optional(cursor, view, key) or await fetch_one(cursor, row, (key,)))[0])
+
+
+async def read_later_markers(cursor: Cursor, key: str, model: type[ResultT]) -> list[ResultT]:
+    """Return the marker views that were created after this key's and that `model` can read."""
+    await cursor.execute(_LATER_MARKERS_QUERY, (key,))
+    markers: list[ResultT] = []
+    for (text,) in await cursor.fetchall():
+        with suppress(ValueError):
+            markers.append(model.model_validate_json(text))
+    return markers
+
+
+def format_database_error(error: psycopg.Error) -> str:
+    """Return the server's message, and the script's line if it was added as a note."""
+    return " ".join([error.diag.message_primary or str(error).strip(), *getattr(error, "__notes__", ())])
 
 
 async def fetch_one(
@@ -192,7 +221,7 @@ async def _set_timeouts(cursor: Cursor, seconds: float, lock_seconds: float | No
 
 def _classify_uncommitted_error(database: str, error: psycopg.Error) -> Exception:
     evidence = proves_uncommitted(error)
-    detail = error.diag.message_primary or str(error).strip()
+    detail = format_database_error(error)
     message = (
         f"error from the database {database!r}: {detail} (SQLSTATE {error.sqlstate}). Nothing was changed"
     )

@@ -293,8 +293,9 @@ def _build_add_column_sql(request: AddColumn) -> sql.Composed:
 
 def _build_has_data_query(request: AddColumn, default: str) -> sql.Composed:
     # Compare as text, because types such as json have no equality. The default expression comes from the server.
-    return sql.SQL("SELECT EXISTS (SELECT FROM {} WHERE {}::text IS DISTINCT FROM ({})::text)").format(
+    return sql.SQL("SELECT EXISTS (SELECT FROM {} WHERE {}::text IS DISTINCT FROM ({})::{}::text)").format(
         _table_identifier(request),
         sql.Identifier(request.column),
         sql.SQL(default),  # pyright: ignore[reportArgumentType]
+        sql.SQL(request.type if default != "NULL" else "text"),  # pyright: ignore[reportArgumentType]
     )

@@ -1,0 +1,133 @@
+"""Summarizes the data that `down` removed in its trial. Anything else that it removes later was written by others."""
+
+import base64
+import hashlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from rescind.contract._models import FrozenModel
+from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, find_surplus
+
+MAX_LISTED_ENTRIES = 10_000
+"""Bounds the marker, at about 200 kB for each column. A larger footprint is stored only as a checksum."""
+
+_ENTRY_BYTES, _VALUE_BITS = 16, 64
+
+
+class Footprint(FrozenModel):
+    """A set of rows, or of values in one column. Each entry is a hash of a row's key and a hash of its content.
+
+    Attributes:
+        checksum: The hash of all entries.
+        entries: The entries in Base64, or None if there are too many.
+    """
+
+    checksum: str
+    entries: str | None
+
+    def decode_entries(self) -> list[int]:
+        """Return the listed entries."""
+        data = base64.b64decode(self.entries or "")
+        return [
+            int.from_bytes(data[start : start + _ENTRY_BYTES]) for start in range(0, len(data), _ENTRY_BYTES)
+        ]
+
+
+Footprints: TypeAlias = dict[str, dict[str, Footprint]]
+"""By table, then by column or `WHOLE_ROWS`."""
+
+
+@dataclass(frozen=True, slots=True)
+class UnexpectedChange:
+    """Rows of `diff.source` in which `down` changed something that it did not change in the trial.
+
+    Attributes:
+        is_certain: False if only a checksum was recorded. `rows` then includes the expected ones.
+    """
+
+    diff: TableDiff
+    column: str
+    rows: Sequence[int]
+    is_certain: bool = True
+
+
+def record_footprints(diffs: list[TableDiff]) -> Footprints:
+    """Summarize the rows and values that are missing from the targets."""
+    footprints: Footprints = {}
+    for diff in diffs:
+        for column, _, entries in _iter_entries(diff):
+            if entries:
+                footprints.setdefault(diff.source.name, {})[column] = _build_footprint(entries)
+    return footprints
+
+
+def find_unexpected_changes(diffs: list[TableDiff], expected: Footprints) -> list[UnexpectedChange]:
+    """Return the missing rows and values that the recorded footprints do not account for."""
+    changes: list[UnexpectedChange] = []
+    for diff in diffs:
+        for column, rows, entries in _iter_entries(diff):
+            recorded = expected.get(diff.source.name, {}).get(column) or _build_footprint([])
+            if _build_footprint(entries).checksum == recorded.checksum:
+                continue
+            if recorded.entries is None:
+                candidates = range(diff.source.rows) if column in diff.dropped else rows
+                changes.append(UnexpectedChange(diff, column, candidates, is_certain=False))
+            else:
+                edited = _find_edited_rows(diff, column, rows, entries, recorded.decode_entries())
+                changes.append(UnexpectedChange(diff, column, edited))
+    return [change for change in changes if change.rows]
+
+
+def has_surviving_rows(diff: TableDiff, expected: Footprints) -> bool:
+    """Return whether a row that `down` deleted in the trial is still there."""
+    recorded = expected.get(diff.source.name, {}).get(WHOLE_ROWS)
+    if not (recorded and diff.is_compared and any(column.is_key for column in diff.source.columns)):
+        return False
+    keys = {entry >> _VALUE_BITS for entry in recorded.decode_entries()}
+    deleted = set(diff.missing.get(WHOLE_ROWS, ()))
+    return any(key in keys and row not in deleted for row, key in enumerate(_hash_keys(diff)))
+
+
+def _find_edited_rows(
+    diff: TableDiff, column: str, rows: list[int], entries: list[int], recorded: list[int]
+) -> list[int]:
+    surplus = [rows[position] for position in find_surplus(entries, recorded)]
+    if column not in diff.dropped:
+        return surplus
+    # This also finds a value that was set back to the default, and so has no entry.
+    changed_keys = {recorded[position] >> _VALUE_BITS for position in find_surplus(recorded, entries)}
+    edited = [row for row, key in enumerate(_hash_keys(diff)) if key in changed_keys]
+    has_key = any(other.is_key and other.name != column for other in diff.source.columns)
+    if diff.dropped[column].default is None and (has_key or not changed_keys):
+        return edited  # the surplus is what the server generated for new rows
+    return edited + surplus
+
+
+def _iter_entries(diff: TableDiff) -> Iterator[tuple[str, list[int], list[int]]]:
+    """Yield each affected column with the positions and entries of its missing values. A default is not data."""
+    if not (diff.is_compared and (diff.missing or diff.dropped)):
+        return
+    table, keys = diff.source, _hash_keys(diff)
+    if deleted := diff.missing.get(WHOLE_ROWS):
+        hashes = table.hash_rows(table.columns)
+        yield WHOLE_ROWS, deleted, [keys[row] << _VALUE_BITS | hashes[row] for row in deleted]
+    for column in table.columns:
+        if column.name in diff.dropped:
+            rows = [row for row, value in enumerate(column.values) if value != column.default]
+        else:
+            rows = diff.missing.get(column.name, [])
+        if not column.is_derived:
+            yield column.name, rows, [keys[row] << _VALUE_BITS | column.values[row] for row in rows]
+
+
+def _hash_keys(diff: TableDiff) -> Sequence[int]:
+    """Identify each row by its key or, if the table has none, by the columns that remain."""
+    key = [column for column in diff.source.columns if column.is_key]
+    return diff.source.hash_rows(key or [column for column, _ in diff.kept])
+
+
+def _build_footprint(entries: list[int]) -> Footprint:
+    data = b"".join(entry.to_bytes(_ENTRY_BYTES) for entry in sorted(entries))
+    listed = base64.b64encode(data).decode() if len(entries) <= MAX_LISTED_ENTRIES else None
+    return Footprint(checksum=hashlib.sha256(data).hexdigest(), entries=listed)

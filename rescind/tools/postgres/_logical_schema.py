@@ -1,0 +1,213 @@
+"""Reads schema objects by name and definition, so that a dropped and recreated object compares as equal.
+
+Markers store the names and hashes. A change to either turns the undo of every existing marker into a conflict.
+"""
+
+from typing import LiteralString, NamedTuple, TypeAlias
+
+from rescind.contract._models import FrozenModel
+from rescind.tools.postgres._transaction import Cursor
+
+_OBJECTS_QUERY: LiteralString = """
+WITH spaces AS (
+  SELECT xmin, * FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'rescind_marks')
+), members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
+), relations AS (
+  SELECT xmin, tableoid, * FROM pg_class
+  WHERE relnamespace IN (SELECT oid FROM spaces) AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
+    AND (tableoid, oid) NOT IN (TABLE members)
+), objects (class, id, part, parent, version, acl, definition) AS (
+  SELECT tableoid, oid, 0, oid, xmin,
+    coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
+    ROW(relkind, relowner::regrole, ARRAY(SELECT unnest(reloptions) ORDER BY 1), relrowsecurity, relforcerowsecurity,
+      relreplident, relpersistence, relispopulated, reloftype::regtype, pg_get_expr(relpartbound, oid),
+      (SELECT spcname FROM pg_tablespace WHERE oid = reltablespace), (SELECT amname FROM pg_am WHERE oid = relam),
+      ARRAY(SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno),
+      CASE WHEN relkind IN ('v', 'm') THEN pg_get_viewdef(oid) WHEN relkind = 'p' THEN pg_get_partkeydef(oid) END,
+      (SELECT ROW(seqtypid::regtype, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle,
+         ARRAY(SELECT (pg_identify_object(refclassid, refobjid, refobjsubid)).identity FROM pg_depend
+               WHERE (classid, objid) = (c.tableoid, c.oid) AND refobjsubid > 0))
+       FROM pg_sequence WHERE seqrelid = c.oid))::text
+  FROM relations c
+  UNION ALL
+  SELECT c.tableoid, c.oid, attnum, c.oid, a.xmin, attacl,
+    ROW(format_type(atttypid, atttypmod), attnotnull, attidentity, attgenerated, attcollation::regcollation,
+      attstorage, attcompression, nullif(attstattarget, -1), attoptions, attfdwoptions,
+      pg_get_expr(adbin, adrelid))::text
+  FROM relations c JOIN pg_attribute a ON attrelid = c.oid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (c.oid, attnum)
+  WHERE attnum > 0 AND NOT attisdropped AND (relkind IN ('r', 'p', 'f') OR atthasdef OR attacl IS NOT NULL
+    OR (c.tableoid, c.oid, attnum) IN (SELECT classoid, objoid, objsubid FROM pg_description WHERE objsubid > 0))
+  UNION ALL  -- PostgreSQL 18 also lists NOT NULL here, under generated names
+  SELECT tableoid, oid, 0, conrelid, xmin, NULL, pg_get_constraintdef(oid)
+  FROM pg_constraint
+  WHERE conrelid IN (SELECT oid FROM relations) AND (contype <> 'n' OR NOT convalidated) AND conparentid = 0
+  UNION ALL
+  SELECT c.tableoid, c.oid, 0, indrelid, c.xmin, NULL,
+    ROW(pg_get_indexdef(c.oid), indisclustered, indisreplident, indisvalid)::text
+  FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE indrelid IN (SELECT oid FROM relations)
+  UNION ALL
+  SELECT tableoid, oid, 0, tgrelid, xmin, NULL, ROW(pg_get_triggerdef(oid), tgenabled)::text
+  FROM pg_trigger WHERE tgrelid IN (SELECT oid FROM relations) AND (NOT tgisinternal OR tgenabled <> 'O')
+  UNION ALL
+  SELECT tableoid, oid, 0, ev_class, xmin, NULL, ROW(pg_get_ruledef(oid), ev_enabled)::text
+  FROM pg_rewrite WHERE ev_class IN (SELECT oid FROM relations) AND rulename <> '_RETURN'
+  UNION ALL
+  SELECT tableoid, oid, 0, polrelid, xmin, NULL, ROW(polcmd, polpermissive, polroles::regrole[],
+    pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))::text
+  FROM pg_policy
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, NULL, ROW(pg_get_statisticsobjdef(oid), nullif(stxstattarget, -1))::text
+  FROM pg_statistic_ext
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, coalesce(typacl, acldefault('T', typowner)),
+    ROW(typtype, typowner::regrole, typnotnull, pg_get_expr(typdefaultbin, 0), format_type(typbasetype, typtypmod),
+      ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder),
+      ARRAY(SELECT conname || pg_get_constraintdef(oid) FROM pg_constraint
+            WHERE contypid = t.oid AND contype <> 'n' ORDER BY conname),
+      ARRAY(SELECT attname || ' ' || format_type(atttypid, atttypmod) FROM pg_attribute
+            WHERE attrelid = typrelid AND NOT attisdropped ORDER BY attnum),
+      (SELECT ROW(rngsubtype::regtype, rngsubdiff) FROM pg_range WHERE rngtypid = t.oid))::text
+  FROM pg_type t
+  WHERE typnamespace IN (SELECT oid FROM spaces) AND (tableoid, oid) NOT IN (TABLE members)
+    AND (typtype IN ('e', 'd', 'r', 'p') OR typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c'))
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, coalesce(proacl, acldefault('f', proowner)), ROW(proowner::regrole,
+    CASE WHEN prokind <> 'a' THEN pg_get_functiondef(oid) END,
+    (SELECT ROW(aggtransfn, aggfinalfn, aggcombinefn, agginitval) FROM pg_aggregate WHERE aggfnoid = p.oid))::text
+  FROM pg_proc p WHERE pronamespace IN (SELECT oid FROM spaces) AND (tableoid, oid) NOT IN (TABLE members)
+  UNION ALL
+  SELECT 'pg_namespace'::regclass, oid, 0, oid, xmin, coalesce(nspacl, acldefault('n', nspowner)),
+    nspowner::regrole::text
+  FROM spaces
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, NULL, ROW(extversion, extnamespace::regnamespace)::text FROM pg_extension
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, NULL,
+    ROW(pubowner::regrole, puballtables, pubinsert, pubupdate, pubdelete, pubtruncate, pubviaroot)::text
+  FROM pg_publication
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, NULL, (to_jsonb(p) - '{oid,prpubid,prrelid}'::text[])::text
+  FROM pg_publication_rel p
+  UNION ALL
+  SELECT tableoid, oid, 0, oid, xmin, defaclacl, '' FROM pg_default_acl
+  UNION ALL  -- comments on the remaining kinds of object
+  SELECT classoid, objoid, 0, objoid, xmin, NULL, '' FROM pg_description
+  WHERE objoid >= 16384 AND (classoid, objoid) NOT IN (TABLE members) AND classoid::regclass::text
+    ~ '^pg_(am|cast|collation|conversion|event_trigger|foreign_.*|language|largeobject|op.*|transform|ts_.*)$'
+)
+SELECT 'the ' || named.type || ' ' || named.identity,
+  md5(ROW(definition, ARRAY(SELECT unnest(acl)::text COLLATE "C" ORDER BY 1), description)::text),
+  id::bigint, parent::bigint, version::text::bigint
+FROM objects LEFT JOIN pg_description ON (classoid, objoid, objsubid) = (class, id, part),
+  pg_identify_object(class, id, part) AS named
+WHERE named.identity IS NOT NULL
+"""
+
+# A visible row of a transaction in progress is our own. Subtransactions have higher IDs than their parent.
+_OWN_VERSIONS_QUERY: LiteralString = """
+SELECT version FROM unnest(%s::bigint[]) AS version,
+  LATERAL (SELECT (version - txid_current()) & 4294967295) AS d (ahead)
+WHERE CASE WHEN ahead < 2147483648 THEN txid_status(txid_current() + ahead) = 'in progress' END
+"""
+
+_CATALOG_WRITES_QUERY: LiteralString = """
+SELECT relname, pg_stat_get_xact_tuples_inserted(oid), pg_stat_get_xact_tuples_updated(oid),
+  pg_stat_get_xact_tuples_deleted(oid)
+FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND relname <> ALL ('{
+  pg_aggregate, pg_attrdef, pg_attribute, pg_class, pg_constraint, pg_default_acl, pg_depend, pg_description, pg_enum,
+  pg_extension, pg_index, pg_inherits, pg_init_privs, pg_namespace, pg_partitioned_table, pg_policy, pg_proc,
+  pg_publication, pg_publication_rel, pg_range, pg_rewrite, pg_sequence, pg_shdepend, pg_statistic, pg_statistic_ext,
+  pg_statistic_ext_data, pg_trigger, pg_type}')
+"""
+
+
+class SchemaChange(FrozenModel):
+    """Hashes of an object's definition before and after a script. None means that it did not exist."""
+
+    before: str | None
+    after: str | None
+
+
+class SchemaObject(NamedTuple):
+    """An object's definition hash. The other fields only show which transaction changed it, and are not stored.
+
+    Attributes:
+        parent: The OID of the table that the object belongs to, or its own.
+        version: The `xmin` of its catalog row.
+    """
+
+    digest: str
+    oid: int
+    parent: int
+    version: int
+
+
+class Writes(NamedTuple):
+    """This session's row counters for a table. They show where to look, never that data was restored."""
+
+    inserted: int
+    updated: int
+    deleted: int
+
+    def count_since(self, earlier: "Writes") -> "Writes":
+        """Return the writes since an earlier reading."""
+        return Writes(*(now - then for now, then in zip(self, earlier, strict=True)))
+
+
+Schema: TypeAlias = dict[str, SchemaObject]
+SchemaChanges: TypeAlias = dict[str, SchemaChange]
+
+
+async def read_schema(cursor: Cursor) -> Schema:
+    """Return all schema objects by display name. Requires `use_canonical_settings`."""
+    await cursor.execute(_OBJECTS_QUERY)
+    return {name: SchemaObject(*fields) for name, *fields in await cursor.fetchall()}
+
+
+async def read_catalog_writes(cursor: Cursor) -> dict[str, Writes]:
+    """Return the writes to the system catalogs that `read_schema` does not cover."""
+    await cursor.execute(_CATALOG_WRITES_QUERY)
+    return {name: Writes(*counts) for name, *counts in await cursor.fetchall()}
+
+
+def get_digest(schema: Schema, name: str) -> str | None:
+    """Return an object's definition hash, or None if it does not exist."""
+    return schema[name].digest if name in schema else None
+
+
+async def find_own_changes(cursor: Cursor, before: Schema, after: Schema, locked: set[int]) -> SchemaChanges:
+    """Return the differences, without those that other sessions committed. `locked` holds our DDL locks' OIDs."""
+    changed = {
+        name for name in before.keys() | after.keys() if get_digest(before, name) != get_digest(after, name)
+    }
+    known = {(entry.oid, entry.version) for entry in before.values()}
+    written = [entry for entry in after.values() if (entry.oid, entry.version) not in known]
+    await cursor.execute(_OWN_VERSIONS_QUERY, (list({entry.version for entry in written}),))
+    own = {version for (version,) in await cursor.fetchall()}
+    remaining = {entry.oid for entry in after.values()}
+    foreign = {entry.parent for entry in written if entry.version not in own}
+    foreign |= {entry.parent for entry in before.values() if entry.oid not in remaining}
+    foreign -= locked | {entry.parent for entry in written if entry.version in own}
+    return {
+        name: SchemaChange(before=get_digest(before, name), after=get_digest(after, name))
+        for name in sorted(changed)
+        if (after.get(name) or before[name]).parent not in foreign
+    }
+
+
+def describe_unrestored_objects(changes: SchemaChanges, digests: dict[str, str]) -> list[str]:
+    """Describe the objects whose hashes differ from those before the changes. A table stands for its columns."""
+    findings = {
+        name: "still exists"
+        if change.before is None
+        else "was not restored"
+        if name in digests
+        else "is missing"
+        for name, change in sorted(changes.items())
+        if digests.get(name) != change.before
+    }
+    return [
+        f"{name} {state}"
+        for name, state in findings.items()
+        if findings.get(name.replace(" column ", " ", 1).rpartition(".")[0]) != state
+    ]

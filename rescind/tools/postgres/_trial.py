@@ -1,0 +1,229 @@
+"""Runs `up`, tries `down` in a savepoint, and finds what `down` does not restore."""
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+
+from psycopg import errors
+
+from rescind.evidence import Refused
+from rescind.tools.postgres._footprint import record_footprints
+from rescind.tools.postgres._introspection import (
+    TableDefinition,
+    hash_table_rows,
+    read_created_or_altered_oids,
+    read_table_definitions,
+)
+from rescind.tools.postgres._logical_schema import describe_unrestored_objects
+from rescind.tools.postgres._migration_file import Script
+from rescind.tools.postgres._migration_models import Migrate, MigrationMarker, Touched, Trial
+from rescind.tools.postgres._observer import Observer, Snapshot
+from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
+from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, describe_data, diff_tables
+from rescind.tools.postgres._transaction import Cursor, format_database_error
+from rescind.worker._require_approval import require_approval
+
+UNDO_TIMEOUT_SECONDS = 60
+"""Time limit for `down`. The step's `timeout` applies to `up` and the trial."""
+
+
+@dataclass(slots=True)
+class _Findings:
+    """How the data after `up` and `down` differs from the original.
+
+    Attributes:
+        lost: Existing data that was not restored.
+        at_risk: Existing data that may have changed and could not be compared.
+        uncompared: Anything else that could not be compared.
+        leftover: Differences that make the undo `residue`.
+        harmless: Differences that make the undo `equivalent`.
+    """
+
+    lost: list[str] = field(default_factory=list[str])
+    at_risk: list[str] = field(default_factory=list[str])
+    uncompared: list[str] = field(default_factory=list[str])
+    leftover: list[str] = field(default_factory=list[str])
+    harmless: list[str] = field(default_factory=list[str])
+
+
+async def apply_with_trial(request: Migrate, up: Script, down: Script, observer: Observer) -> MigrationMarker:
+    """Run `up` and return its marker.
+
+    Raises:
+        Refused: `down` fails or restores less than declared, or a loss of data has not been approved.
+    """
+    before = await observer.lock_and_read()
+    definitions = await read_table_definitions(observer.cursor)
+    applied = await observer.run(up, before)
+    undone = await _try_down(observer, request, down, applied)
+    findings = await asyncio.to_thread(_compare_data, before, applied, undone)
+    if findings.lost or findings.at_risk:
+        if request.restores != "residue":  # a declared loss was approved before the step started
+            require_approval(_format_approval_reason(request, findings, ran_down=undone is not None))
+    elif undone and request.restores == "exact":
+        unrestored = describe_unrestored_objects(undone.changes | applied.changes, undone.digests)
+        if different := unrestored + findings.leftover:
+            raise Refused(
+                f"`down` of the migration {request.name!r} does not restore exactly: {', '.join(different)}. Nothing "
+                "was changed. Fix `down`, or change `restores` to match"
+            )
+    return MigrationMarker(
+        name=request.name,
+        touched=await _list_touched_tables(observer.cursor, definitions, applied),
+        changes=applied.changes,
+        lost=findings.lost,
+        different=findings.leftover if undone else [],
+        overwritten=findings.at_risk + findings.uncompared,
+        trial=await asyncio.to_thread(_record_trial, before, applied, undone, findings),
+    )
+
+
+async def _try_down(observer: Observer, request: Migrate, down: Script, applied: Snapshot) -> Snapshot | None:
+    """Return the state after `down`, or None if PostgreSQL cannot run it until `up` is committed."""
+    started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
+    try:
+        undone = await observer.run_and_roll_back(down, applied)
+    except (errors.ObjectInUse, errors.UnsafeNewEnumValueUsage):
+        return None
+    except (
+        errors.ProgrammingError,
+        errors.DataError,
+        errors.IntegrityError,
+        errors.NotSupportedError,
+        errors.DependentObjectsStillExist,
+    ) as error:
+        raise Refused(
+            f"{subject} fails: {format_database_error(error)}. Nothing was changed. Fix the SQL"
+        ) from error
+    if (seconds := time.monotonic() - started_at) > UNDO_TIMEOUT_SECONDS / 2:
+        raise Refused(
+            f"{subject} took {seconds:.0f} s, more than half of the {UNDO_TIMEOUT_SECONDS} s undo timeout. Nothing "
+            "was changed. Run the migration manually"
+        )
+    return undone
+
+
+def _format_approval_reason(request: Migrate, findings: _Findings, *, ran_down: bool) -> str:
+    risks: list[str] = []
+    if findings.lost:
+        verdict = "does not restore" if ran_down else "could not be tested to restore"
+        risks.append(f"would lose {', '.join(findings.lost)}, which `down` {verdict}")
+    if findings.at_risk:
+        risks.append(
+            f"could change existing values in {', '.join(findings.at_risk)}, which cannot be compared (unreadable, or "
+            f"above {MAX_ROWS_VARIABLE}), so its undo is unverified and may overwrite later edits"
+        )
+    return f"the migration {request.name!r} {', and '.join(risks)}. Nothing is committed without approval"
+
+
+def _compare_data(before: Snapshot, applied: Snapshot, undone: Snapshot | None) -> _Findings:
+    findings, final = _Findings(), undone or applied
+    for diff in diff_tables(before.tables, final.tables, follow_renames=undone is None):
+        _compare_table(diff, findings)
+    _compare_sequences_and_views(before, final, findings)
+    _compare_catalogs(before, applied, final, findings)
+    return findings
+
+
+def _compare_table(diff: TableDiff, findings: _Findings) -> None:
+    old, new = diff.source, diff.target
+    if diff.is_compared:
+        emptied = [
+            name
+            for name, column in diff.dropped.items()
+            if not column.is_derived and any(value != old.null for value in column.values)
+        ]
+        findings.lost += [describe_data(old, column) for column in [*diff.missing, *emptied]]
+        added = new.rows - old.rows + len(diff.missing.get(WHOLE_ROWS, ())) if new else 0
+    elif new is None or diff.may_change_values():
+        findings.at_risk.append(old.name)
+        return
+    else:
+        added = new.relation.writes.inserted - old.relation.writes.inserted
+    if added:
+        findings.leftover.append(f"{added} rows remain in {old.name}")
+
+
+def _compare_sequences_and_views(before: Snapshot, final: Snapshot, findings: _Findings) -> None:
+    for oid, relation in sorted(before.relations.items()):
+        name, current = relation.name, final.relations.get(oid)
+        if relation.kind == "m" and (
+            current is None or current.filenode != relation.filenode or current.writes != relation.writes
+        ):
+            findings.harmless.append(f"the materialized view {name} was refreshed")
+        if (old := before.sequences.get(name)) is None:
+            continue
+        new = final.sequences.get(current.name if current else name, 1)
+        if new > old:
+            findings.harmless.append(f"the sequence {name} has advanced")
+        elif new < old and current:
+            findings.leftover.append(
+                f"the sequence {name} was reset to {abs(new - abs(current.increment or 1))}"
+            )
+        elif new < old:
+            findings.lost.append(f"the position of the sequence {name}")
+
+
+def _compare_catalogs(before: Snapshot, applied: Snapshot, final: Snapshot, findings: _Findings) -> None:
+    """Report writes to the catalogs whose content is not read. An extension's version stands for its objects."""
+    has_extension = any(name.startswith("the extension ") for name in applied.changes)
+    for name, total in sorted(final.catalog_writes.items()):
+        writes = total.count_since(before.catalog_writes[name])
+        if name == "pg_largeobject" and any(writes):
+            findings.at_risk.append("large objects")
+        elif writes.inserted != writes.deleted:
+            findings.leftover.append(f"the system catalog {name} was not restored")
+        elif any(writes) and not has_extension:
+            findings.uncompared.append(f"the system catalog {name}")
+
+
+def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, findings: _Findings) -> Trial:
+    expected = undone or before  # an untested `down` is expected to restore the original
+    diffs = diff_tables(applied.tables, expected.tables, follow_renames=True)
+    unchecked = {
+        diff.source.name: max(0, diff.count_deleted())
+        for diff in diffs
+        if not diff.is_compared and (diff.target or diff.source).name in findings.at_risk
+    }
+    return Trial(
+        ran_down=undone is not None,
+        down_objects={name: change.before for name, change in undone.changes.items()} if undone else {},
+        checksums_before=before.compute_checksums(),
+        checksums_after=applied.compute_checksums(),
+        column_order={table.name: [column.name for column in table.columns] for table in before.tables},
+        removed=record_footprints(diffs),
+        restored=record_footprints(diff_tables(expected.tables, applied.tables, follow_renames=True)),
+        initial_values={
+            diff.source.name: _list_initial_values(diff, before) for diff in diffs if diff.dropped
+        },
+        unchecked=unchecked,
+        sequences=applied.sequences,
+        harmless=findings.harmless,
+    )
+
+
+def _list_initial_values(diff: TableDiff, before: Snapshot) -> dict[str, list[int]]:
+    """Return the hashes that each added column holds. If `up` wrote no row, all rows have the first row's value."""
+    new = diff.source.relation
+    old = before.relations.get(new.oid)
+    if old is None or (old.filenode, old.writes) != (new.filenode, new.writes):
+        return {}
+    return {
+        column.name: [*column.values[:1], *([] if column.default is None else [column.default])]
+        for column, layout in zip(diff.source.columns, new.layout, strict=True)
+        if column.name in diff.dropped and layout not in old.layout and not column.is_derived
+    }
+
+
+async def _list_touched_tables(
+    cursor: Cursor, before: dict[int, TableDefinition], applied: Snapshot
+) -> dict[int, Touched]:
+    own = await read_created_or_altered_oids(cursor)  # excludes concurrent DDL from other sessions
+    touched: dict[int, Touched] = {}
+    for oid, current in (await read_table_definitions(cursor)).items():
+        if oid in own and before.get(oid) != current:
+            relation = applied.relations.get(oid)
+            is_hashed = oid not in before and relation and relation.has_rows and relation.is_readable
+            rows = await hash_table_rows(cursor, current) if is_hashed else None
+            touched[oid] = Touched(made=oid not in before, definition=current, rows=rows)
+    return touched

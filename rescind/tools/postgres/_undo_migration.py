@@ -1,0 +1,211 @@
+"""Runs a migration's `down`, compares what it did with its trial, and grades the result."""
+
+import asyncio
+from dataclasses import dataclass
+
+from rescind import Restoration
+from rescind.evidence import Conflict
+from rescind.tools.postgres._footprint import (
+    Footprints,
+    find_unexpected_changes,
+    has_surviving_rows,
+    record_footprints,
+)
+from rescind.tools.postgres._introspection import hash_table_rows
+from rescind.tools.postgres._later_writes import (
+    describe_changes,
+    find_filled_columns,
+    find_irreversible_changes,
+    require_comparable,
+    require_no_later_writes,
+)
+from rescind.tools.postgres._logical_schema import describe_unrestored_objects, get_digest
+from rescind.tools.postgres._migration_file import Script
+from rescind.tools.postgres._migration_models import Migrate, Migration, MigrationMarker, Trial
+from rescind.tools.postgres._observer import Observer, Snapshot
+from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_tables
+
+
+@dataclass(frozen=True, slots=True)
+class _DownEffect:
+    """The snapshots around `down`, what it removed from the first, and what it wrote to the second."""
+
+    current: Snapshot
+    undone: Snapshot
+    removed: list[TableDiff]
+    written: list[TableDiff]
+    restored: Footprints
+
+
+def _compute_effect(current: Snapshot, undone: Snapshot) -> _DownEffect:
+    removed = diff_tables(current.tables, undone.tables, follow_renames=True)
+    written = diff_tables(undone.tables, current.tables, follow_renames=True)
+    return _DownEffect(current, undone, removed, written, record_footprints(written))
+
+
+@dataclass(frozen=True, slots=True)
+class MigrationUndo:
+    """The undo of a migration whose marker records its trial."""
+
+    request: Migrate
+    up: Script
+    down: Script
+    migration: Migration
+    trial: Trial
+
+    async def run(self, observer: Observer) -> Restoration:
+        """Run `down`. Raise `Conflict`, which rolls it back, if it would destroy later work."""
+        require_no_later_writes(self.request, await find_filled_columns(observer, self.trial.initial_values))
+        unedited = await self._check_large_created_tables(observer)
+        current = await observer.lock_and_read()
+        expected = {name: change.after for name, change in (self.migration.changes or {}).items()}
+        self._require_unaltered(
+            [name for name in expected if get_digest(current.schema, name) != expected[name]]
+        )
+        undone = await observer.run(self.down, current)
+        expected |= self.trial.down_objects
+        self._require_unaltered(
+            [name for name, change in undone.changes.items() if change.before != expected.get(name)]
+        )
+        effect = await asyncio.to_thread(_compute_effect, current, undone)
+        unscanned = [
+            diff for diff in effect.removed if not diff.is_compared and diff.source.name not in unedited
+        ]
+        require_comparable(
+            self.request, [diff.source.name for diff in unscanned if not self._is_allowed(diff)]
+        )
+        require_no_later_writes(self.request, await self._find_destroyed_data(observer, effect))
+        return await asyncio.to_thread(self._grade, effect)
+
+    def _require_unaltered(self, objects: list[str]) -> None:
+        if objects:
+            raise Conflict(
+                f"objects in {self.request.database!r} were created, altered or dropped after the migration "
+                f"{self.request.name!r}: {', '.join(objects)}. Nothing was changed. Revert that and retry, or undo "
+                "the migration manually"
+            )
+
+    async def _check_large_created_tables(self, observer: Observer) -> set[str]:
+        """Return the large tables that `up` created and that still have the same rows. Takes no lock."""
+        created = {entry.definition.name: entry for entry in self.migration.touched.values() if entry.rows}
+        return {
+            table.name
+            for table in observer.relations.values()
+            if (entry := created.get(f"{table.schema}.{table.bare_name}"))
+            and table.is_readable
+            and (table.oid in observer.skipped or table.name not in self.trial.checksums_after)
+            and await hash_table_rows(observer.cursor, entry.definition) == entry.rows
+        }
+
+    def _is_allowed(self, diff: TableDiff) -> bool:
+        """Return whether `down` may do this to a table that was not scanned."""
+        name = diff.source.name
+        if name in self.trial.unchecked:
+            return diff.count_deleted() <= self.trial.unchecked[name]
+        checked_columns = self.trial.initial_values.get(name, {}) if diff.source.relation.is_readable else {}
+        return not diff.may_change_values(checked_columns)
+
+    async def _find_destroyed_data(self, observer: Observer, effect: _DownEffect) -> list[str]:
+        removed = await asyncio.to_thread(find_unexpected_changes, effect.removed, self.trial.removed)
+        written = await asyncio.to_thread(find_unexpected_changes, effect.written, self.trial.restored)
+        added = [change for change in written if change.column == WHOLE_ROWS and change.diff.target]
+        has_footprints = all(
+            change.is_certain and change.diff.source.name in self.trial.checksums_after for change in removed
+        )
+        if has_footprints and not effect.restored:
+            return describe_changes(removed)  # `down` wrote nothing, so it cannot have moved the data
+        return await find_irreversible_changes(
+            observer, self.up, (effect.current, effect.undone), removed, added
+        )
+
+    def _grade(self, effect: _DownEffect) -> Restoration:
+        migration, trial, undone = self.migration, self.trial, effect.undone
+        checksums = undone.compute_checksums()
+        unequal = {
+            name for name, checksum in trial.checksums_before.items() if checksums.get(name) != checksum
+        }
+        residue = describe_unrestored_objects(undone.changes | (migration.changes or {}), undone.digests)
+        residue += migration.different + self._check_sequences(effect, unequal)
+        residue += [f"permanently lost: {entry}" for entry in migration.lost if trial.ran_down or unequal]
+        residue += [
+            f"rows that the migration added remain in {diff.source.name}"
+            for diff in effect.removed
+            if has_surviving_rows(diff, trial.removed)
+        ]
+        if unequal and not residue and effect.current.compute_checksums() == trial.checksums_after:
+            self._require_repeatable(unequal & checksums.keys())
+        harmless = trial.harmless + [
+            f"the columns of {table.name} are in a different order"
+            for table in undone.tables
+            if (order := trial.column_order.get(table.name))
+            and order != [column.name for column in table.columns if column.name in order]
+        ]
+        uncompared = {*migration.overwritten, *self._list_uncompared(effect, unequal)}
+        return grade_restoration(self.request, residue, sorted(uncompared), harmless)
+
+    def _require_repeatable(self, unequal: set[str]) -> None:
+        if unequal:
+            raise Conflict(
+                f"`down` of the migration {self.request.name!r} does not restore {', '.join(sorted(unequal))} now. "
+                "Nothing was changed. Check the data that `down` reads and retry, or undo the migration manually"
+            )
+
+    def _check_sequences(self, effect: _DownEffect, unequal: set[str]) -> list[str]:
+        """Describe the sequences that `down` set back over later values. Raise `Conflict` if rows may hold those."""
+        current, findings = effect.current, list[str]()
+        for sequence in current.relations.values():
+            name, table = sequence.name, current.relations.get(sequence.parent or 0)
+            value = current.sequences.get(name)
+            if (
+                value is None
+                or value == self.trial.sequences.get(name)
+                or effect.undone.sequences.get(name, value) >= value
+            ):
+                continue
+            if table is None or table.name in unequal or table.name not in self.trial.checksums_before:
+                require_no_later_writes(self.request, [f"the position of the sequence {name}"])
+            findings.append(f"the sequence {name} was set back")
+        return findings
+
+    def _list_uncompared(self, effect: _DownEffect, unequal: set[str]) -> list[str]:
+        """Return the tables that neither equal the original nor changed exactly as they did in the trial."""
+        names = [
+            diff.source.name for diff in effect.removed if not diff.is_compared and diff.may_change_values()
+        ]
+        for diff in effect.removed:
+            name = diff.source.name
+            if diff.target and (diff.target.name in unequal or name not in self.trial.checksums_after):
+                deleted = record_footprints([diff]).get(name, {}).get(WHOLE_ROWS)
+                names += [name] if deleted != self.trial.removed.get(name, {}).get(WHOLE_ROWS) else []
+        suspect = unequal | (effect.restored.keys() - self.trial.checksums_before.keys())
+        return names + [
+            name for name in suspect if effect.restored.get(name) != self.trial.restored.get(name)
+        ]
+
+
+def require_no_dependents(migration: Migration, later_markers: list[MigrationMarker]) -> None:
+    """Raise `Conflict` if a later migration found one of the objects in place, as with IF NOT EXISTS."""
+    for later in later_markers:
+        adopted = set(later.trial.down_objects if later.trial else ()).difference(later.changes or ())
+        if shared := sorted(adopted.intersection(migration.changes or ())):
+            raise Conflict(
+                f"the later migration {later.name!r} also relies on {', '.join(shared)}, so {migration.name!r} was "
+                "not undone. Nothing was changed. Keep this step's effect, or undo the later migration first"
+            )
+
+
+def grade_restoration(
+    request: Migrate, residue: list[str], uncompared: list[str], harmless: list[str]
+) -> Restoration:
+    """Grade an undo from its findings, but never better than the request declared."""
+    caveat = [f"not compared with the original: {', '.join(uncompared)}"] if uncompared else []
+    if residue:
+        return Restoration.residue("; ".join(residue + caveat))
+    if request.restores == "residue" and not caveat:
+        return Restoration.residue(request.difference)
+    if caveat:
+        declared = [request.difference] if request.restores == "residue" else []
+        return Restoration.unverified("; ".join(caveat + declared))
+    if harmless or request.restores == "equivalent":
+        return Restoration.equivalent("; ".join(harmless) or request.difference)
+    return Restoration.exact()
