@@ -269,7 +269,7 @@ async def test_a_backfill_too_large_to_list(shop):
 
 
 @pytest.mark.parametrize(
-    "migration",
+    ("up", "down"),
     one_quick(
         [
             CENTS,
@@ -284,10 +284,10 @@ async def test_a_backfill_too_large_to_list(shop):
         ]
     ),
 )
-async def test_changing_a_table_above_the_limit(shop, monkeypatch, migration):
+async def test_changing_a_table_above_the_limit(shop, monkeypatch, up, down):
     """It needs approval, and the undo is unverified."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
-    receipt, reason = await apply_with_approval(*migration)
+    receipt, reason = await apply_with_approval(up, down)
     assert "public.client" in reason
     assert (await migrate_back(receipt)).grade is Grade.UNVERIFIED
 

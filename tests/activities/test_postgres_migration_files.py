@@ -103,11 +103,11 @@ def test_down_is_required_without_a_down_section():
     assert [detail["loc"] for detail in caught.value.errors()] == [("down",)]
 
 
-@pytest.mark.parametrize("files", one_quick([(DBMATE, DOWN), (GOOSE, ""), ALEMBIC, PRISMA]))
-async def test_files_are_applied_and_undone(database, files):
+@pytest.mark.parametrize(("up", "down"), one_quick([(DBMATE, DOWN), (GOOSE, ""), ALEMBIC, PRISMA]))
+async def test_files_are_applied_and_undone(database, up, down):
     """The table exists after the step, and the undo leaves no trace."""
     before = snapshot(database)
-    receipt = await apply(*files)
+    receipt = await apply(up, down)
     assert run(database, "SELECT count(*) FROM book") == [(0,)]
     assert (await migrate_back(receipt)).grade is Grade.EXACT
     assert snapshot(database) == before

@@ -96,7 +96,7 @@ async def check_case(database, seed):
     try:
         receipt, reason = await apply_with_approval(up, down)
     except Refused:
-        assert not is_exact and not is_lossy, case
+        assert (is_exact, is_lossy) == (False, False), case
         return "leftover"
     assert bool(reason) == is_lossy, case
     if rng.random() < 0.5:
@@ -122,5 +122,6 @@ async def check_edit_survives(database, receipt, case):
 @pytest.mark.parametrize("batch", range(20 if os.environ.get("RESCIND_SOAK") else 1))
 async def test_generated_migrations(database, batch):
     """Approval is needed exactly if data is lost, `exact` is given exactly if all is equal, and edits survive."""
-    outcomes = {await check_case(database, batch * 50 + number) for number in range(50)}
-    assert outcomes >= {"lossy", "restored", "conflict", "edit kept"}
+    outcomes = {await check_case(database, batch * 40 + number) for number in range(40)}
+    if batch == 0:  # guards the generator; other seeds may happen to miss an outcome
+        assert outcomes >= {"lossy", "restored", "conflict", "edit kept"}

@@ -51,6 +51,10 @@ _RESTORE_SETTINGS_QUERY: LiteralString = """
 SELECT set_config(name, value, false) FROM pg_settings JOIN jsonb_each_text(%s::jsonb) ON key = name
 WHERE setting <> value
 """
+_DEFERRED_CONSTRAINTS_QUERY: LiteralString = """
+SELECT nspname, conname FROM pg_constraint JOIN pg_namespace n ON n.oid = connamespace
+WHERE nspname !~ '^pg_' AND has_schema_privilege(n.oid, 'USAGE') GROUP BY 1, 2 HAVING bool_and(condeferred)
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,14 +129,12 @@ class Observer:
         settings, role = await fetch_one(self.cursor, _SETTINGS_QUERY)
         for statement in script:
             try:
-                await self.cursor.execute(
-                    statement.text.encode()
-                )  # as bytes, psycopg looks for no placeholders
+                await self.cursor.execute(statement.text.encode())
             except psycopg.Error as error:
                 error.add_note(f"at line {statement.line}")
                 raise
-        # Deferred triggers must write before the snapshot.
-        await self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE; DISCARD TEMP")
+        await _fire_deferred_triggers(self.cursor)
+        await self.cursor.execute("DISCARD TEMP")
         await self.cursor.execute("SELECT set_config('role', %s, false)", (role,))
         await self.cursor.execute(_RESTORE_SETTINGS_QUERY, (settings,))
         return await self._take_snapshot(previous)
@@ -249,6 +251,14 @@ def _find_ancestors(oids: set[int], relations: Relations) -> set[int]:
     """Return the partitioned tables above these, whose locks would block writes to them."""
     parents = {parent for oid in oids if (parent := relations[oid].parent) and relations[parent].kind == "p"}
     return parents and parents | _find_ancestors(parents, relations)
+
+
+async def _fire_deferred_triggers(cursor: Cursor) -> None:
+    """Do what a commit would, then defer the same constraints for the next script as a new transaction would."""
+    await cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
+    await cursor.execute(_DEFERRED_CONSTRAINTS_QUERY)
+    if names := [sql.Identifier(*name) for name in await cursor.fetchall()]:
+        await cursor.execute(sql.SQL("SET CONSTRAINTS {} DEFERRED").format(sql.SQL(", ").join(names)))
 
 
 async def _read_schema_with_retry(cursor: Cursor) -> Schema:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from psycopg import errors
 
+from rescind import require_approval
 from rescind.evidence import Refused
 from rescind.tools.postgres._footprint import record_footprints
 from rescind.tools.postgres._introspection import (
@@ -21,7 +22,6 @@ from rescind.tools.postgres._observer import Observer, Snapshot
 from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, describe_data, diff_tables
 from rescind.tools.postgres._transaction import Cursor, format_database_error
-from rescind.worker._require_approval import require_approval
 
 UNDO_TIMEOUT_SECONDS = 60
 """Time limit for `down`. The step's `timeout` applies to `up` and the trial."""
@@ -83,13 +83,14 @@ async def _try_down(observer: Observer, request: Migrate, down: Script, applied:
     started_at, subject = time.monotonic(), f"`down` of the migration {request.name!r}"
     try:
         undone = await observer.run_and_roll_back(down, applied)
-    except (errors.ObjectInUse, errors.UnsafeNewEnumValueUsage):
+    except errors.UnsafeNewEnumValueUsage:
         return None
     except (
         errors.ProgrammingError,
         errors.DataError,
         errors.IntegrityError,
         errors.NotSupportedError,
+        errors.ObjectInUse,
         errors.DependentObjectsStillExist,
     ) as error:
         raise Refused(
@@ -133,7 +134,11 @@ def _compare_table(diff: TableDiff, findings: _Findings) -> None:
             for name, column in diff.dropped.items()
             if not column.is_derived and any(value != old.null for value in column.values)
         ]
-        findings.lost += [describe_data(old, column) for column in [*diff.missing, *emptied]]
+        findings.lost += [
+            f"{'all' if len(rows) == old.rows else 'some'} {describe_data(old, column)}"
+            for column, rows in diff.missing.items()
+        ]
+        findings.lost += [f"all {describe_data(old, column)}" for column in emptied]
         added = new.rows - old.rows + len(diff.missing.get(WHOLE_ROWS, ())) if new else 0
     elif new is None or diff.may_change_values():
         findings.at_risk.append(old.name)
