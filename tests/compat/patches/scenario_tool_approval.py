@@ -26,6 +26,8 @@ PURGE = Tool(name="toy.purge", description="Delete everything.", forward=purge, 
 
 @workflow.defn(sandboxed=False)
 class RequestApprovalFromTool:
+    """Runs the pre-approved tool."""
+
     @workflow.run
     async def run(self, _: str) -> None:
         async with Saga(approved=[PURGE.name], approval_within=timedelta(seconds=2)) as saga:
