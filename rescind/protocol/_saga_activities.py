@@ -8,7 +8,6 @@ from rescind.protocol._payloads import (
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,
-    CompletedSagaIds,
     FinalStepTable,
     SagaRef,
     SealInput,
@@ -20,7 +19,6 @@ BEGIN_UNWIND_ACTIVITY = ActivitySpec("rescind.open_unwind", BeginUnwindInput, Be
 BEGIN_CHILD_UNWIND_ACTIVITY = ActivitySpec("rescind.open_part", BeginChildUnwindInput, BeginUnwindResult)
 MARK_STUCK_ACTIVITY: ActivitySpec[UndoInput, None] = ActivitySpec("rescind.give_up", UndoInput, None)
 STORE_REPORT_ACTIVITY = ActivitySpec("rescind.report", StoreReportInput, FinalStepTable)
-FIND_COMPLETED_SAGAS_ACTIVITY = ActivitySpec("rescind.done_before", SagaRef, CompletedSagaIds)
 HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
     "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
 )

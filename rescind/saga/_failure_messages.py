@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import NoReturn
 
-from temporalio.exceptions import is_cancelled_exception
+from temporalio import workflow
+from temporalio.exceptions import ApplicationError, is_cancelled_exception
 
-from rescind.contract._errors import SagaUndone, UndoIncomplete, error_if_serializable
+from rescind.approvals._decisions import is_denied
+from rescind.contract._errors import SagaUndone, StepFailed, UndoIncomplete, error_if_serializable
 from rescind.contract._models import Grade
+from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._report import Outcome, SagaReport
 
 _MAX_LISTED_STEPS = 10
@@ -35,7 +38,23 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
             report,
         ) from error_if_serializable(error)
     undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
-    raise SagaUndone(f"{message}. {undone}", report) from error_if_serializable(error)
+    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(
+        error
+    )  # a retry gets new sagas only with keys
+    raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
+        error
+    )
+
+
+def _is_retryable(error: BaseException) -> bool:
+    """Return whether the workflow's retry policy would retry this error. A failed step counts as a failed activity."""
+    policy = workflow.info().retry_policy
+    if policy is None or is_cancelled_exception(error):
+        return False
+    if isinstance(error, ApplicationError):
+        is_final = is_denied(error) if isinstance(error, StepFailed) else error.non_retryable
+        return not is_final and error.type not in (policy.non_retryable_error_types or ())
+    return type(error).__name__ not in (policy.non_retryable_error_types or ())
 
 
 def _format_unresolved_steps(report: SagaReport) -> str:

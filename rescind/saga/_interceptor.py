@@ -26,7 +26,7 @@ from temporalio.worker import (
 from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
 from rescind.contract._catalogue import Catalogue
 from rescind.protocol._checkpoint import SAGA_HEADER
-from rescind.protocol._open_saga_query import OPEN_SAGA_MARKER, OPEN_SAGA_QUERY
+from rescind.protocol._open_saga_query import OPEN_SAGA_HEADER_PREFIX, OPEN_SAGA_QUERY
 from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
 from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga
 from rescind.saga._registry import QUERY, find_registry, owns_saga
@@ -153,8 +153,9 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         return await super().execute_workflow(input)
 
     async def handle_query(self, input: HandleQueryInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        if input.query == OPEN_SAGA_QUERY and list(input.args[:1]) == [OPEN_SAGA_MARKER]:
-            return owns_saga(input.args[1])
+        for header in input.headers if input.query == OPEN_SAGA_QUERY else ():
+            if header.startswith(OPEN_SAGA_HEADER_PREFIX):
+                return owns_saga(header.removeprefix(OPEN_SAGA_HEADER_PREFIX))
         result = await super().handle_query(input)
         if isinstance(result, WorkflowMetadata):
             self._add_details(result)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from temporalio.api.enums.v1 import ContinueAsNewInitiator
-from temporalio.client import Client, WorkflowQueryFailedError, WorkflowQueryRejectedError
-from temporalio.common import QueryRejectCondition
+from temporalio.api.common.v1 import Header, WorkflowExecution
+from temporalio.api.enums.v1 import ContinueAsNewInitiator, QueryRejectCondition
+from temporalio.api.query.v1 import WorkflowQuery
+from temporalio.api.workflowservice.v1 import QueryWorkflowRequest
+from temporalio.client import Client
+from temporalio.converter import WorkflowSerializationContext
 from temporalio.service import RPCError
 
 from rescind.protocol._keys import parse_saga_id
-from rescind.protocol._open_saga_query import OPEN_SAGA_MARKER, OPEN_SAGA_QUERY
+from rescind.protocol._open_saga_query import OPEN_SAGA_HEADER_PREFIX, OPEN_SAGA_QUERY
 
 _RPC_TIMEOUT = timedelta(seconds=3)
 
@@ -35,12 +38,23 @@ async def is_saga_forgotten(client: Client, saga: str) -> bool:
             is_new_execution = started.initiator in _NEW_EXECUTION_INITIATORS
             if is_new_execution and started.continued_execution_run_id != parts.execution:
                 return True
-        is_open: object = await handle.query(
-            OPEN_SAGA_QUERY,
-            args=[OPEN_SAGA_MARKER, saga],
-            reject_condition=QueryRejectCondition.NOT_OPEN,
-            rpc_timeout=_RPC_TIMEOUT,
-        )
-    except (RPCError, WorkflowQueryFailedError, WorkflowQueryRejectedError):
+        return await _query_open_saga(client, parts.workflow_id, saga) == [False]
+    except RPCError:
         return False
-    return is_open is False
+
+
+async def _query_open_saga(client: Client, workflow_id: str, saga: str) -> list[object]:
+    """Return the query's results, or none if the workflow has closed. `WorkflowHandle.query` takes no headers."""
+    context = WorkflowSerializationContext(namespace=client.namespace, workflow_id=workflow_id)
+    converter = client.data_converter.with_context(context)
+    (value,) = await converter.encode([None])
+    request = QueryWorkflowRequest(
+        namespace=client.namespace,
+        execution=WorkflowExecution(workflow_id=workflow_id),
+        query=WorkflowQuery(
+            query_type=OPEN_SAGA_QUERY, header=Header(fields={OPEN_SAGA_HEADER_PREFIX + saga: value})
+        ),
+        query_reject_condition=QueryRejectCondition.QUERY_REJECT_CONDITION_NOT_OPEN,
+    )
+    response = await client.workflow_service.query_workflow(request, timeout=_RPC_TIMEOUT)
+    return await converter.decode(response.query_result.payloads)

@@ -196,11 +196,10 @@ async def test_a_bug_pauses_and_the_mended_code_goes_on(
 
 
 @pytest.mark.usefixtures("toy_worker")
-async def test_a_forbidden_and_a_malformed_signal(sagas: Sagas, world: World) -> None:
-    """A signal whose handler fails, and one that nobody knows, leave the saga going on."""
+async def test_a_malformed_and_an_unknown_signal(sagas: Sagas, world: World) -> None:
+    """Signals that reach no handler do not affect the saga."""
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a", "b"], wait=1))
     await eventually(lambda: "a" in world.things)
-    await handle.signal("forbidden")
     await handle.signal("typed", {"nonsense": 1})
     await handle.signal("unheard_of", 1)
     await asyncio.sleep(0.3)

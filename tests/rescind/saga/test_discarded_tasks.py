@@ -116,13 +116,6 @@ async def test_cancellation_during_a_final_commit_arrives_after_it(
     assert (list(world.things), (await sagas.view(handle)).state) == (["a"], "committed")
 
 
-async def test_seal_is_local_if_no_event_can_change_the_branch(sagas: Sagas, world: World) -> None:
-    script = Script(world=world.name, instructions=[saga(["call", "a"], COMMIT)])
-    handle = await sagas.start(ScriptedWithoutHandlers.run, script)
-    await handle.result()
-    assert (await sagas.events(handle)).count("activity_task_scheduled") == 1
-
-
 async def test_repeated_task_commits_only_its_own_branch(sagas: Sagas, world: World) -> None:
     DISCARDS[world.name] = 1
     await (await start(sagas, world, saga(step("a"), ["discarded", step("b")], step("c"), COMMIT))).result()
@@ -146,5 +139,7 @@ async def test_repeated_task_skips_the_saga(
 async def test_sweeper_leaves_an_open_saga_alone(sagas: Sagas, world: World, key: str | None) -> None:
     handle = await start(sagas, world, saga(step("a"), WAIT, COMMIT, key=key))
     await sagas.until(handle, "workflow_task_completed")
-    assert not await is_saga_forgotten(sagas.client, (await handle.query("rescind_report"))["saga"])
+    saga_id = (await handle.query("rescind_report"))["saga"]
+    assert not await is_saga_forgotten(sagas.client, saga_id)
+    await until(lambda: is_saga_forgotten(sagas.client, f"{handle.id}/{handle.first_execution_run_id}~other"))
     await finish(handle)

@@ -7,6 +7,7 @@ import pytest
 from temporalio import workflow
 
 from tests.rescind.conftest import NewWorker
+from tests.rescind.saga.scripted import COMMIT, Script, ScriptedWithoutHandlers, saga, step
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
@@ -43,15 +44,16 @@ async def test_a_saga_of_five_steps_costs_one_event_more_than_one_by_hand(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
     """Three events an activity, three a workflow task, and one marker for the seal, a local activity."""
-    async with new_worker(workflows=[MakeThings]):
-        made = await sagas.start(MakeThings.run, Plan(world=world.name, things=FIVE))
-        assert await made.result() == FIVE
+    async with new_worker(workflows=[ScriptedWithoutHandlers]):
+        script = Script(world=world.name, instructions=[saga(*map(step, FIVE), COMMIT)])
+        made = await sagas.start(ScriptedWithoutHandlers.run, script)
+        await made.result()
     async with Worker(
         sagas.client, task_queue=sagas.task_queue, workflows=[MakeByHand], activities=[make_by_hand]
     ):
         by_hand = await sagas.start(MakeByHand.run, Plan(world="none", things=FIVE))
         assert await by_hand.result() == FIVE
-    bare, saga = Counter(await sagas.events(by_hand)), Counter(await sagas.events(made))
+    bare, with_saga = Counter(await sagas.events(by_hand)), Counter(await sagas.events(made))
     assert bare == {
         "workflow_execution_started": 1,
         "activity_task_scheduled": 5,
@@ -62,19 +64,18 @@ async def test_a_saga_of_five_steps_costs_one_event_more_than_one_by_hand(
         "workflow_task_completed": 6,
         "workflow_execution_completed": 1,
     }
-    assert saga - bare == {"marker_recorded": 1}
-    assert bare - saga == {}
-
-
-@pytest.mark.usefixtures("toy_worker")
-async def test_the_seals_event_is_written_by_the_task_that_completes_the_workflow(
-    sagas: Sagas, world: World
-) -> None:
-    """The seal's marker is the event before the last, with no workflow task of its own."""
-    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
-    await handle.result()
-    assert (await sagas.events(handle))[-3:] == [
+    assert with_saga - bare == {"marker_recorded": 1}
+    assert bare - with_saga == {}
+    assert (await sagas.events(made))[-3:] == [
         "workflow_task_completed",
         "marker_recorded",
         "workflow_execution_completed",
     ]
+
+
+@pytest.mark.usefixtures("toy_worker")
+async def test_the_seal_is_a_regular_activity_in_a_workflow_with_handlers(sagas: Sagas, world: World) -> None:
+    """A signal could make Temporal discard the task of a local seal."""
+    handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
+    await handle.result()
+    assert (await sagas.events(handle)).count("activity_task_scheduled") == 2

@@ -139,6 +139,18 @@ async def test_each_cron_run_gets_new_sagas(sagas: Sagas, world: World) -> None:
     await handle.terminate()
 
 
+async def test_saga_of_a_timed_out_run_is_undone_before_the_retry_starts(sagas: Sagas, world: World) -> None:
+    policy = RetryPolicy(initial_interval=timedelta(hours=1))
+    handle = await start(
+        sagas, world, order("a", WAIT), retry_policy=policy, run_timeout=timedelta(seconds=15)
+    )
+    await eventually(lambda: "a" in world.things)
+    await sagas.until(handle, "workflow_execution_timed_out")
+    await look_once(sagas.client, sagas.task_queue, Sweeping())
+    await eventually(lambda: not world.things, within=60)
+    await handle.terminate()
+
+
 async def test_child_sagas_belong_to_their_keyed_saga(sagas: Sagas, world: World) -> None:
     kept = saga(["child", saga(step("a"), COMMIT)], COMMIT, key="a")
     undone = saga(["child", saga(step("b"), COMMIT)], ROLLBACK, key="b")
