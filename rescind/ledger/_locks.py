@@ -93,6 +93,10 @@ class LockCalls(LedgerConnection):
         """Return the newest predecessors with the same key whose effects remain."""
         return await self._call_function(_DECODE_OUTCOMES, "earlier_outcomes", saga)
 
+    async def mark_orphaned(self, saga: str) -> None:
+        """Stop restarts from waiting for a sealed saga whose workflow Temporal no longer knows."""
+        await self._call_function(_DECODE_FLAG, "mark_orphaned", saga)
+
     async def conflict_of(self, key: str) -> str | None:
         """Return the ledger ID of the saga that an undo of the effect would conflict with."""
         return await self._call_function(_DECODE_SAGA, "conflict_of", key)
@@ -103,6 +107,7 @@ def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:
     dumped: dict[str, JsonValue] = {
         "detects_conflicts": isolation.detects_conflicts,
         "replaces": isolation.replaces,
+        "permanent": isolation.permanent,
     }
     if names := index_by_path(at.saga, isolation.resources):
         dumped["resources"] = [*names]

@@ -155,12 +155,14 @@ class StepIsolation:
         lock: Whether to lock them.
         detects_conflicts: See `Tool.detect_conflicts`.
         replaces: The saga from a `RESTARTED` result, once Temporal has confirmed that the caller is running.
+        permanent: Whether no compensation will ever run for the step.
     """
 
     resources: tuple[str, ...] = ()
     lock: bool = False
     detects_conflicts: bool | None = None
     replaces: str | None = None
+    permanent: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ select add_column('effect', 'undo_unmade', 'int');  -- the same for undo attempt
 -- Version 5, also null in older rows.
 select add_column('saga', 'min_version', 'int');     -- workers of an earlier ledger version must not process the saga
 select add_column('effect', 'origin', 'jsonb');      -- where and how the step ran, for its compensation
+select add_column('effect', 'permanent', 'boolean'); -- it is irreversible, or its request rules out an undo
 
 -- For conflict detection: see conflicts.sql.
 select add_column('effect', 'resources', 'text[]');           -- paths that the step changes or relies on

@@ -94,6 +94,7 @@ begin
         become.attempt := was.attempt;
         become.unmade := was.unmade;
         become.resources := json_texts(isolation -> 'resources');
+        become.permanent := isolation ->> 'permanent';
         become.detects_conflicts := isolation ->> 'detects_conflicts';
         become.first_turn := case when isolation is not null then nextval('turn') end;
         if become.resources is not null then

@@ -130,7 +130,7 @@ begin
         landings = become.landings, unmade = become.unmade, undo_unmade = become.undo_unmade,
         undo_try = become.undo_try, undo_landing = become.undo_landing, dirty = become.dirty,
         restoration = become.restoration, error = become.error,
-        origin = become.origin, resources = become.resources, fields = become.fields,
+        origin = become.origin, permanent = become.permanent, resources = become.resources, fields = become.fields,
         detects_conflicts = become.detects_conflicts, fingerprint = become.fingerprint,
         first_turn = become.first_turn, last_turn = become.last_turn, conflict_saga = become.conflict_saga
     where key = become.key;

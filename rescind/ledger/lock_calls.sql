@@ -25,6 +25,8 @@ begin
         if names is not null then
             perform store('lock', entered, this, null, null, jsonb_build_object('locked', names));
         end if;
+    elsif blocker is null then  -- a step keeps its position until it begins
+        update lock_request set expires = in_seconds(60) where saga = saga_id and request = request_id;
     elsif enqueue(saga_id, request_id, locks) then
         perform store('lock_wait', entered, this, null, null, jsonb_build_object('blocked_by', blocker -> 'saga'));
         blocker := find_lock_blocker(saga_id, request_id, json_keys(locks));  -- the request may close a cycle

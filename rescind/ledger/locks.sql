@@ -86,8 +86,8 @@ begin
         from cycle_edge where waiter is not null
         order by ticket = 0, exists (
             select from effect
-            where saga = waiter and state in ('intended', 'applied', 'in_doubt') and changed
-              and origin #> '{undo,compensate}' = 'null'), ticket desc
+            where saga = waiter and state in ('intended', 'applied', 'in_doubt') and changed and permanent
+        ), ticket desc
         limit 1);
 end $$;
 
@@ -106,11 +106,15 @@ begin
         return blocker || '{"reason": "deadlock"}';
     end if;
     for earlier in
-        select r.saga, min(wanted) as path
-        from unnest(paths) as wanted join lock_request as r on paths_overlap(r.path, wanted)
-        where r.saga <> saga_id and r.expires > now() and (own_ticket is null or r.ticket < own_ticket)
-          and not (is_holder and holds_lock(saga_id, wanted))
-        group by r.saga order by min(r.ticket)
+        select saga, min(wanted) as path
+        from (
+            select r.saga, r.ticket, wanted
+            from unnest(paths) as wanted join lock_request as r on paths_overlap(r.path, wanted)
+            where r.saga <> saga_id and r.expires > now() and (own_ticket is null or r.ticket < own_ticket)
+              and not (is_holder and holds_lock(saga_id, wanted))
+            limit case when blocker is not null or not is_holder then 200 end  -- only passing needs the whole queue
+        ) as queue
+        group by saga order by min(ticket)
     loop
         if blocker is not null then
             ahead := ahead + 1;

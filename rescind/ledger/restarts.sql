@@ -8,6 +8,16 @@ create table if not exists workflow_owner (
     saga     text collate "C" not null unique references saga on delete cascade
 );
 
+-- Sealed sagas whose workflow Temporal no longer knows. Only an operator undoes them, so no restart waits for them.
+create table if not exists orphaned_saga (saga text collate "C" primary key references saga on delete cascade);
+
+create or replace function mark_orphaned(saga_id text) returns jsonb language sql as $$
+    with marked as (
+        insert into orphaned_saga select id from saga where id = saga_id and state = 'sealed'
+        on conflict do nothing returning saga)
+    select jsonb_build_object('marked', exists (select from marked))
+$$;
+
 create or replace function id_suffix(saga_id text) returns text language sql immutable as $$
     select reverse(split_part(reverse(saga_id), '/', 1))
 $$;
@@ -48,7 +58,7 @@ end $$;
 -- Whether reconciliation retries a stuck effect on its schedule. A conflict that names a saga is retried too, but that
 -- retry detects what a successor has done since.
 create or replace function is_retried(e effect) returns boolean language sql stable as $$
-    select e.state = 'stuck' and (e.undo_try > 0 or e.origin #>> '{undo,compensate}' is not null) and coalesce((
+    select e.state = 'stuck' and coalesce(not e.permanent, e.undo_try > 0) and coalesce((
         select body ->> 'outcome' not in ('conflict', 'final') from journal
         where saga = e.saga and body ->> 'key' = e.key and body -> 'effect' ->> 'state' = 'stuck'
         order by n desc limit 1), true)
@@ -61,7 +71,10 @@ declare
 begin
     select id, 'predecessor' as reason into blocker from saga as s
     where state in ('open', 'sealed', 'unwinding') and is_predecessor(id, saga_id)
-      and (state = 'sealed' or has_active_effects(s))
+      and case state
+          when 'open' then not nothing_stands(id)  -- even a no-op step has admitted its later steps
+          when 'sealed' then not exists (select from orphaned_saga where saga = s.id)
+          else has_active_effects(s) end
     union all
     select id, 'predecessor' from saga as s where part <> '{}' and is_predecessor(id, saga_id) and has_active_effects(s)
     union all
@@ -103,7 +116,7 @@ begin
     return jsonb_build_object('sagas', (
         select coalesce(jsonb_agg(earlier order by started desc), '[]')
         from (
-            select id as saga, started, state = 'committed' and part = '{}' as completed
+            select id as saga, started, state in ('sealed', 'committed') and part = '{}' as completed
             from saga as s
             where is_predecessor(id, saga_id) and key_of(id) is not distinct from key_of(saga_id) and exists (
                 select from effect as e
@@ -112,4 +125,4 @@ begin
             order by started desc limit 10) as earlier));
 end $$;
 
-select grant_to_workers('earlier_outcomes');
+select grant_to_workers('earlier_outcomes', 'mark_orphaned');

@@ -19,7 +19,7 @@ from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE
 from rescind.ledger._report import strip_namespace
 from rescind.ledger._resource_paths import to_resource_path
 from rescind.ledger._results import Blocked, BlockReason, StepIsolation
-from rescind.protocol._keys import split_saga_id
+from rescind.protocol._keys import parse_saga_id, split_saga_id
 from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, render_resources
 from rescind.protocol._payloads import FailedAttempt, ForwardInput
 from rescind.protocol._states import SagaState
@@ -50,7 +50,8 @@ _BLOCKER_MESSAGES = {
 def build_step_isolation(tool: AnyTool, request: JsonValue) -> StepIsolation:
     """Return a step's resources and how they are protected."""
     detects_conflicts = True if tool.lock and tool.detect_conflicts is None else tool.detect_conflicts
-    return StepIsolation(render_resources(tool, request), tool.lock, detects_conflicts)
+    permanent = tool.compensate is None or tool.stands(request)
+    return StepIsolation(render_resources(tool, request), tool.lock, detects_conflicts, permanent=permanent)
 
 
 async def admit_step(
@@ -131,8 +132,19 @@ async def _is_running(saga: str) -> bool:
 async def recover_blocker(runtime: WorkerRuntime, blocked: Blocked) -> None:
     """Commit or undo the blocking saga if its workflow has ended. Another namespace has its own sweeper."""
     namespace_id, _, saga = blocked.saga.partition("/")
-    if namespace_id == runtime.namespace_id:
-        await request_recovery(activity.client(), runtime, saga)
+    if namespace_id != runtime.namespace_id:
+        return
+    await request_recovery(activity.client(), runtime, saga)
+    if blocked.reason is BlockReason.PREDECESSOR and await _is_sealed_orphan(runtime, saga):
+        await runtime.ledger.mark_orphaned(blocked.saga)
+
+
+async def _is_sealed_orphan(runtime: WorkerRuntime, saga: str) -> bool:
+    rows = await runtime.ledger.look_again([runtime.ledger_saga_id(saga)])
+    if parse_saga_id(saga).key or not any(row.state is SagaState.SEALED for row in rows):
+        return False  # recovery undoes a keyed saga that its workflow did not commit
+    owner = await _workflow_status.describe_owner_workflow(activity.client(), saga)
+    return owner.state is _workflow_status.SagaWorkflowState.GONE
 
 
 def describe_blocker(runtime: WorkerRuntime, blocked: Blocked, resources: Iterable[str] = ()) -> str:

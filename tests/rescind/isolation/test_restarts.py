@@ -1,9 +1,12 @@
 """A restarted workflow ID acts only after its predecessor's outcome is decided. No sweeper runs."""
 
+import uuid
+
 import pytest
 
 from tests.rescind.isolation.conftest import Club
 from tests.rescind.isolation.scripted import LateReward
+from tests.rescind.ledger.contenders import Contender
 from tests.rescind.sagas import eventually
 
 pytestmark = pytest.mark.slow
@@ -73,3 +76,12 @@ async def test_late_first_step_of_an_abandoned_child_is_rejected(club: Club) -> 
     await child.signal(LateReward.proceed)
     assert await club.end(child) == "SagaTakenOver"
     assert (club.member.paid, club.member.points) == (True, 0)
+
+
+async def test_sealed_predecessor_past_retention_counts_as_completed(club: Club) -> None:
+    forgotten = club.client.get_workflow_handle(club.name, first_execution_run_id=str(uuid.uuid4()))
+    saga = Contender(club.ledger, await club.saga_id(forgotten))
+    await saga.write("")
+    await saga.seal()
+    assert await club.run("commit", restart=forgotten, once=True) == "SagaRefused"
+    assert await club.run("inferred gold", "commit", restart=forgotten, timeout=0) == "completed"

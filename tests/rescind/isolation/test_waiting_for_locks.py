@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from typing import Any
 
 import pytest
 
@@ -31,10 +30,15 @@ async def test_more_waiters_than_slots_are_served_in_order(club: Club) -> None:
 
 async def test_free_lock_adds_no_activity_or_journal_entry(club: Club) -> None:
     """The lock of a completed workflow is free too, even for fail-fast and before any sweep."""
+    unlocked = await club.launch("set bronze", "commit")
+    await unlocked.result()
     for value in ("gold", "silver"):
         handle = await club.launch(f"locked {value}", "commit", timeout=0)
         assert await club.end(handle) == "completed"
-        assert (await club.events(handle)).count("activity_task_scheduled") == 1
+        assert (
+            len({(await club.events(run)).count("activity_task_scheduled") for run in (handle, unlocked)})
+            == 1
+        )
         assert [entry.event for entry in (await club.view(handle)).journal] == [
             "begin",
             "remember",
@@ -116,15 +120,15 @@ async def test_invalid_name_fails_the_workflow(club: Club) -> None:
 async def test_operator_lists_locks_and_ends_a_quarantine(
     club: Club, stack_environment: dict[str, str]
 ) -> None:
-    async def run_locks(*arguments: str) -> Any:
+    async def run_locks(*arguments: str) -> forked.CommandResult:
         environment = stack_environment | {"TEMPORAL_NAMESPACE": club.client.namespace, "COLUMNS": "200"}
         return await asyncio.to_thread(forked.run, ["-m", "rescind", "locks", *arguments], environment)
 
     holder = await club.hold("locked gold")
     waiter = await club.queue("locked silver", "commit")
-    held, waiting = json.loads((await run_locks(club.resource, "--json")).stdout)
+    held, waiting = json.loads((await run_locks(club.resource, "--json")).out)
     assert (held["resource"], held["state"], waiting["blocked_by"]) == (club.resource, "held", held["saga"])
-    assert waiter.id in (await run_locks()).stdout
+    assert waiter.id in (await run_locks()).out
     club.member.is_down = True
     assert (await club.end(holder, "fail"), await club.end(waiter)) == ("UndoIncomplete", "SagaUndone")
     for arguments, code in (
@@ -132,7 +136,7 @@ async def test_operator_lists_locks_and_ends_a_quarantine(
         ([waiter.id, "--note", "x"], 2),
         ([holder.id, "--note", "checked"], 0),
     ):
-        assert (await run_locks(club.resource, "--who", "anna", "--release", *arguments)).returncode == code
+        assert (await run_locks(club.resource, "--who", "anna", "--release", *arguments)).code == code
     (entry,) = [entry for entry in (await club.view(holder)).journal if entry.event == "force_release"]
     assert entry.body == {"forced": club.resource, "who": "anna", "why": "checked"}
     assert await club.run("locked silver", "commit") == "completed"

@@ -50,8 +50,13 @@ class Contender:
             request={},
             ttl=600,
             owner="run",
-            origin={"undo": {"compensate": None if irreversible else "unset"}},
-            isolation=StepIsolation((name,) if name else (), lock, detects_conflicts=True, replaces=replaces),
+            isolation=StepIsolation(
+                (name,) if name else (),
+                lock,
+                detects_conflicts=True,
+                replaces=replaces,
+                permanent=irreversible,
+            ),
         )
 
     async def write(

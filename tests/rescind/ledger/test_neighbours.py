@@ -108,3 +108,17 @@ async def test_once_sees_what_remains_under_its_key(
     assert [(found.saga, found.completed) for found in await ledger.earlier_outcomes(b.id)] == [
         (a.id, False)
     ] * remains
+
+
+async def test_restart_waits_for_an_open_predecessor_with_only_a_no_op(ledger: Ledger) -> None:
+    a, b = create_contenders(ledger, 2, "order/run-{}")
+    await a.write("x", changed=False)
+    assert await restart(b, a) == ("predecessor", a.id)
+
+
+async def test_restart_does_not_wait_for_a_step_that_is_to_be_kept(ledger: Ledger) -> None:
+    a, b = create_contenders(ledger, 2, "order/run-{}")
+    await a.write("x", irreversible=True)
+    await a.undo("x", UndoOutcome.FAILED)
+    await ledger.give_up(a.at("x"), "the request keeps the effect")
+    assert await restart(b, a) is None
