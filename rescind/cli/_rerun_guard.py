@@ -12,7 +12,7 @@ from rescind.cli._connection import Server, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
 from rescind.cli._terminal import format_command
-from rescind.ledger import SagaSummary
+from rescind.ledger import PurgedSaga, SagaSummary
 from rescind.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
 from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._states import SagaState
@@ -23,28 +23,32 @@ Again = Annotated[bool, typer.Option("--again", help="Run even if this workflow 
 
 async def confirm_rerun(server: Server, workflow_id: str, *, command: str) -> None:
     """Raise `Stopped` if the workflow ID has a committed saga, unless the user confirms a rerun on a terminal."""
-    done = [saga for saga in await _list_workflow_sagas(server, workflow_id) if has_committed_effects(saga)]
+    done = await _find_completed_saga(server, workflow_id)
     if not done:
         return
-    started = f"{done[0].started.astimezone():%Y-%m-%d %H:%M:%S}"
+    started = f"{done.started.astimezone():%Y-%m-%d %H:%M:%S}"
     notice = f"{workflow_id} has already completed (started {started}) and has not been undone."
     if sys.stdin.isatty() and typer.confirm(f"{notice} Run it again?"):
         return
-    undo = format_command(command, "undo", strip_namespace(done[0].id))
-    message = f"{notice} Nothing was started. To run it again, add --again. To undo it: {undo}"
-    raise Stopped(message, ExitCode.BAD_INPUT)
+    undo = format_command(command, "undo", strip_namespace(done.id))
+    message = f"{notice} Nothing was started. To run it again, add --again."
+    hint = "It was purged and cannot be undone." if isinstance(done, PurgedSaga) else f"To undo it: {undo}"
+    raise Stopped(f"{message} {hint}", ExitCode.BAD_INPUT)
 
 
-async def _list_workflow_sagas(server: Server, workflow_id: str) -> list[SagaSummary]:
+async def _find_completed_saga(server: Server, workflow_id: str) -> SagaSummary | PurgedSaga | None:
     if not server.ledger:
-        return []
+        return None
     try:
         async with open_ledger(server.ledger) as ledger:
-            return await list_workflow_sagas(ledger, await fetch_namespace_id(server.client), workflow_id)
+            namespace_id = await fetch_namespace_id(server.client)
+            sagas = await list_workflow_sagas(ledger, namespace_id, workflow_id)
+            stored = next(filter(has_committed_effects, sagas), None)
+            return stored or await ledger.find_purged(workflow_id, namespace_id, only_applied=True)
     except (Stopped, RPCError) as error:
         message = f"Cannot check whether {workflow_id} has already completed: {error}"
         typer.echo(escape_control_characters(message), err=True)
-        return []
+        return None
 
 
 def select_other_applied_sagas(sagas: list[SagaSummary], excluded_id: str) -> list[SagaSummary]:

@@ -9,8 +9,10 @@ from rescind.ledger._errors import (
     LedgerKeyUnavailable,
     LedgerNotInstalled,
     LedgerUnavailable,
+    SagaPurged,
     TakenOver,
 )
+from rescind.ledger._export_file import ExportResult, verify_export
 from rescind.ledger._install import install
 from rescind.ledger._recovery import Claimed, EffectOutline, Extent, SagaOutline, Unfinished
 from rescind.ledger._results import (
@@ -32,6 +34,7 @@ from rescind.ledger._results import (
     Wait,
 )
 from rescind.ledger._results import LedgerRefusal as Refused
+from rescind.ledger._retention import PurgedSaga, PurgeResult
 from rescind.ledger._unresolved import LookupFinding, OpenEffect, OpenSaga, UnresolvedReason
 from rescind.ledger._verify import Difference, Verified
 from rescind.ledger._views import EffectView, JournalLine, OpenTool, SagaSummary, SagaView
@@ -54,6 +57,7 @@ __all__ = [
     "EffectFenced",
     "EffectOutline",
     "EffectView",
+    "ExportResult",
     "Extent",
     "Fenced",
     "Finished",
@@ -75,10 +79,13 @@ __all__ = [
     "OpenSaga",
     "OpenTool",
     "OutstandingEffectRow",
+    "PurgeResult",
+    "PurgedSaga",
     "Refusal",
     "Refused",
     "Replay",
     "SagaOutline",
+    "SagaPurged",
     "SagaSummary",
     "SagaView",
     "Said",
@@ -94,4 +101,5 @@ __all__ = [
     "Wait",
     "install",
     "seal_digest",
+    "verify_export",
 ]

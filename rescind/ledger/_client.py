@@ -32,6 +32,7 @@ from rescind.ledger._results import (
     UndoGo,
     Wait,
 )
+from rescind.ledger._retention import RetentionCalls
 from rescind.ledger._unresolved import UnresolvedCalls
 from rescind.ledger._values import (
     JsonDocument,
@@ -81,7 +82,9 @@ class StaleRead(LedgerError):
     """Another saga's compensation may have changed what the attempt read, so the attempt must start over."""
 
 
-class Ledger(LockCalls, ApprovalMethods, ViewCalls, UnresolvedCalls, RestoreCalls, RecoveryCalls):
+class Ledger(
+    LockCalls, ApprovalMethods, ViewCalls, RetentionCalls, UnresolvedCalls, RestoreCalls, RecoveryCalls
+):
     """A client for the effect ledger in one database. Use it as an async context manager.
 
     Every method raises `LedgerUnavailable` if the database is unreachable. Methods that take an epoch raise

@@ -121,6 +121,7 @@ begin
     -- calls, only the before-images show which was earlier.
     where may_be_applied(candidate.found) and (other.first_turn > e.first_turn or not (undo.is_due and is_ordered))
     order by 2, other.first_turn desc limit 1;
+    other_saga := coalesce(other_saga, find_purged_conflict(e));
 end $$;
 
 -- Whether the effect is stuck on a conflict with other sagas, all of which have been undone since.

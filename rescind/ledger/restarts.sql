@@ -122,6 +122,9 @@ begin
                 select from effect as e
                 where e.saga = s.id and (e.state in ('stuck', 'in_doubt') or is_left(e)
                     or (e.state in ('applied', 'undoing') and (s.state = 'committed' or not is_no_op(e)))))
+            union all
+            select id, started, state = 'committed' from purged_saga
+            where is_predecessor(id, saga_id) and key_of(id) is not distinct from key_of(saga_id) and has_effects
             order by started desc limit 10) as earlier));
 end $$;
 
