@@ -42,11 +42,15 @@ ACCOUNTS: defaultdict[str, Account] = defaultdict(Account)
 
 
 class Charge(Request):
+    """A charge for an order."""
+
     order: str
     record: str
 
 
 class Charged(Result):
+    """The key of the charge."""
+
     key: str
 
 
@@ -155,6 +159,8 @@ class ScriptedOrder:
 @saga_part
 @workflow.defn(sandboxed=False)
 class ScriptedChild:
+    """A child saga with one charge."""
+
     @workflow.run
     async def run(self, request: Charge) -> None:
         async with Saga() as saga:

@@ -26,6 +26,8 @@ from tests.rescind.sagas import Handle, until
 
 @dataclass
 class Pager:
+    """An alert channel that keeps its alerts."""
+
     name: str = "pager"
     alerts: list[Alert] = field(default_factory=list)
 
@@ -38,6 +40,8 @@ class Pager:
 
 @dataclass
 class Deployment:
+    """A namespace, a ledger and an alert channel."""
+
     address: str
     client: Client
     dsn: str

@@ -134,7 +134,7 @@ async def test_an_undetected_loss_is_reported_and_repaired_on_request(
 ) -> None:
     """A missing row or seal proves nothing, and a forced repair needs the keys of encrypted histories."""
     key = base64.b64encode(bytes(range(32))).decode()
-    monkeypatch.setenv("RESCIND_KEYS", f"one:{key},digest:{base64.b64encode(bytes(32)).decode()}")
+    monkeypatch.setenv("RESCIND_KEYS", f"one:{key} digest:{base64.b64encode(bytes(32)).decode()}")
     with run_replicated_ledger() as pair:
         bank = await Deployment.create(stack_environment, pair.dsn)
         async with bank.run_worker():
