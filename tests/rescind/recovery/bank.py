@@ -26,6 +26,7 @@ from rescind import (
     remember,
     saga_part,
 )
+from rescind.saga._saga import get_current_saga
 
 
 @dataclass
@@ -163,6 +164,4 @@ class ScriptedChild:
 
     @workflow.run
     async def run(self, request: Charge) -> None:
-        async with Saga() as saga:
-            await saga.step(TOOLS["charge"], request)
-            await saga.commit()
+        await get_current_saga().step(TOOLS["charge"], request)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 from temporalio.client import Client, WorkflowFailureError
+from temporalio.common import QueryRejectCondition
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
@@ -72,7 +73,9 @@ class Deployment:
     async def start_and_wait(self, *steps: str | list[str], **options: Any) -> Handle:
         """Start an order and let it run to its first "wait"."""
         order = await self.start(*steps, **options)
-        await until(lambda: order.query(ScriptedOrder.is_waiting))
+        await until(
+            lambda: order.query(ScriptedOrder.is_waiting, reject_condition=QueryRejectCondition.NOT_OPEN)
+        )
         return order
 
     async def sweep(self, **settings: Any) -> SweepResult:
