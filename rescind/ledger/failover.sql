@@ -115,8 +115,10 @@ create or replace function store_repair(become effect, detail jsonb default '{}'
 language plpgsql as $$
 declare
     entered saga := enter(become.saga, -1);
+    this saga := entered;
 begin
-    perform store('repair', entered, entered, find_effect(become.saga, become.key), become, detail);
+    this.min_version := greatest(this.min_version, case when become.before = lost_before_image() then 5 end);
+    perform store('repair', entered, this, find_effect(become.saga, become.key), become, detail);
     return find_effect(become.saga, become.key);
 end $$;
 

@@ -94,7 +94,7 @@ $$;
 -- Seconds since the saga was last sealed, or null if it never was.
 create or replace function since_seal(saga_id text) returns float8 language sql stable as $$
     select extract(epoch from clock_timestamp() - max(at))::float8
-    from journal where saga = saga_id and event = 'seal'
+    from journal where saga = saga_id and (event = 'seal' or body #>> '{saga,state}' = 'sealed')
 $$;
 
 -- A saga and its effects, with the data for an undo after completion.

@@ -89,7 +89,7 @@ class SagaClaimer:
     async def _read_outline(self) -> SagaOutline:
         outline = await self.runtime.ledger.outline(self.saga)
         if outline is None:
-            raise undo_rejected_error(f"the ledger has no saga {self.params.saga}")
+            raise undo_rejected_error(await explain_missing_saga(self.runtime, self.params.saga))
         if outline.min_version > self.params.workflow_version:
             raise undo_rejected_error(
                 "the saga needs Rescind 0.3.0 or later, but an older worker runs this undo"
@@ -224,6 +224,13 @@ def format_still_running(saga: str) -> str:
     if parse_saga_id(saga).key:  # cancelling the workflow would also end its other sagas
         return "the saga is still open in its running workflow; wait until it is committed or undone"
     return "the workflow is running; cancel it to undo its steps"
+
+
+async def explain_missing_saga(runtime: WorkerRuntime, saga: str) -> str:
+    """Return why the ledger has no record of a saga."""
+    if await runtime.ledger.find_purged(runtime.ledger_saga_id(saga)):
+        return f"saga {saga} has finished and was purged from the ledger, so it can no longer be undone"
+    return f"the ledger has no saga {saga}"
 
 
 def undo_window_seconds_left(catalogue: Catalogue, saga: SagaOutline, effect: EffectOutline) -> float | None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 from temporalio.client import Client
 
-from rescind.ledger import Ledger
+from rescind.ledger import Ledger, SagaPurged
 from rescind.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
 from rescind.protocol._saga_activities import SEAL_ACTIVITY_NAME
 from rescind.protocol._states import CLEARED_STATES, RecordState
@@ -49,13 +50,13 @@ async def reconcile_restored_ledger(
     await rebuilder.apply(
         [item for item in activities if item.saga in sealed or item.name == WAIT_FOR_LOCKS_ACTIVITY.name]
     )
-    for address, step in rebuilder.collect_steps(
-        [item for item in activities if item.saga not in sealed]
-    ).items():
-        if step.state not in CLEARED_STATES and (
-            state := await ledger.mistrust(address, late=step.in_flight, why=_RESTORED_LEDGER_MESSAGE)
-        ):
-            marked[address.key] = state
+    steps = rebuilder.collect_steps([item for item in activities if item.saga not in sealed])
+    for address, step in steps.items():
+        if step.state in CLEARED_STATES:
+            continue
+        with suppress(SagaPurged):
+            if state := await ledger.mistrust(address, late=step.in_flight, why=_RESTORED_LEDGER_MESSAGE):
+                marked[address.key] = state
     return marked
 
 

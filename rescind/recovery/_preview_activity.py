@@ -18,6 +18,7 @@ from rescind.protocol._keys import make_effect_key
 from rescind.protocol._origin import parse_origin
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.recovery._claim_activity import (
+    explain_missing_saga,
     format_expired_windows,
     format_still_running,
     undo_window_seconds_left,
@@ -53,7 +54,7 @@ class UndoPreviewBuilder:
         """Return the preview without writing anything."""
         saga = await self.runtime.ledger.outline(self.runtime.ledger_saga_id(self.params.saga))
         if saga is None:
-            message = f"the ledger has no saga {self.params.saga}"
+            message = await explain_missing_saga(self.runtime, self.params.saga)
             raise ApplicationError(message, type="NoSuchSaga", non_retryable=True)
         requested = self._select_requested_effects(saga)
         outstanding = [

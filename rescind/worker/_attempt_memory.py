@@ -5,8 +5,10 @@ Temporal counts attempts, but cannot show whether one made its call or only fail
 
 from __future__ import annotations
 
+import math
 import time
 from collections import OrderedDict
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -15,14 +17,18 @@ from pydantic import JsonValue
 from temporalio import activity, worker
 
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Finished, Go, Ledger
+from rescind.ledger import EffectAddress, Finished, Go, Ledger, SagaPurged
 from rescind.ledger._failover import ActivityAttempt, RestoredStep
 from rescind.protocol._payloads import ForwardInput
+from rescind.protocol._states import RecordState
 
 _MAX_ATTEMPTS = 50_000
 
 _KEEP_SECONDS = 300
 """How long an ended attempt is kept while the ledger is reachable. A forgotten attempt is doubted."""
+
+_KEEP_QUICK_STEP_SECONDS = 60
+"""The same for a successful quick step, whose request is not in the history."""
 
 
 @dataclass(slots=True)
@@ -39,7 +45,7 @@ class _Admission:
 class _Attempt:
     identity: ActivityAttempt
     admission: _Admission | None = None
-    ended: float | None = None
+    expires: float = math.inf
     reported_for: object = None
 
 
@@ -95,16 +101,20 @@ class AttemptMemory(worker.Interceptor):
 
     def forget_old_attempts(self) -> None:
         """Drop the attempts that ended long ago. Call this only while the ledger is known to be complete."""
-        oldest = time.monotonic() - _KEEP_SECONDS
-        for attempt in [attempt for attempt in self._attempts if attempt.ended and attempt.ended < oldest]:
+        now = time.monotonic()
+        for attempt in [attempt for attempt in self._attempts if attempt.expires < now]:
             del self._attempts[attempt]
 
     async def report(self, ledger: Ledger, namespace_id: str, repair: object) -> None:
         """Restore the admitted attempts and declare all attempts as known, once for each `repair`."""
         new = [attempt for attempt in self._attempts if attempt.reported_for != repair]
-        for admission in filter(None, [attempt.admission for attempt in new]):
-            admission.step.in_flight = max(0, admission.deadline - time.monotonic())
-            await ledger.restore_attempt(admission.address, admission.step, admission.before)
+        admissions = [attempt.admission for attempt in new if attempt.admission]
+        states = await ledger.effect_states(admission.address.key for admission in admissions)
+        for admission in admissions:
+            if states.get(admission.address.key) in (None, RecordState.INTENDED, RecordState.ABSENT):
+                admission.step.in_flight = max(0, admission.deadline - time.monotonic())
+                with suppress(SagaPurged):
+                    await ledger.restore_attempt(admission.address, admission.step, admission.before)
         identities = (attempt.identity for attempt in new)
         await ledger.report_attempts(
             [known._replace(saga=f"{namespace_id}/{known.saga}") for known in identities]
@@ -133,9 +143,9 @@ class _RememberAttempts(worker.ActivityInboundInterceptor):
         try:
             result = await super().execute_activity(input)
         finally:
-            attempt.ended = time.monotonic()
-        if (
-            not info.is_local
-        ):  # the history has neither a quick step's request nor, until its task ends, its result
+            attempt.expires = time.monotonic() + _KEEP_SECONDS
+        if info.is_local:
+            attempt.expires = time.monotonic() + _KEEP_QUICK_STEP_SECONDS
+        else:
             self._attempts.pop(attempt, None)
         return result
