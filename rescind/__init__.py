@@ -9,6 +9,7 @@ if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():
     )
 
 from rescind import _old_import_paths
+from rescind.adapters._remote import undoable_remote
 from rescind.adapters._undoable import idempotency_key, saga_part, undoable
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
@@ -103,6 +104,7 @@ __all__ = [
     "saga_part",
     "time_left",
     "undoable",
+    "undoable_remote",
     "visible",
 ]
 
