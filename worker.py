@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 from rich.text import Text
+from temporalio.runtime import PrometheusConfig, Runtime, TelemetryConfig
 
 from activities.catalogue import CATALOGUE
 from activities.operations import NOTICES, alerts
@@ -53,6 +54,12 @@ def run_worker(
         int | None,
         typer.Option(help="Web UI port with --embedded; 0 picks a free port. Default: 8233 if free."),
     ] = None,
+    metrics: Annotated[
+        str | None,
+        typer.Option(
+            envvar="RESCIND_METRICS", metavar="IP:PORT", help="Serve Prometheus metrics on this address."
+        ),
+    ] = None,
 ) -> None:
     """Run the worker until SIGTERM (exit code 0) or Ctrl-C (130). Running steps finish first.
 
@@ -60,6 +67,8 @@ def run_worker(
     services running in --directory, or else to localhost:7233.
     """
     console = Console()
+    if metrics:
+        _serve_metrics(metrics)
     with ExitStack() as stack:
         try:
             services = (
@@ -74,6 +83,20 @@ def run_worker(
         ignore_personal_accounts()
         code = asyncio.run(_connect_and_serve(console, task_queue, services, quick_steps=quick_steps))
     raise typer.Exit(code)
+
+
+def _serve_metrics(address: str) -> None:
+    """Configure Temporal's default runtime, which must happen before any client connects."""
+    try:
+        Runtime.set_default(
+            Runtime(telemetry=TelemetryConfig(metrics=PrometheusConfig(bind_address=address)))
+        )
+    except (ValueError, RuntimeError) as error:
+        raise Stopped(
+            f"Cannot serve metrics on {address!r}: {error}. The worker was not started. Give --metrics an IP address "
+            "and a free port, such as 127.0.0.1:9464.",
+            ExitCode.BAD_INPUT,
+        ) from None
 
 
 def _find_local_services(directory: Path) -> Description | None:

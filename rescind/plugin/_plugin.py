@@ -37,6 +37,7 @@ from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._masking import MaskingInterceptor
+from rescind.worker._metrics import WorkerMetrics
 from rescind.worker._origin import OriginInterceptor
 from rescind.worker._runtime import MAX_UNDO_STEPS_PER_RUN, WorkerRuntime
 
@@ -229,6 +230,7 @@ class RescindPlugin(SimplePlugin):
         self._runtime.ledger_options = {
             "password": self._ledger_password,
             "keys": self._encryption,
+            "metrics": WorkerMetrics(client, namespace.namespace_info.id),
             "codec": client.data_converter.payload_codec,
         }
         async with self._runtime.open_for_worker(namespace.namespace_info.id) as runtime:

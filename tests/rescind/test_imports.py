@@ -53,6 +53,7 @@ EXTRAS = {
     "rescind/agents/openai_agents.py": {"agents"},
     "rescind/agents/pydantic_ai.py": {"pydantic_ai"},
     "rescind/testing/plugin.py": {"pytest"},
+    "rescind/worker/_tracing.py": {"opentelemetry"},
     "rescind/tools/_aws.py": {"boto3", "botocore", "mypy_boto3_ec2", "mypy_boto3_ecs", "mypy_boto3_s3"},
     "rescind/tools/_http.py": {"httpx"},
     "rescind/tools/docker": {"docker"},
