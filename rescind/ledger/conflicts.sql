@@ -98,7 +98,7 @@ end $$;
 create or replace function find_conflict(e effect, out other_saga text, out undecided boolean)
 language plpgsql stable as $$
 begin
-    if e.first_turn is null or e.detects_conflicts is false then
+    if e.first_turn is null or not coalesce(e.detects_conflicts, e.fingerprint is not null or e.unproven <> '{}') then
         return;
     end if;
     select s.id,

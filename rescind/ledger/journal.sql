@@ -149,11 +149,12 @@ language sql immutable as $$
     end
 $$;
 
-create or replace function nothing_stands(saga_id text) returns boolean language sql stable as $$
-    select not exists (
+create or replace function nothing_stands(saga_id text) returns boolean language plpgsql stable as $$
+begin
+    return not exists (
         select from effect
-        where saga = saga_id and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt'))
-$$;
+        where saga = saga_id and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt'));
+end $$;
 
 -- The saga columns for a journal entry: all of them in the first entry, then only the changes.
 create or replace function saga_changes(entered saga, this saga) returns jsonb language sql immutable as $$

@@ -40,13 +40,15 @@ begin
     end loop;
 end $$;
 
-create or replace function json_texts(list jsonb) returns text[] language sql immutable strict as $$
-    select array(select jsonb_array_elements_text(list))
-$$;
+create or replace function json_texts(list jsonb) returns text[] language plpgsql immutable strict as $$
+begin
+    return array(select jsonb_array_elements_text(list));
+end $$;
 
-create or replace function json_keys(object jsonb) returns text[] language sql immutable strict as $$
-    select array(select jsonb_object_keys(object))
-$$;
+create or replace function json_keys(object jsonb) returns text[] language plpgsql immutable strict as $$
+begin
+    return array(select jsonb_object_keys(object));
+end $$;
 
 -- The result that names the saga for which the caller has to wait. `path` is the caller's contended resource.
 create or replace function blocked(reason text, blocker text, path text default null) returns jsonb

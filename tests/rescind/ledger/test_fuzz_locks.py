@@ -10,11 +10,7 @@ from tests.rescind.ledger.test_fuzz import SAGAS, SEED
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + SAGAS)]
 
 RULES: dict[str, Rule] = {
-    "a child path ignores its parent": (
-        "resources.sql",
-        "indexed = any (path_prefixes(path))",
-        "indexed = path",
-    ),
+    "only equal paths exclude each other": ("locks.sql", "paths_overlap(l.path, wanted)", "l.path = wanted"),
     "locks are released when the unwind begins": ("locks.sql", " or has_active_effects(this)", ""),
     "later writes are ignored": ("undo.sql", ":= conflict.other_saga;", ":= null;"),
 }

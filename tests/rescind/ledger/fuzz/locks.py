@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from contextlib import suppress
 from dataclasses import dataclass
 
 from rescind.ledger import Go, Ledger, UndoGo
@@ -11,6 +12,10 @@ from tests.rescind.ledger.contenders import Contender
 from tests.rescind.ledger.fuzz.check import Findings, many
 
 RESOURCES = ("a", "a/1", "a/2", "b/1", "b/2", "c", "d", "e")
+
+
+class AlreadyFailed(Exception):
+    """Stops the other sagas after a finding, because they might wait forever."""
 
 
 @dataclass(eq=False)
@@ -35,7 +40,7 @@ async def fuzz_locks(ledger: Ledger, *, seed: int, sagas: int, locks: bool = Tru
     async def run_saga(saga_id: str, rng: random.Random, findings: Findings) -> None:
         names = [f"{scope}/{name}" for name in rng.sample(RESOURCES, rng.randint(1, 3))]
         async with slots:
-            if not findings.bad:
+            with suppress(AlreadyFailed):
                 await CompetingSaga(Contender(ledger, saga_id), rng, findings, writes, locks).run(names)
 
     findings = await many(ledger, run_saga, seed=seed, sagas=sagas, stop_at_first=True)
@@ -54,6 +59,7 @@ class CompetingSaga:
     locks: bool
 
     async def run(self, names: list[str]) -> None:
+        await self._pause()
         ending = self.rng.choice(
             ["commit", "commit", "fail", "terminate", "fail after seal", "undo after commit"]
         )
@@ -133,4 +139,6 @@ class CompetingSaga:
             write.provisional = provisional
 
     async def _pause(self) -> None:
+        if self.findings.bad:
+            raise AlreadyFailed
         await asyncio.sleep(self.rng.random() * 0.04)
