@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._purged_sagas import reject_purged_saga
 from rescind.ledger import Ledger, LedgerError, SagaSummary, SagaView
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
 from rescind.protocol._keys import escape_saga_key, parse_saga_id
@@ -36,8 +37,14 @@ async def find_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -
     searched.
 
     Raises:
-        Stopped: `identifier` has no key, and the workflow has several keyed sagas.
+        Stopped: `identifier` has no key, and the workflow has several keyed sagas; or the saga was purged.
     """
+    view = await _find_stored_saga(ledger, identifier, namespace_id)
+    await reject_purged_saga(ledger, identifier, namespace_id, view)
+    return view
+
+
+async def _find_stored_saga(ledger: Ledger, identifier: str, namespace_id: str | None) -> SagaView | None:
     if exact_match := await ledger.show(identifier):
         return exact_match
     if sagas := await _list_sagas(ledger, identifier, namespace_id):

@@ -36,7 +36,7 @@ async def _is_saga_from_earlier_run(runtime: WorkerRuntime, saga: str) -> bool:
     """Return whether the saga exists, unless the calling run started it before being reset."""
     view = await runtime.ledger.show(runtime.ledger_saga_id(saga))
     if view is None:
-        return False
+        return await runtime.ledger.find_purged(saga, runtime.namespace_id) is not None
     run_id = activity.info().workflow_run_id
     handle = activity.client().get_workflow_handle(split_saga_id(saga)[0], run_id=run_id)
     first = await anext(handle.fetch_history_events(page_size=1))
