@@ -117,7 +117,7 @@ class ViewCalls(LedgerConnection):
 
     async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
         """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
-        return await self._call_function(_DECODE_SUMMARIES, "list_sagas", prefix, limit)
+        return await self._call_function(_DECODE_SUMMARIES, "list_sagas", prefix, limit, "{}")
 
     async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
         """Return the newest sagas of a workflow ID in all namespaces, including IDs of the form `<workflow_id>/...`."""

@@ -60,8 +60,18 @@ create or replace function listed(ids text[], row_limit int) returns jsonb langu
     ) as found
 $$;
 
-create or replace function list_sagas(prefix text, row_limit int) returns jsonb language sql stable as $$
+create or replace function list_sagas(prefix text, row_limit int, options jsonb) returns jsonb language sql stable as $$
     select listed(array(select newest_ids(prefix, row_limit)), row_limit)
+$$;
+
+-- For version 3 and 4 workers. They list a workflow's sagas for `once`, so a purged saga whose effects remain is included.
+create or replace function list_sagas(prefix text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', (list_sagas(prefix, row_limit, '{}') -> 'sagas') || coalesce(jsonb_agg(found), '[]'))
+    from (
+        select id, state, 0 as epoch, null as owner, 1 as effects, 1 as standing, started from purged_saga
+        where prefix like '%/%/' and id > prefix and id < left(prefix, -1) || '0' and workflow_of(id) = left(prefix, -1)
+          and state = 'committed' and has_effects
+        order by started desc limit 1) as found
 $$;
 
 -- The sagas of one workflow ID in all namespaces, newest first. The index is read once per namespace.
