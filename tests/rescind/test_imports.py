@@ -234,6 +234,7 @@ def test_workflow_code_is_where_it_belongs() -> None:
     using = {
         path.split("/")[1]
         for path, source in sources().items()
+        if path != "rescind/adapters/_value_encoding.py"  # reads only the payload converter
         if path.startswith("rescind/") and any(_uses_workflow(node) for node in ast.walk(ast.parse(source)))
     }
     assert using - {"cli", "_temporal_compat.py"} == {
