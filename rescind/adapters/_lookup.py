@@ -19,6 +19,7 @@ from typing import Any, Literal, cast
 from pydantic import JsonValue
 from pydantic_core import to_json
 
+from rescind.adapters._activity_info import use_forward_activity_id
 from rescind.adapters._idempotency_key import idempotency_key, provide_key
 from rescind.adapters._signature import (
     AdaptedSignature,
@@ -130,7 +131,7 @@ class AdaptedLookup:
     @contextmanager
     def _track_key(self, call: Call[Any]) -> Generator[Observation]:
         observation = Observation()
-        with provide_key(call.key) as key:
+        with provide_key(call.key) as key, use_forward_activity_id():
             yield observation
         self.is_keyed = observation.is_keyed = key.was_read
 

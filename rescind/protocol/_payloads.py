@@ -122,6 +122,7 @@ class ForwardInput(StepRef):
         beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
         has_total_timeout: Whether the call sets a Schedule-To-Close timeout.
         cancellable: False if the call's cancellation type is `ABANDON`.
+        parameters: The parameter names of an `undoable` activity in the workflow's release, in order.
         resources: The rendered `acts_on`, or None if the workflow is too old to wait for a lock.
         lock: Whether the step locks them. A restored ledger is rebuilt from both.
     """
@@ -133,6 +134,7 @@ class ForwardInput(StepRef):
     beats_itself: bool = False
     has_total_timeout: bool = False
     cancellable: bool = True
+    parameters: tuple[str, ...] = ()
     resources: tuple[str, ...] | None = None
     lock: bool = False
 
@@ -261,12 +263,6 @@ class StoreReportInput(SagaRef):
 
     report: JsonValue
     table: list[str]
-
-
-class CompletedSagaIds(FrozenModel):
-    """The IDs of completed sagas with the same workflow ID that have not been undone."""
-
-    sagas: list[str]
 
 
 class ChildWorkflowRef(FrozenModel):

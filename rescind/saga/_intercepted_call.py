@@ -22,12 +22,16 @@ from temporalio.worker import (
     StartLocalActivityInput,
 )
 
+from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.protocol._payloads import ForwardInput
 from rescind.saga._start_activity import make_activity_error
 from rescind.saga._step import read_failed_attempt
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
+
+_LOCAL_ERRORS_PATCH = "rescind-local-call-errors"
+"""Temporal raises a local activity's own error without an `ActivityError` around it."""
 
 
 def get_call_queue(call: ActivityCallInput) -> str:
@@ -41,6 +45,7 @@ def apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> Sta
     heartbeat = getattr(call, "heartbeat_timeout", None)
     overrides = {
         "tries": policy.maximum_attempts,
+        "parameters": tuple(UNDOABLE_ACTIVITIES[call.activity].tool.request_type.model_fields),
         "beats_itself": heartbeat is not None,
         "has_total_timeout": call.schedule_to_close_timeout is not None,
         "cancellable": call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
@@ -79,7 +84,9 @@ def to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> 
     task = asyncio.current_task()
     is_cancelled = workflow.cancellation_reason() is not None or bool(task and task.cancelling())
     if isinstance(original, ActivityError) and not is_cancelled:
-        return rebuild_activity_error(original, call)
+        error = rebuild_activity_error(original, call)
+        is_unwrapped = isinstance(call, StartLocalActivityInput) and isinstance(error.cause, ApplicationError)
+        return error.cause if is_unwrapped and workflow.patched(_LOCAL_ERRORS_PATCH) else error
     if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
         return None
     error = make_activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)

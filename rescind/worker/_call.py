@@ -64,15 +64,28 @@ def build_call_from_input(tool: AnyTool, params: ForwardInput) -> Call[Any]:
         ApplicationError: Type `ContractBroken` if the request is invalid. The tool was not called.
     """
     try:
-        return build_tool_call(tool, params.key, params.request)
+        return build_tool_call(tool, params.key, rename_parameters(tool, params.request, params.parameters))
     except ValueError as error:
         message = f"{tool.name}: invalid request; the tool was not called: {truncated_message(error)}"
         raise contract_broken_error(message, state=None) from None
 
 
-def add_defaults(tool: AnyTool, request: JsonValue, call: Call[Any]) -> JsonValue:
+def rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[str]) -> JsonValue:
+    """Match renamed required parameters by position, as Temporal does."""
+    fields = tool.request_type.model_fields
+    if not isinstance(request, dict) or len(stored_names) > len(fields):
+        return request
+    renamed = {
+        old: new
+        for old, new in zip(stored_names, fields, strict=False)
+        if old not in fields and new not in request and fields[new].is_required()
+    }
+    return {renamed.get(name, name): value for name, value in request.items()}
+
+
+def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonValue:
     """Return the request with the defaults that this worker applies, so that a later release undoes the same call."""
-    adapter = get_adapter(tool)
+    adapter, request = get_adapter(tool), rename_parameters(tool, params.request, params.parameters)
     defaults = (
         adapter.signature.encode_defaults(get_payload_converter()) if adapter else dump_request(call.request)
     )

@@ -14,6 +14,7 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import RetryState, TimeoutType
 
+from rescind.adapters._activity_info import override_info
 from rescind.adapters._declaration import get_adapter
 from rescind.adapters._idempotency_key import collect_provided_keys
 from rescind.adapters._lookup import Baseline, dump_baseline
@@ -40,14 +41,19 @@ from rescind.protocol._keys import approval_digest, parse_saga_id, request_diges
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
 from rescind.protocol._states import RecordState
 from rescind.worker import _duplicates, _failures, _receipts, _runtime
-from rescind.worker._activity_info import override_info
 from rescind.worker._admission import admit_step
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
 from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
 from rescind.worker._cancellation import CallCancelled, CancellationRelay
 from rescind.worker._conflicts import fingerprint_result, store_before_image
-from rescind.worker._heartbeats import counted_attempt_number, mark_attempt_uncounted, watch_own_heartbeats
+from rescind.worker._heartbeats import (
+    counted_attempt_number,
+    discount_earlier_attempts,
+    mark_attempt_uncounted,
+    watch_own_heartbeats,
+)
+from rescind.worker._ledger import WorkerLedger
 from rescind.worker._origin import build_origin, current_origin
 from rescind.worker._require_approval import approved_reason
 from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
@@ -130,7 +136,7 @@ class ForwardAttempt:
 
     async def _record_begin(self, call: Call[Any]) -> Go | Replay | Busy | Refused:
         params = self.params
-        self._request = add_defaults(self.tool, params.request, call)
+        self._request = add_defaults(self.tool, params, call)
 
         async def begin(isolation: StepIsolation) -> Go | Replay | Busy | Refused | Blocked:
             return await self.runtime.ledger.begin(
@@ -426,6 +432,8 @@ async def _run_read_only_tool(
     deadline = _runtime.compute_attempt_deadline(limit)
     attempt = AttemptContext(None, forbid_before_image, deadline, asyncio.get_running_loop())
     call = build_call_from_input(tool, params)
+    if isinstance(runtime.ledger, WorkerLedger) and runtime.ledger.has_keys:
+        await discount_earlier_attempts()
     if counted_attempt_number() > tool.retries.tries:
         timeout_error = TimeoutError(f"all {tool.retries.tries} attempts of the read-only tool timed out")
         raise _failures.to_application_error(timeout_error, REFUSED, RecordState.ABSENT)

@@ -48,6 +48,13 @@ async def mark_attempt_uncounted() -> None:
     await asyncio.sleep(0)  # let the event loop send the heartbeat
 
 
+async def discount_earlier_attempts() -> None:
+    """Restart the count once, because earlier attempts may have failed on a worker that could not decrypt them."""
+    if not _uncounted_attempts.get() and activity.info().attempt > 1:
+        _uncounted_attempts.set(activity.info().attempt - 2)
+        await mark_attempt_uncounted()
+
+
 @contextmanager
 def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
     """Send heartbeats while the block runs, if the activity has a heartbeat timeout.

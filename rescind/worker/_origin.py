@@ -12,11 +12,11 @@ from temporalio import activity, client, worker
 from temporalio.api.common.v1 import Payload
 from temporalio.worker import ActivityInboundInterceptor
 
+from rescind.adapters._activity_info import InfoOverrideInterceptor, forward_activity_id, override_info
 from rescind.adapters._declaration import get_adapter
 from rescind.contract._catalogue import AnyTool
 from rescind.protocol._origin import StepOrigin
 from rescind.protocol._payloads import ForwardInput, StepRef, build_undo_spec
-from rescind.worker._activity_info import InfoOverrideInterceptor, override_info
 from rescind.worker._history_headers import HistoryHeaders
 
 _TRACING_HEADERS = (
@@ -122,6 +122,7 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
         if origin is None:
             return received
         current_origin.set(origin)
+        forward_activity_id.set(origin.activity_id)
         headers = {name: value for name, value in received.items() if not self._is_context(name)}
         stored = filter(self._is_context, origin.headers)
         headers |= {name: Payload.FromString(b64decode(origin.headers[name])) for name in stored}

@@ -19,7 +19,7 @@ from rescind.evidence import Refused
 from rescind.ledger._results import Fenced, RecordedStep, UndoGo
 from rescind.protocol._origin import StepOrigin, parse_origin
 from rescind.worker._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE
-from rescind.worker._call import make_call
+from rescind.worker._call import make_call, rename_parameters
 from rescind.worker._failures import truncated_message
 from rescind.worker._origin import explain_missing_context
 from rescind.worker._result import split_result_version
@@ -89,7 +89,7 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
     if problem := explain_missing_context():
         raise UnreadableStepError(problem)
     stored = upgrade_step(tool, stored)
-    request = _rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
+    request = rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
     with _explain_failure(tool, "request"):
         return make_call(tool, stored.key, _parse(tool.request_type, request))
 
@@ -129,19 +129,6 @@ def _explain_failure(
             f"the current version of {tool.name} cannot read the stored {subject}: {kind}{truncated_message(error)}. "
             "Deploy the release that wrote it, or a higher `version` with an `upgrade` function"
         ) from error
-
-
-def _rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[str]) -> JsonValue:
-    """Match renamed required parameters by position, as Temporal does."""
-    fields = tool.request_type.model_fields
-    if not isinstance(request, dict) or len(stored_names) > len(fields):
-        return request
-    renamed = {
-        old: new
-        for old, new in zip(stored_names, fields, strict=False)
-        if old not in fields and new not in request and fields[new].is_required()
-    }
-    return {renamed.get(name, name): value for name, value in request.items()}
 
 
 def _parse(model: type[ModelT], stored: JsonValue) -> ModelT:

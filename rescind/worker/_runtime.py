@@ -15,6 +15,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 from pydantic import JsonValue
 from temporalio import activity
 
+from rescind.adapters._activity_info import override_info, use_forward_activity_id
 from rescind.adapters._lookup import Baseline, current_baseline, dump_baseline
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._models import Absent, Applied, Call, Unknown
@@ -27,7 +28,6 @@ from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
 from rescind.protocol._origin import StepOrigin, parse_origin
 from rescind.protocol._payloads import StepRef
 from rescind.worker import _attempt
-from rescind.worker._activity_info import override_info
 from rescind.worker._attempt import AttemptContext
 from rescind.worker._failures import (
     TooLate,
@@ -233,8 +233,7 @@ class WorkerRuntime:
         assert tool.lookup is not None  # noqa: S101  (checked by the caller)
         if problem := explain_missing_context():
             return Unknown(why=problem)
-        origin = current_origin.get()
-        with override_info({"activity_id": origin.activity_id} if origin else {}):
+        with use_forward_activity_id():
             result: LookupResult = await self.run_tool_function(tool.lookup, call, attempt, limit=limit)
         if not isinstance(cast("object", result), Applied | Absent | Unknown):
             actual = type(result).__name__

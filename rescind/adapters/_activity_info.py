@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
@@ -12,6 +12,8 @@ from temporalio import activity
 from temporalio.worker import ActivityOutboundInterceptor
 
 _overrides: ContextVar[Mapping[str, Any] | None] = ContextVar("rescind_info_overrides", default=None)
+
+forward_activity_id: ContextVar[str | None] = ContextVar("rescind_forward_activity_id", default=None)
 
 
 @contextmanager
@@ -22,6 +24,12 @@ def override_info(fields: Mapping[str, Any] | None) -> Generator[None]:
         yield
     finally:
         _overrides.reset(token)
+
+
+def use_forward_activity_id() -> AbstractContextManager[None]:
+    """Give a lookup the activity ID of the call that it looks for, which may be part of the provider's key."""
+    activity_id = forward_activity_id.get()
+    return override_info({"activity_id": activity_id} if activity_id else {})
 
 
 class InfoOverrideInterceptor(ActivityOutboundInterceptor):
