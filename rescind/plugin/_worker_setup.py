@@ -72,7 +72,8 @@ class WorkerSetup(Interceptor):
         self._needs_companion = self._declines_activities or (
             has_other_work and not own and config.get("task_queue") not in OPERATIONS_QUEUES
         )
-        undoable = UNDOABLE_ACTIVITIES.keys() & map(get_activity_name, own)
+        active = {name for name, entry in UNDOABLE_ACTIVITIES.items() if not entry.declared.retired}
+        undoable = active.intersection(map(get_activity_name, own))
         # A class without `@workflow.defn` is left for the SDK to reject.
         with suppress(AttributeError):
             guard = ForeignCallInterceptor(undoable, [*map(get_workflow_name, config.get("workflows", ()))])

@@ -17,6 +17,7 @@ from temporalio.worker import (
     Interceptor,
 )
 
+from rescind.adapters._activity_info import InfoOverrideInterceptor
 from rescind.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
 
 current_headers: ContextVar[Mapping[str, Payload] | None] = ContextVar(
@@ -52,7 +53,7 @@ class _ForeignCallInbound(ActivityInboundInterceptor):
         if policy and types[-count:] == UNREGISTERED_FAILURE_TYPES:
             self._added_types = set(types[-count:]) - set(types[:-count])
             original = dataclasses.replace(policy, non_retryable_error_types=list(types[:-count]) or None)
-            outbound = ReplacedInfoInterceptor(outbound, retry_policy=original)
+            outbound = InfoOverrideInterceptor(ReplacedInfoInterceptor(outbound, retry_policy=original))
         super().init(outbound)
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
