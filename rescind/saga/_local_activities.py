@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from datetime import timedelta
+from weakref import WeakKeyDictionary
 
 from pydantic_core import to_json
 from temporalio import workflow
@@ -36,6 +37,19 @@ _MAX_LOCAL_RESULT_BYTES = 1_000_000
 
 _MAX_WORKFLOW_TASK_SECONDS = 1.0
 """Cancellations, signals and timers are delayed until the workflow task ends."""
+
+_is_enabled_by_run: WeakKeyDictionary[asyncio.AbstractEventLoop, bool] = WeakKeyDictionary()
+
+
+def are_quick_steps_enabled() -> bool:
+    """Return whether this run uses quick steps. One marker records that, so all of its sagas must agree."""
+    run = asyncio.get_running_loop()
+    if run not in _is_enabled_by_run:
+        requested = (
+            QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions() or workflow.unsafe.is_replaying()
+        )
+        _is_enabled_by_run[run] = requested and workflow.patched(_QUICK_STEPS_PATCH)
+    return _is_enabled_by_run[run]
 
 
 class LocalActivityPolicy:
@@ -126,10 +140,7 @@ class LocalActivityPolicy:
 
     def _can_run_locally(self) -> bool:
         if self._is_enabled is None:
-            requested = (
-                QUICK_STEPS_EXTERN_FUNCTION in workflow.extern_functions() or workflow.unsafe.is_replaying()
-            )
-            self._is_enabled = requested and workflow.patched(_QUICK_STEPS_PATCH)
+            self._is_enabled = are_quick_steps_enabled()
         return self._is_enabled and not self._must_end_task
 
 

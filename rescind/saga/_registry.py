@@ -50,7 +50,7 @@ class SagaRegistry:
         self.is_closing = self.has_handler_failed = False
         self.add_delayed_headers: Callable[[], None] | None = None
         self._ended = deque[SagaReport](maxlen=_MAX_ENDED_REPORTS)
-        self._ended_count = 0
+        self._ended_count, self._unkeyed_count = 0, 1
         self._lost_keys: set[str] = set()
         self.inherited = self._read_header()
         self._used_keys = set(self.inherited.interrupted)
@@ -69,6 +69,21 @@ class SagaRegistry:
     def has_keyed_sagas(self) -> bool:
         """Whether this run or an earlier one of the same execution has used a key."""
         return bool(self._used_keys or self.inherited.run_id)
+
+    def generate_key(self) -> str | None:
+        """Return a key for a further saga without one, if the first was undone or has a final commit.
+
+        No escaped key starts with `+`.
+        """
+        first = self.unkeyed
+        if first is None or first.context.parent or not (first.has_exited and first.is_ending):
+            return None
+        if (first.is_sealed and not first.context.final) or not workflow.patched(
+            "rescind-numbers-further-sagas"
+        ):
+            return None
+        self._unkeyed_count += 1
+        return f"+{self._unkeyed_count}"
 
     def make_keyed_context(self, key: str) -> SagaContext:
         """Return the context of a new keyed saga, or of the one that the previous run passed on."""

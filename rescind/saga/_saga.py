@@ -30,6 +30,7 @@ from rescind.saga._registry import (
     current_handler,
     enclosing_blocks,
     ensure_registry,
+    find_registry,
     find_unkeyed_block,
 )
 from rescind.saga._savepoint import (
@@ -94,7 +95,8 @@ class Saga:
 
     Raises:
         SagaRefused: On entry, if the key was already used or `once` finds a completed saga. Without a key, also if the
-            workflow has a retry policy or cron schedule, or if this or a previous run already had a saga.
+            workflow has a retry policy or cron schedule, has continued as new outside a saga, or has a saga that is
+            open or whose commit is not final.
     """
 
     def __init__(
@@ -115,10 +117,8 @@ class Saga:
             raise TypeError("on_failure and tell are the same option; pass only one")
         self._approved = frozenset(approved)
         self._once = once
-        if key is None:
-            self._context = SagaContext(earlier=get_inherited_checkpoint())
-        else:
-            self._context = ensure_registry().make_keyed_context(_preconditions.parse_saga_key(key))
+        self._context = _create_context(key)
+        self._has_generated_key = key is None and bool(self._context.key)
         # Callers may pass a number.
         self._context.reference = None if reference is None else truncate_and_escape(str(reference))
         self._approvals = ApprovalCoordinator(self._context, approval_within)
@@ -300,6 +300,11 @@ class Saga:
         raise_if_cancelled()
         await undo_abandoned_steps(self._context, before="a-commit")
         _preconditions.validate_commit(self._context)
+        if self._has_generated_key and not final:
+            raise SagaRefused(
+                "the saga can't be committed: this workflow already had a saga, and further commits must be final. Use "
+                "`Saga(key=...)` or `commit(final=True)`"
+            )
         self._context.committed, self._context.final = True, final or bool(self._context.key)
 
     async def rollback(self, reason: str = "rolled back by the workflow") -> SagaReport:
@@ -401,6 +406,14 @@ class Saga:
     async def undo_after(self, error: BaseException) -> None:
         """Unwind a child saga whose workflow failed after the block, and raise the outcome. Called by the plugin."""
         await self._block.undo_after(error)
+
+
+def _create_context(key: str | None) -> SagaContext:
+    if key is not None:
+        return ensure_registry().make_keyed_context(_preconditions.parse_saga_key(key))
+    if (registry := find_registry()) and (generated := registry.generate_key()):
+        return registry.make_keyed_context(generated)
+    return SagaContext(earlier=get_inherited_checkpoint())
 
 
 def saga_of_this_workflow() -> Saga | None:

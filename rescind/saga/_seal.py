@@ -15,6 +15,7 @@ from rescind.protocol._payloads import SealInput
 from rescind.protocol._report import sort_newest_first
 from rescind.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
 from rescind.saga import _step_activities
+from rescind.saga._local_activities import are_quick_steps_enabled
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._unwind import make_record_from_effect, undo_step
@@ -95,7 +96,8 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
 
 async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
     """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
-    if get_failure_type(error) != "SealRefused" or not workflow.patched("rescind-undoes-unclaimed-steps"):
+    is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
+    if not is_possible or not workflow.patched("rescind-undoes-unclaimed-quick-steps"):
         return False
     summary = "find the steps of a discarded workflow task"
     unclaimed = await start_internal_activity(

@@ -31,6 +31,11 @@ class LeaveBlock:
         if patch == "rescind-ends-sagas-with-workflow":
             await Saga().__aenter__()
             return
+        if patch == "rescind-numbers-further-sagas":
+            for _ in range(2):
+                async with Saga() as saga:
+                    await saga.commit(final=True)
+            return
         with suppress(KeyError):
             async with Saga() as saga:
                 mark = saga.mark()
@@ -44,7 +49,7 @@ class LeaveBlock:
                     case "rescind-rejects-unawaited-steps":
                         self.task = asyncio.create_task(saga.step(WRITE, Write()))
                         self.task.add_done_callback(asyncio.Task.exception)
-                    case "rescind-undoes-unclaimed-steps":
+                    case "rescind-undoes-unclaimed-quick-steps":
                         saga._context.records.clear()  # as if the step had run in a discarded workflow task
                     case "rescind-scopes-calls-to-block" | "rescind-signal-failure-fails-workflow":
                         await send_signal("fail" if "failure" in patch else "call")
@@ -65,13 +70,14 @@ ACTIVITIES = [signal_own_workflow]
 SCENARIOS = dict.fromkeys(
     (
         "rescind-ends-sagas-with-workflow",
+        "rescind-numbers-further-sagas",
         "rescind-records-before-quick-undo",
         "rescind-records-before-seal",
         "rescind-rejects-unawaited-steps",
         "rescind-scopes-calls-to-block",
         "rescind-signal-failure-fails-workflow",
         "rescind-undoes-after-caught-exception",
-        "rescind-undoes-unclaimed-steps",
+        "rescind-undoes-unclaimed-quick-steps",
     ),
     LeaveBlock,
 )

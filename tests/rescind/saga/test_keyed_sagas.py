@@ -82,6 +82,12 @@ async def test_saga_in_a_handler_is_undone_when_the_run_ends(sagas: Sagas, world
     assert list(world.things) == ["a"]
 
 
+async def test_further_sagas_without_a_key_need_final_commits(sagas: Sagas, world: World) -> None:
+    final = [saga(["call", name], ["commit", True]) for name in "abc"]
+    handle = await start(sagas, world, *final, ["catch", saga(["call", "d"], COMMIT)])
+    assert (await handle.result(), list(world.things)) == (["SagaRefused"], ["a", "b", "c"])
+
+
 async def test_key_is_used_once_across_runs(sagas: Sagas, world: World) -> None:
     again = ["catch", order("a")]
     handle = await start(
