@@ -93,13 +93,16 @@ def split_saga_id(saga: str) -> tuple[str, str]:
 
 
 _MAX_SAGA_KEY_BYTES = 80
-_UNSAFE_KEY_BYTE_PATTERN = re.compile(rb"[^A-Za-z0-9_.:=-]")
+_UNSAFE_KEY_BYTE_PATTERN = re.compile(rb"[^A-Za-z0-9_.:-]")
 
 
 def escape_saga_key(key: str) -> str:
-    """Percent-encode a key for a saga ID, so that it needs no shell quoting. A long key ends in `+` and a hash."""
+    """Escape a key for a saga ID, so that it needs no shell quoting. A long key ends in `+` and a hash.
+
+    An unsafe byte becomes `=XX`. A `%` would reach workflow IDs, which the SDK's loggers put into format strings.
+    """
     encoded = key.encode(errors="surrogatepass")
-    escaped = _UNSAFE_KEY_BYTE_PATTERN.sub(lambda match: b"%%%02X" % ord(match[0]), encoded).decode()
+    escaped = _UNSAFE_KEY_BYTE_PATTERN.sub(lambda match: b"=%02X" % ord(match[0]), encoded).decode()
     return shorten_id(escaped, _MAX_SAGA_KEY_BYTES).replace("~", "+")
 
 
