@@ -357,8 +357,9 @@ async def check_idempotent_undo(trial: ToolCheckContext) -> str:
 async def check_nothing_to_undo(trial: ToolCheckContext) -> str:
     """Undo a call that was never made, and one whose effect was removed externally."""
     _skip_if_no_undo(trial)
-    before = await trial.snapshot()
-    restoration = await trial.undo_step(trial.new_step())
+    step, before = trial.new_step(), await trial.snapshot()
+    await step.settle()  # as a saga does; an undo without any record means that the ledger lost the step
+    restoration = await trial.undo_step(step)
     if restoration.grade is not Grade.NOTHING:
         raise CheckFailed(f"the undo of a call that was never made reported {restoration.grade.value!r}")
     after = await trial.snapshot()
