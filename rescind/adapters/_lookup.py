@@ -106,7 +106,7 @@ class AdaptedLookup:
         """Return what the observation proves about the call."""
         if isinstance(observation.value, Unknown):
             return observation.value
-        now, before = observation.to_baseline().lookup, _parse_baseline(current_baseline.get())
+        now, before = observation.to_baseline().lookup, parse_baseline(current_baseline.get())
         if now == "absent":
             return Absent()
         if now == "empty" and not (before and before.lookup == "absent"):
@@ -138,7 +138,7 @@ class AdaptedLookup:
 
 def verify_undo(restoration: Restoration, observation: Observation) -> Restoration:
     """Grade a compensation by the lookup that followed it. Raise `EffectRemains` if it did not work."""
-    now, before = observation.to_baseline(), _parse_baseline(current_baseline.get())
+    now, before = observation.to_baseline(), parse_baseline(current_baseline.get())
     if now.lookup == "found" and (observation.is_keyed or now != before):
         raise EffectRemains("the undo reported success, but the lookup still finds the effect")
     if now.lookup == "absent" and restoration.grade is Grade.UNVERIFIED:
@@ -151,7 +151,7 @@ def dump_baseline(baseline: Baseline) -> JsonValue:
     return {_BASELINE_KEY: baseline.model_dump(mode="json", exclude_none=True)}
 
 
-def _parse_baseline(before: JsonValue) -> Baseline | None:
+def parse_baseline(before: JsonValue) -> Baseline | None:
     """Return None if there is no before-image, or if the activity replaced it with its own."""
     stored = before.get(_BASELINE_KEY) if isinstance(before, dict) else None
     return None if stored is None else Baseline.model_validate(stored)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from pydantic import BaseModel, JsonValue
 
+from rescind.adapters._lookup import parse_baseline
 from rescind.contract._models import BeforeImageT
 from rescind.contract._sensitive import track_secrets
 from rescind.contract._serialization import dump_request
@@ -89,7 +90,7 @@ def remembered(model: type[BeforeImageT]) -> BeforeImageT | None:
         model: The class of the stored image.
     """
     attempt = _current_attempt.get()
-    if attempt is None or attempt.before is None:
+    if attempt is None or attempt.before is None or parse_baseline(attempt.before):
         return None
     return _parse_before_image(attempt.before, model)
 

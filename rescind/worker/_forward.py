@@ -17,7 +17,7 @@ from temporalio.exceptions import RetryState, TimeoutType
 from rescind.adapters._activity_info import override_info
 from rescind.adapters._declaration import get_adapter
 from rescind.adapters._idempotency_key import collect_provided_keys
-from rescind.adapters._lookup import Baseline, dump_baseline
+from rescind.adapters._lookup import Baseline, dump_baseline, parse_baseline
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
 from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
@@ -178,7 +178,7 @@ class ForwardAttempt:
             self._require_attempts_left()
             result, recovered = await self._call_or_recover(call, attempt, admission)
         except Exception as error:  # noqa: BLE001  (every tool error is classified, recorded and re-raised)
-            await self._handle_failure(error)
+            await self._handle_failure(error, attempt)
         has_timed_out = self._has_timed_out()  # a synchronous activity cannot be stopped in time
         step_result = await self._handle_success(result, recovered=recovered)
         is_last = self.counted_attempts >= self.max_attempts or self._options.seconds_left <= 0
@@ -333,7 +333,7 @@ class ForwardAttempt:
         step_ref = StepRef(**{name: getattr(self.params, name) for name in StepRef.model_fields})
         return step_result.model_copy(update={"seconds": seconds, "order": step_ref})
 
-    async def _handle_failure(self, error: Exception) -> NoReturn:
+    async def _handle_failure(self, error: Exception, attempt: AttemptContext) -> NoReturn:
         evidence = REFUSED if isinstance(error, EffectFenced) else classify_error(error, self.tool.proves)
         not_sent = isinstance(error, _failures.TooLate)
         has_timed_out = self._has_timed_out() and not not_sent
@@ -342,7 +342,7 @@ class ForwardAttempt:
         is_last = not not_sent and (is_definite or not evidence.try_again or self._is_last_attempt(evidence))
         is_out_of_time = not is_last and not self._options.has_time_for_retry(evidence.retry_after)
         evidence = Evidence(evidence.nothing_happened, not (is_last or is_out_of_time), evidence.retry_after)
-        if is_definite and not evidence.nothing_happened:
+        if is_definite and not evidence.nothing_happened and parse_baseline(attempt.before):
             await self._distrust_lookup()
         outcome = AttemptOutcome.UNMADE if not_sent else evidence.outcome
         reason = f"{type(error).__name__}: {_failures.truncated_message(error)}"
@@ -362,9 +362,8 @@ class ForwardAttempt:
 
     async def _distrust_lookup(self) -> None:
         """Record that the activity failed, so that no recovery path adopts an effect that a concurrent call made."""
-        if self._adapter and self._adapter.lookup and not self._adapter.lookup.is_keyed:
-            with suppress(LedgerError, _failures.TooLate):
-                await self._store_before_image(dump_baseline(Baseline(lookup="contradicted")))
+        with suppress(LedgerError, _failures.TooLate):
+            await self._store_before_image(dump_baseline(Baseline(lookup="contradicted")))
 
     def _require_attempts_left(self) -> None:
         """Enforce the attempt limit when the last allowed attempt died without failing the step.
