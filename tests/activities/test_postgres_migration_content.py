@@ -357,13 +357,16 @@ async def test_an_ordinary_role(shop, monkeypatch):
             (BACKFILL, {"values": {"5": 3}}, "", True),
             (BACKFILL, {"values": {"5": 3}}, "UPDATE client SET label = 'edited' WHERE id = 1", False),
             (TIMESTAMP, {"values": {"5": 0}}, "", True),
+            (TIMESTAMP, None, "", True),
+            (("INSERT INTO client VALUES (9, random())", SEED[1]), None, "", True),
+            ((SEED[0], "DELETE FROM client"), None, "", False),
             (("INSERT INTO client VALUES (9, random())", SEED[1]), {"rows": 1}, "", True),
             (SEED, {"rows": 1}, "UPDATE client SET phone = '333' WHERE id = 9", False),
         ]
     ),
 )
 async def test_a_marker_without_checksums(shop, migration, own, edit, is_safe):
-    """A migration of 0.2.0 is undone only if that destroys nothing, and is never graded exact."""
+    """A migration of 0.1.0 or 0.2.0 is undone only if that destroys nothing, and is never graded exact."""
     receipt, _ = await apply_with_approval(*migration)
     run(shop, SHOP)
     before, oid = dump_rows(shop), run(shop, "SELECT 'client'::regclass::oid")[0][0]
@@ -371,7 +374,7 @@ async def test_a_marker_without_checksums(shop, migration, own, edit, is_safe):
         "name": "m",
         "touched": {},
         "changes": {},
-        "own": {name: {oid: count} for name, count in own.items()},
+        "own": own and {name: {oid: count} for name, count in own.items()},
     }
     view = f'VIEW rescind_marks."{receipt.call.key}"'
     run(shop, f"{migration[0]}; CREATE SCHEMA rescind_marks; CREATE {view} AS SELECT 1")

@@ -101,7 +101,7 @@ def _find_edited_rows(
     has_key = any(other.is_key and other.name != column for other in diff.source.columns)
     if diff.dropped[column].default is None and (has_key or not changed_keys):
         return edited  # the surplus is what the server generated for new rows
-    return edited + surplus
+    return sorted({*edited, *surplus})
 
 
 def _iter_entries(diff: TableDiff) -> Iterator[tuple[str, list[int], list[int]]]:

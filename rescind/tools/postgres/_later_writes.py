@@ -91,7 +91,7 @@ def describe_changes(changes: list[UnexpectedChange]) -> list[str]:
     return [
         (f"{len(change.rows)} " if change.is_certain else "")
         + describe_data(change.diff.source, change.column)
-        for change in changes
+        for change in {(change.diff.source.name, change.column): change for change in changes}.values()
     ]
 
 

@@ -4,7 +4,9 @@
 """
 
 import asyncio
-from dataclasses import dataclass
+import re
+import sys
+from dataclasses import dataclass, replace
 
 from psycopg import sql
 
@@ -50,6 +52,9 @@ class OldMigrationUndo:
     async def run(self, observer: Observer) -> Restoration:
         """Run `down`. Raise `Conflict`, which rolls it back, if it would destroy data that `up` did not write."""
         cursor, migration = observer.cursor, self.migration
+        if migration.own is None:
+            inferred = migration.model_copy(update={"own": await self._infer_writes(observer)})
+            return await replace(self, migration=inferred).run(observer)
         defaults = await self._read_added_defaults(observer)
         require_no_later_writes(self.request, await find_filled_columns(observer, defaults))
         current = await observer.lock_and_read()
@@ -67,6 +72,20 @@ class OldMigrationUndo:
         return grade_restoration(
             self.request, residue, ["the data, of which an earlier release kept no checksums"], []
         )
+
+    async def _infer_writes(self, observer: Observer) -> MigrationWrites:
+        """Infer what 0.1.0 did not record. If `up` only adds, whatever has the marker's `xmin` is new."""
+        writes, shapes = MigrationWrites(), [statement.shape for statement in self.up]
+        if all(re.match(r"(CREATE|INSERT) (?!.*\bUPDATE\b)", shape) for shape in shapes):
+            writes.rows.update(dict.fromkeys(observer.targets, sys.maxsize))
+        if all(
+            re.match(r"(CREATE|ALTER TABLE) (?!.*\b(ALTER|RENAME|PRIMARY KEY \())", shape) for shape in shapes
+        ):
+            query = "SELECT attrelid::bigint, attnum FROM pg_attribute WHERE xmin::text = %s AND attnum > 0"
+            await observer.cursor.execute(query, (self.transaction_id,))
+            for oid, number in await observer.cursor.fetchall():
+                writes.values.setdefault(oid, {})[number] = 0
+        return writes
 
     async def _run_down(
         self, observer: Observer, current: Snapshot, defaults: dict[str, dict[str, list[int]]]
