@@ -10,7 +10,14 @@ from psycopg.conninfo import make_conninfo
 from rescind import Call, Grade, Receipt
 from rescind.evidence import Conflict, Refused
 from rescind.protocol._approval_reason import StepNeedsApproval
-from rescind.tools.postgres import AddColumn, add_column, drop_column
+from rescind.tools.postgres import (
+    AddColumn,
+    RenameTable,
+    add_column,
+    drop_column,
+    rename_table,
+    rename_table_back,
+)
 from rescind.tools.postgres._footprint import MAX_LISTED_ENTRIES
 from rescind.tools.postgres.migration import migrate_back
 from tests.activities.postgres_fixtures import run, snapshot
@@ -392,3 +399,26 @@ async def test_add_column_with_a_numeric_default(database):
     request = AddColumn(database="app", table="orders", column="credit", type="numeric(10,2)", default=0)
     call = Call(request=request, key="k", undo_key="u")
     assert (await drop_column(Receipt(call=call, result=await add_column(call)))).grade is Grade.EXACT
+
+
+@pytest.mark.slow
+async def test_later_migrations_set_the_same_values_again(shop):
+    """The values are equal, but they now belong to the last migration."""
+    receipts = [await apply(*step) for step in (CENTS, CENTS[::-1], CENTS)]
+    with pytest.raises(Conflict):
+        await migrate_back(receipts[0])
+    assert {(await migrate_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
+
+
+@pytest.mark.slow
+async def test_later_steps_set_the_same_name_again(database):
+    """The name is equal, but it now belongs to the last step."""
+    requests = [
+        RenameTable(database="app", table=old, to=new)
+        for old, new in (("orders", "a"), ("a", "b"), ("b", "a"))
+    ]
+    calls = [Call(request=request, key=request.table, undo_key="u") for request in requests]
+    receipts = [Receipt(call=call, result=await rename_table(call)) for call in calls]
+    with pytest.raises(Conflict):
+        await rename_table_back(receipts[0])
+    assert {(await rename_table_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}

@@ -183,11 +183,21 @@ class MigrationUndo:
         ]
 
 
-def require_no_dependents(migration: Migration, later_markers: list[MigrationMarker]) -> None:
-    """Raise `Conflict` if a later migration found one of the objects in place, as with IF NOT EXISTS."""
+def _list_claims(marker: MigrationMarker) -> set[str]:
+    """Return the objects that a migration's scripts change, and the columns whose values its `down` removes."""
+    claims = set(marker.changes or ())
+    if trial := marker.trial:
+        claims |= trial.down_objects.keys()
+        for table, columns in trial.removed.items():
+            claims |= {f"the values of {table}.{column}" for column in columns if column != WHOLE_ROWS}
+    return claims
+
+
+def require_no_dependents(migration: MigrationMarker, later_markers: list[MigrationMarker]) -> None:
+    """Raise `Conflict` if a later migration claims the same objects. Equal content does not rule that out."""
+    claims = _list_claims(migration)
     for later in later_markers:
-        adopted = set(later.trial.down_objects if later.trial else ()).difference(later.changes or ())
-        if shared := sorted(adopted.intersection(migration.changes or ())):
+        if later.trial and (shared := sorted(claims & _list_claims(later))):
             raise Conflict(
                 f"the later migration {later.name!r} also relies on {', '.join(shared)}, so {migration.name!r} was "
                 "not undone. Nothing was changed. Keep this step's effect, or undo the later migration first"

@@ -25,6 +25,7 @@ from rescind.tools.postgres._transaction import (
     apply_once,
     fetch_one,
     look_up_outcome,
+    read_later_markers,
     undo_once,
 )
 
@@ -104,6 +105,10 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
             )
         if current.digest != result.definition:
             raise Conflict(f"{subject} was altered after this step; it keeps its new name")
+        if any(
+            later.oid == oid for later in await read_later_markers(cursor, receipt.call.key, RenamedTable)
+        ):
+            raise Conflict(f"{subject} has its name from a later step and keeps it. Undo that step first")
         if await find_relation(cursor, request.schema_name, request.table):
             raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
         await _execute_rename(cursor, request.schema_name, request.to, request.table)
