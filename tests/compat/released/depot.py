@@ -1,0 +1,101 @@
+"""A worker for 0.2.0 and later that logs each call with its release: `python depot.py QUEUE`."""
+
+import asyncio
+import os
+import sys
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from temporalio import activity, workflow
+from temporalio.client import Client
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import Worker
+
+from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, Saga, Tool, undoable
+from rescind.ledger import install
+from rescind.recovery import Sweeping
+
+
+class Parcel(Request):
+    """`name` is also the name of the log file."""
+
+    name: str
+
+
+class Packed(Result):
+    """The parcel was packed."""
+
+
+def log_call(name: str, action: str) -> None:
+    with Path(name).open("a") as file:
+        file.write(f"{action} {os.environ['RELEASE']}\n")
+
+
+@activity.defn
+async def pack(call: Call[Parcel]) -> Packed:
+    log_call(call.request.name, "pack")
+    return Packed()
+
+
+@activity.defn
+async def unpack(receipt: Receipt[Parcel, Packed]) -> Restoration:
+    log_call(receipt.call.request.name, "unpack")
+    return Restoration.exact()
+
+
+@activity.defn
+async def charge(name: str) -> str:
+    log_call(name, "charge")
+    return name
+
+
+@activity.defn
+async def refund(name: str) -> None:
+    log_call(name, "refund")
+
+
+undoable(charge, undo=refund)
+PACK = Tool(
+    name="depot.pack", description="Pack a parcel.", forward=pack, compensate=unpack, is_reversible=True
+)
+
+
+@workflow.defn
+class Deliver:
+    """Runs two steps, then a third that needs approval."""
+
+    @workflow.run
+    async def run(self, options: dict[str, Any]) -> None:
+        name = workflow.info().workflow_id
+        async with Saga(**options) as saga:
+            await saga.step(PACK, Parcel(name=name))
+            await workflow.execute_activity(charge, name, start_to_close_timeout=timedelta(seconds=30))
+            await saga.step(PACK, Parcel(name=name), ask=True)
+            if name.startswith("fail"):
+                raise ApplicationError("the delivery failed", non_retryable=True)
+            await saga.commit()
+
+
+async def run_worker(queue: str) -> None:
+    plugin = RescindPlugin(
+        [PACK],
+        ledger=os.environ["RESCIND_LEDGER_DSN"],
+        operations="NO_OPERATIONS" not in os.environ,
+        sweeping=Sweeping(every=timedelta(days=365)),  # tests trigger each sweep
+    )
+    client = await Client.connect(
+        os.environ["TEMPORAL_ADDRESS"], namespace=os.environ["TEMPORAL_NAMESPACE"], plugins=[plugin]
+    )
+    # Without a cache, each workflow task can go to either release and replays what the other did.
+    async with Worker(
+        client, task_queue=queue, workflows=[Deliver], activities=[charge, refund], max_cached_workflows=0
+    ):
+        print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
+        await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    if "INSTALL" in os.environ:
+        install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
+    asyncio.run(run_worker(sys.argv[1]))

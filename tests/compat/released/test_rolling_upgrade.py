@@ -1,0 +1,196 @@
+"""Worker processes of 0.2.0 and of the current code share one task queue, its sagas and the sweeper."""
+
+import asyncio
+import os
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from temporalio.client import Client, ScheduleOverlapPolicy, WorkflowFailureError
+
+from rescind.ledger import Ledger, install
+from rescind.recovery import SWEEP_ID
+from tests.compat.discovery import ROOT
+from tests.compat.released.compare import FOLDER
+from tests.compat.released.workers import QUEUE, create_environment, run_worker
+from tests.forked import run
+from tests.rescind.encryption.vault import make_keys
+from tests.rescind.ledger.conftest import server
+from tests.rescind.ledger.postgres import Server
+from tests.rescind.namespaces import client_with_sweeper, new_namespace
+from tests.rescind.sagas import until
+from tests.system.operations.deployment import reset_and_fail
+
+__all__ = ["server"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+RELEASES = {"old": FOLDER / "rescind-0.2.0.zip", "new": ROOT}
+
+CALLS_BY_ENDING = {
+    "commit": "pack charge pack",
+    "fail": "pack charge pack unpack refund unpack",
+    "undo": "pack charge pack unpack refund unpack",
+    "reject": "pack charge refund unpack",
+    "cancel": "pack charge refund unpack",
+    "terminate": "pack charge refund unpack",
+}
+
+
+@dataclass
+class Depot:
+    """A namespace and ledger for `depot.py`. Each workflow ID starts with the way that its saga ends."""
+
+    client: Client
+    environment: dict[str, str]
+    folder: Path
+
+    def worker(self, release: str, **variables: str) -> AbstractAsyncContextManager[None]:
+        environment = self.environment | variables | {"RELEASE": release}
+        return run_worker("depot.py", QUEUE, environment, RELEASES[release], self.folder)
+
+    def query(self, statement: str, *values: object) -> list[Any]:
+        with psycopg.connect(self.environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
+            return [row[0] for row in connection.execute(statement, values)]
+
+    async def start(self, name: str, **options: object) -> None:
+        """Run a saga until it waits for approval, with no task in progress."""
+        handle = await self.client.start_workflow("Deliver", options, id=name, task_queue=QUEUE)
+
+        async def is_waiting() -> bool:
+            await asyncio.sleep(0.3)
+            events = (await handle.fetch_history()).events
+            failures = [event.workflow_task_failed_event_attributes.failure.message for event in events]
+            assert not any(failures), failures
+            return any(event.HasField("timer_started_event_attributes") for event in events)
+
+        await until(is_waiting, within=120)
+
+    async def start_group(self, group: str) -> None:
+        await asyncio.gather(*(self.start(f"{ending}-{group}") for ending in CALLS_BY_ENDING))
+
+    async def end(self, name: str) -> None:
+        handle, ending = self.client.get_workflow_handle(name), name.partition("-")[0]
+        if ending in ("cancel", "terminate"):
+            await getattr(handle, ending)()
+        else:
+            decision = "reject" if ending == "reject" else "approve"
+            await handle.execute_update(decision, {"step": "pack#2", "who": "anna", "note": "checked"})
+        await asyncio.gather(handle.result(), return_exceptions=True)
+        if ending == "undo":
+            command = ["-m", "rescind", "undo", name, "--yes"]
+            result = await asyncio.to_thread(run, command, os.environ | self.environment)
+            assert result.code == 0, result
+
+    async def end_group(self, group: str) -> set[str]:
+        """End a saga in each way, check its calls, and return the releases that made those after the pause."""
+        async with asyncio.timeout(120):
+            await asyncio.gather(*(self.end(f"{ending}-{group}") for ending in CALLS_BY_ENDING))
+        await self.sweep_until_undone(f"terminate-{group}")
+        logs = {ending: self.read_log(f"{ending}-{group}") for ending in CALLS_BY_ENDING}
+        assert {ending: " ".join(log[::2]) for ending, log in logs.items()} == CALLS_BY_ENDING
+        return {release for log in logs.values() for release in log[5::2]}
+
+    def read_log(self, name: str) -> list[str]:
+        return (self.folder / name).read_text().split()
+
+    async def sweep(self) -> None:
+        """Run the schedule's workflow once."""
+        schedule = self.client.get_schedule_handle(SWEEP_ID)
+        before = (await schedule.describe()).info.num_actions
+        await schedule.trigger(overlap=ScheduleOverlapPolicy.ALLOW_ALL)
+
+        async def has_started() -> bool:
+            return (await schedule.describe()).info.num_actions > before
+
+        await until(has_started)
+        started = (await schedule.describe()).info.recent_actions[-1].action
+        await self.client.get_workflow_handle(started.workflow_id).result()
+        await asyncio.sleep(1)  # a schedule derives the workflow ID from the current second
+
+    async def sweep_until_undone(self, name: str) -> None:
+        [saga] = self.query("select id from rescind.saga where split_part(id, '/', 2) = %s", name)
+        async with asyncio.timeout(120):
+            while self.query("select state from rescind.saga where id = %s", saga) == ["open"]:
+                await self.sweep()
+            await self.client.get_workflow_handle(f"rescind-undo/{saga.partition('/')[2]}").result()
+
+    async def assert_consistent(self) -> None:
+        async with Ledger(self.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
+            assert (await ledger.verify()).differences == []
+        assert set(self.query("select state from rescind.saga")) <= {"committed", "closed"}
+
+
+@pytest.fixture
+async def depot(server: Server, stack_environment: dict[str, str], tmp_path: Path) -> AsyncIterator[Depot]:
+    address = stack_environment["TEMPORAL_ADDRESS"]
+    client = await Client.connect(address, namespace=await new_namespace(address, "rolling"))
+    async with client_with_sweeper(client):
+        yield Depot(client, create_environment(server, uuid.uuid4().hex, address, client.namespace), tmp_path)
+
+
+async def test_rolling_upgrade(depot: Depot) -> None:
+    """Every call is made once and in order, whichever release starts, continues or undoes the saga."""
+    async with AsyncExitStack() as later:
+        async with depot.worker("old", INSTALL="1"):
+            await depot.start_group("old-to-new")
+            assert depot.query("select max(version) from rescind.installed") == [4]
+            await asyncio.gather(
+                depot.start_group("old-to-both"),
+                asyncio.to_thread(install, depot.environment["RESCIND_LEDGER_ADMIN_DSN"]),
+            )
+            await later.enter_async_context(depot.worker("new"))
+            await depot.start_group("both")
+            assert await depot.end_group("old-to-both") | await depot.end_group("both") == {"old", "new"}
+        assert await depot.end_group("old-to-new") == {"new"}
+    await depot.assert_consistent()
+
+
+async def test_old_worker_continues_new_sagas(depot: Depot) -> None:
+    """After a purge, it repeats no step for a reset or a restart with `once`."""
+    async with depot.worker("new", INSTALL="1"):
+        await depot.start_group("new-to-old")
+    async with depot.worker("old"):
+        assert await depot.end_group("new-to-old") == {"old"}
+        await depot.assert_consistent()
+        async with Ledger(depot.environment["RESCIND_LEDGER_ADMIN_DSN"]) as admin:
+            assert (await admin.purge(older_than=timedelta())).purged == len(CALLS_BY_ENDING)
+        calls = depot.read_log("commit-new-to-old")
+        assert await reset_and_fail(depot.client, "commit-new-to-old") == "SagaTakenOver"
+        again = await depot.client.start_workflow(
+            "Deliver", {"once": True}, id="commit-new-to-old", task_queue=QUEUE
+        )
+        with pytest.raises(WorkflowFailureError):
+            await asyncio.wait_for(again.result(), 60)
+        assert depot.read_log("commit-new-to-old") == calls
+
+
+async def test_old_worker_leaves_sagas_with_new_features(depot: Depot) -> None:
+    """It undoes only the plain saga. A new worker undoes the others while the old one still polls their queue."""
+    keys, protected = make_keys("first"), ["terminate-locked", "terminate-keyed", "terminate-encrypted"]
+    async with depot.worker("new", INSTALL="1"):
+        await depot.start("terminate-plain")
+        await depot.start("terminate-locked", locks=["shelf/1"])
+        await depot.start("terminate-keyed", key="parcel")
+    async with depot.worker("new", RESCIND_KEYS=keys, NO_OPERATIONS="1"):
+        await depot.start("terminate-encrypted")
+    for name in ("terminate-plain", *protected):
+        await depot.end(name)
+    async with depot.worker("old"):
+        await depot.sweep_until_undone("terminate-plain")
+        untouched = depot.query("select id from rescind.saga where state = 'open' and epoch = 0")
+        assert {saga.split("/")[1] for saga in untouched} == set(protected)
+        for saga in untouched:
+            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):  # the statement of 0.2.0
+                depot.query("select rescind.claim(%s, 0, 'old', 'whole', '', '{}', null)", saga)
+        async with depot.worker("new", RESCIND_KEYS=keys, RESCIND_ENCRYPT="0"):
+            for name in protected:
+                await depot.sweep_until_undone(name)
+                assert depot.read_log(name)[4:] == ["refund", "new", "unpack", "new"]
+    await depot.assert_consistent()

@@ -1,0 +1,42 @@
+"""The ledger's gauges count one namespace."""
+
+import json
+
+import psycopg
+
+from rescind.ledger import Ledger
+from rescind.worker._metrics import GAUGES
+from tests.rescind.ledger import steps
+from tests.rescind.ledger.contenders import create_contenders
+
+
+async def read_gauges(ledger: Ledger, namespace: str) -> dict[str, float]:
+    return await ledger._call_function(json.loads, "read_gauges", namespace)
+
+
+async def test_every_gauge(ledger: Ledger, admin_dsn: str) -> None:
+    holder, waiter, stuck, doubtful, asking, abandoned = create_contenders(ledger, 6)
+    namespace = holder.id.partition("/")[0]
+    await holder.write("a", lock=True)
+    await holder.seal()
+    await waiter.lock("a")
+    await stuck.write("b", lock=True)
+    await ledger.unwind(stuck.id, 0)
+    await ledger.give_up(stuck.at("b"), "irreversible")
+    await steps.in_doubt(ledger, doubtful.at("c"))
+    with psycopg.connect(admin_dsn) as connection:
+        for at in (asking.at("new"), asking.at("old"), abandoned.at("new")):
+            connection.execute(
+                "select rescind.ask(%s, 0, %s, 'run', 'digest', 1, 600, '{}')", [at.saga, at.key]
+            )
+        connection.execute(
+            "update rescind.gate set asked = asked - interval '1h' where key = %s", [asking.at("old").key]
+        )
+        connection.execute("select rescind.record_stall(%s, 'kind', 'problem', 'action')", [holder.id])
+        connection.execute("select rescind.compare_watermark(%s, 5, false)", [namespace])
+    await ledger.unwind(abandoned.id, 0)
+
+    gauges = await read_gauges(ledger, namespace)
+    assert all(0 < gauges.pop(name) < 600 for name in GAUGES if name.endswith("_seconds"))
+    assert gauges == dict.fromkeys(gauges, 1) | {"sagas_open": 3, "approvals_pending": 2}
+    assert await read_gauges(ledger, namespace[:-1]) == dict.fromkeys(GAUGES.keys() - {"ledger_up"}, 0)

@@ -1,0 +1,1 @@
+"""Monitoring and retention, with real workers."""
