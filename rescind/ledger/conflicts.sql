@@ -93,6 +93,20 @@ begin
           and is_predecessor(other.saga, e.saga) and is_same_effect(e, other);
 end $$;
 
+-- The effects of sagas that held one of the effect's locks after it. This covers steps that declare no resources.
+create or replace function uses_under_lock(e effect) returns setof effect language plpgsql stable as $$
+declare
+    saga_started timestamptz := (select started from saga where id = e.saga);
+begin
+    return query
+        select other.*
+        from locks_of_effect(e) as wanted
+        join resource_lock as l on paths_overlap(l.path, wanted) and l.state <> 'held' and l.since > saga_started
+        join effect as other on other.saga = l.saga
+        where other.saga <> e.saga and other.first_turn > e.first_turn
+          and (e.resources is null or other.resources is null) and l.path in (select locks_of_effect(other));
+end $$;
+
 -- The saga that an undo of the effect conflicts with. It is `undecided` if its step is running or about to be undone
 -- and it made progress in the last ten seconds: waiting may then spare an escalation.
 create or replace function find_conflict(e effect, out other_saga text, out undecided boolean)
@@ -110,6 +124,9 @@ begin
         from uses_since(e.saga, e.resources, e.first_turn) as later
         where e.detects_conflicts and coalesce(later.fields && e.fields, true)
           and coalesce(later.last_turn > e.first_turn, true)
+        union all
+        select later, true from uses_under_lock(e) as later
+        where e.detects_conflicts and coalesce(later.fields && e.fields, true)
         union all
         select shared, true from shared_effects(e) as shared where e.fingerprint is not null or e.unproven <> '{}'
     ) as candidate

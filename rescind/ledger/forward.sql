@@ -152,11 +152,12 @@ begin
         if become.resources is not null then
             become.first_turn := case when was.before is null then nextval('turn') else was.first_turn end;
             become.fields := json_texts(options -> 'fields');
-            if become.fields is not null or exists (
-                select from unnest(become.resources) as path where holds_lock(saga_id, path)
-            ) then
-                become.detects_conflicts := coalesce(was.detects_conflicts, true);
-            end if;
+        end if;
+        if become.fields is not null
+            or exists (select from unnest(become.resources) as path where holds_lock(saga_id, path))
+            or (become.resources is null and exists (select from resource_lock where saga = saga_id))
+        then
+            become.detects_conflicts := coalesce(was.detects_conflicts, true);
         end if;
         perform store('remember', entered, entered, was, become, jsonb_build_object('attempt', attempt_n));
     end if;

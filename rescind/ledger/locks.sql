@@ -13,6 +13,7 @@ create table if not exists resource_lock (
     primary key (saga, path)
 );
 create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
+create index if not exists resource_lock_past on resource_lock (path, since) where state <> 'held';
 
 create table if not exists lock_request (
     saga    text collate "C" not null references saga on delete cascade,

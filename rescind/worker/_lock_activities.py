@@ -41,6 +41,8 @@ from rescind.worker._workflow_status import describe_workflow_or_none
 _WATCH_SECONDS = 10.0
 """The length of one attempt. The next one renews the request, which a closed workflow thereby stops doing."""
 
+_RESPONSE_TIMEOUT = timedelta(seconds=3)
+
 _MIN_POLL_SECONDS = 0.025
 _MAX_POLL_SECONDS = 0.5
 _POLL_SECONDS_PER_SAGA_AHEAD = 0.05
@@ -121,15 +123,17 @@ class _LockWaiter:
     async def _complete_later(self, blocked: Blocked, poll_slot: asyncio.Lock) -> None:
         """Complete the activity once the request is granted. Leave any other outcome to the next attempt."""
         handle = activity.client().get_async_activity_handle(task_token=activity.info().task_token)
+        remaining: Blocked | None = blocked
         try:
-            remaining = await self._poll(blocked, poll_slot)
-        except (LedgerError, RPCError, ApplicationError):
-            remaining = blocked
-        with suppress(RPCError):  # the activity was cancelled, or it times out and is retried
-            if remaining is None:
-                await handle.complete()
-            else:
-                await handle.fail(waiting_error(self._describe(remaining), timedelta(milliseconds=1)))
+            with suppress(LedgerError, RPCError, ApplicationError):
+                remaining = await self._poll(blocked, poll_slot)
+        finally:  # also at shutdown, so that another worker continues immediately
+            with suppress(RPCError):  # the activity was cancelled, or it times out and is retried
+                if remaining is None:
+                    await handle.complete(rpc_timeout=_RESPONSE_TIMEOUT)
+                else:
+                    failure = waiting_error(self._describe(remaining), timedelta(milliseconds=1))
+                    await handle.fail(failure, rpc_timeout=_RESPONSE_TIMEOUT)
 
     async def _poll(self, blocked: Blocked, poll_slot: asyncio.Lock) -> Blocked | None:
         """Poll most often at the head of a moving queue. All waiters of a worker share one connection for this."""

@@ -53,7 +53,7 @@ class Contender:
             isolation=StepIsolation(
                 (name,) if name else (),
                 lock,
-                detects_conflicts=True,
+                detects_conflicts=bool(name) or None,
                 replaces=replaces,
                 permanent=irreversible,
             ),

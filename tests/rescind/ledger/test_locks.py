@@ -233,3 +233,20 @@ async def test_unrelated_requests_do_not_wait_for_each_other(ledger: Ledger, adm
         connection.execute("select rescind.acquire(%s, 0, 'locks', %s)", [a.id, options])
         assert await b.lock("crm/2") is None
     assert await b.lock("crm/1") == ("locked", a.id)
+
+
+@pytest.mark.parametrize("restores", [True, False])
+async def test_later_holder_conflicts_with_a_step_without_resources(ledger: Ledger, restores: bool) -> None:
+    """Only a step with a before-image restores state. The later holder's step is a no-op."""
+    a, b = create_contenders(ledger, 2)
+    await a.lock("x")
+    await a.begin("")
+    if restores:
+        await ledger.remember(a.at(""), 1, "before")
+    await a.finish("")
+    await a.commit()
+    await b.lock("x")
+    await b.write("", changed=False)
+    await b.commit()
+    await a.claim()
+    assert await a.undo("") == (("conflict", b.id) if restores else None)
