@@ -44,7 +44,7 @@ async def test_queue_survives_a_deploy_and_stores_no_name(stack_environment: dic
                 second = await club.queue("locked 2", "declared_charge", "fail")
                 assert [lock.resource for lock in await club.ledger.locks()] == [club.resource] * 3
                 for table in ("resource_lock", "lock_request", "effect", "journal"):
-                    assert MEMBER not in str(database.sql(f"table rescind.{table}"))
+                    assert MEMBER not in str(database.sql(f"select t::text from rescind.{table} t"))
             await holder.terminate()
             async with deploy(address, namespace, dsn) as club:
                 assert (await club.end(first), await club.end(second)) == ("completed", "UndoIncomplete")
