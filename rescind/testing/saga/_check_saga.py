@@ -59,6 +59,7 @@ async def check_saga(
     leftovers: Collection[str] = (),
     optional: Collection[str] = (),
     people: OperatorCallback | None = None,
+    long_lived: bool = False,
     told: Callable[[Point], bool] | None = None,
     faults: Collection[Fault] = _ALL_FAULTS,
     at_a_time: int = 12,
@@ -88,6 +89,7 @@ async def check_saga(
         leftovers: Steps whose effects may remain after a rollback without an alert, such as a sent email.
         optional: Steps that the workflow may complete without.
         people: Receives each workflow's handle and simulates operators, for example by approving or signalling.
+        long_lived: The workflow does not end by itself. A run ends when `people`, which sends its Updates, returns.
         told: Returns whether the application itself alerted someone to a run's remaining effects. By default only
             the steps that Rescind escalates to an operator count.
         faults: The faults to inject.
@@ -100,7 +102,7 @@ async def check_saga(
 
     Raises:
         SagaNotTried: Without faults, the workflow does not complete, has no steps, changes no observed state, or
-            makes a call that the check's workers do not receive.
+            calls an activity that the check's workers do not receive.
     """
     started = time.monotonic()
     name = workflow_type or (
@@ -135,6 +137,7 @@ async def check_saga(
         made=baseline.changes,
         points=tuple(map(oracle.evaluate_run, runs)),
         seconds=time.monotonic() - started,
+        without_faults=tuple(call.description for call in baseline.bypassed),
         varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
     )
 
@@ -191,9 +194,9 @@ async def _run_baseline(runner: FaultRunner, name: str) -> tuple[RunResult, Expe
 
 
 def _find_baseline_problem(run: RunResult) -> str | None:
-    if run.bypassed:
+    if run.bypassed_activities:
         return (
-            f"called {', '.join(run.bypassed)}, which the check's workers did not receive. Serve each task queue "
+            f"called {run.bypassed_activities}, which the check's workers did not receive. Serve each task queue "
             "with workers={queue: {'activities': [...]}}, and stop other workers on it"
         )
     if run.outcome.status is not WorkflowExecutionStatus.COMPLETED:

@@ -16,6 +16,7 @@ class BypassedCall:
 
     description: str
     has_run: bool
+    is_nexus: bool = False
 
 
 async def find_bypassed_calls(
@@ -35,7 +36,7 @@ async def find_bypassed_calls(
                 description = f"{call.activity_type.name} on task queue {call.task_queue.name!r}"
                 yield BypassedCall(description, has_run=event.event_id in finished)
             if operation := event.nexus_operation_scheduled_event_attributes.operation:
-                yield BypassedCall(f"the Nexus operation {operation}", has_run=True)
+                yield BypassedCall(operation, has_run=True, is_nexus=True)
             child = event.child_workflow_execution_started_event_attributes
             if _is_application_type(child.workflow_type.name):
                 run = child.workflow_execution

@@ -124,6 +124,7 @@ class SagaCheck:
         points: The result of each faulted run.
         seconds: Total duration.
         varying: The effects that differ between runs, with `*` for each part that was not compared.
+        without_faults: The Nexus operations. Their effects are compared, but no fault is injected into them.
     """
 
     workflow: str
@@ -132,6 +133,7 @@ class SagaCheck:
     points: tuple[Point, ...]
     seconds: float = field(compare=False)
     varying: tuple[str, ...] = ()
+    without_faults: tuple[str, ...] = ()
 
     @property
     def wrong(self) -> tuple[Point, ...]:
@@ -165,7 +167,10 @@ class SagaCheck:
         summary = (
             f"{self.workflow}: {passed} of {len(self.points)} fault points passed in {self.seconds:.0f} s"
         )
-        return f"{summary}; compared in part: {'; '.join(self.varying)}" if self.varying else summary
+        limits = {"compared in part": self.varying, "no faults injected into": self.without_faults}
+        return "; ".join(
+            [summary, *(f"{label}: {', '.join(items)}" for label, items in limits.items() if items)]
+        )
 
 
 def format_result_rows(points: Sequence[Point]) -> list[str]:

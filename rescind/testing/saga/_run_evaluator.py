@@ -73,8 +73,8 @@ class FaultRunEvaluator:
         if missed := [self._get_step_name(result, step) for step in run.plan if step not in run.reached]:
             reason = f"{', '.join(missed)} was not called"
             return RunVerdict.UNREACHED, "; ".join([reason, *run.failures.values()])
-        if result.bypassed:
-            return RunVerdict.UNREACHED, f"the check's workers did not receive {', '.join(result.bypassed)}"
+        if result.bypassed_activities:
+            return RunVerdict.UNREACHED, f"the check's workers did not receive {result.bypassed_activities}"
         if others := self._describe_unrelated_failures(result):
             return RunVerdict.OTHER, others
         if result.outcome.status is WorkflowExecutionStatus.RUNNING or result.sagas.error:

@@ -18,7 +18,7 @@ from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflo
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, World
-from rescind.testing.saga._coverage import find_bypassed_calls
+from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls
 from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._interceptor import FaultInterceptor
 from rescind.testing.saga._results import RemainingChange
@@ -50,10 +50,15 @@ class RunResult:
     outcome: WorkflowOutcome
     sagas: SagaStates
     changes: tuple[RemainingChange, ...]
-    bypassed: tuple[str, ...]
+    bypassed: tuple[BypassedCall, ...]
     seconds: float
     undone_after_commit: bool
     operator_error: str
+
+    @property
+    def bypassed_activities(self) -> str:
+        """The activities among `bypassed`, for a message. Empty if there are none."""
+        return ", ".join(call.description for call in self.bypassed if not call.is_nexus)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +72,7 @@ class WorkflowUnderTest:
     world: SnapshotSource
     operator: OperatorCallback | None
     timeout_seconds: float
+    is_long_lived: bool
 
     def build_arguments(self, workflow_input: Any) -> list[Any]:
         """Return the workflow's arguments, unpacking a tuple if it has several parameters or is dynamic."""
@@ -116,7 +122,7 @@ class FaultRunner:
         sagas = SagaStates() if is_hung else await self._finish_sagas(run, undo_after=undo_after)
         differences = diff_snapshots(before, await _take_snapshot(self._application.world, workflow_input))
         calls = find_bypassed_calls(self._client, workflow_id, handle.first_execution_run_id, run.intercepted)
-        bypassed = tuple([call.description async for call in calls if call.has_run or is_hung])
+        bypassed = tuple([call async for call in calls if call.has_run or is_hung])
         if is_hung:
             with suppress(RPCError):  # the workflow may have just closed
                 await handle.terminate("check_saga timed out waiting for this run")
@@ -132,7 +138,8 @@ class FaultRunner:
         handle = await self._client.start_workflow(
             application.name, args=args, id=workflow_id, task_queue=application.queue
         )
-        end, operator_error = await self._wait_with_operator(handle)
+        wait = self._drive_and_stop if application.is_long_lived else self._wait_with_operator
+        end, operator_error = await wait(handle)
         run.closed.set()
         with suppress(TimeoutError):  # wait for calls that were in flight when the workflow ended
             await asyncio.wait_for(run.idle.wait(), application.timeout_seconds)
@@ -144,6 +151,22 @@ class FaultRunner:
         operator_error = operator.result() if operator.done() else ""
         operator.cancel()
         return end, operator_error
+
+    async def _drive_and_stop(self, handle: AnyWorkflowHandle) -> tuple[WorkflowOutcome, str]:
+        """End a long-lived workflow when the callback returns. The callback's result stands for the workflow's."""
+        timeout = self._application.timeout_seconds
+        try:
+            error = await asyncio.wait_for(
+                _run_operator_callback(self._application.operator, handle), timeout
+            )
+        except TimeoutError:
+            return WorkflowOutcome(WorkflowExecutionStatus.RUNNING), ""
+        try:
+            await handle.terminate("check_saga has finished this run")
+        except RPCError:  # a fault has closed it
+            return await wait_for_outcome(handle, timeout), error
+        status = WorkflowExecutionStatus.FAILED if error else WorkflowExecutionStatus.COMPLETED
+        return WorkflowOutcome(status, error), ""
 
     async def _finish_sagas(self, run: FaultInjector, *, undo_after: bool) -> SagaStates:
         timeout = self._application.timeout_seconds
