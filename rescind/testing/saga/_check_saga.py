@@ -110,7 +110,7 @@ async def check_saga(
     )
     queue = task_queue or f"check-saga-{uuid.uuid4().hex[:8]}"
     application = WorkflowUnderTest(
-        workflow, name, queue, make_input, world, people, patience.total_seconds()
+        workflow, name, queue, make_input, world, people, patience.total_seconds(), long_lived
     )
     async with AsyncExitStack() as stack:
         stack.enter_context(_suppress_injected_error_logs())
