@@ -42,6 +42,14 @@ begin
     elsif this.state <> 'open' then
         return refused('saga_not_open', 'saga', this.state);
     end if;
+    if isolation is not null and all_proven and not was.fenced and was.state is distinct from 'applied' then
+        blocker := find_step_blocker(saga_id, effect_key, isolation);
+    end if;
+    if nothing_stands(saga_id) and sibling_in_doubt(saga_id) then
+        return refused('sibling_in_doubt', 'saga', this.state);
+    elsif blocker is not null then
+        return blocker;
+    end if;
     if was.key is not null then
         if was.state = 'in_doubt' then
             return refused('in_doubt', 'effect', was.state);
@@ -64,14 +72,6 @@ begin
             end if;
             ask := true;
         end if;
-    end if;
-    if all_proven and isolation is not null then
-        blocker := find_step_blocker(saga_id, effect_key, isolation);
-    end if;
-    if nothing_stands(saga_id) and sibling_in_doubt(saga_id) then
-        return refused('sibling_in_doubt', 'saga', this.state);
-    elsif blocker is not null then
-        return blocker;
     end if;
     if jsonb_typeof(approval) = 'object' then  -- an approval request; a string is a pre-approval
         approved := use_gate(effect_key, approval ->> 'digest', run);

@@ -4,7 +4,9 @@ import asyncio
 import json
 
 import pytest
+from temporalio.worker import Replayer
 
+from rescind import RescindPlugin
 from tests import forked
 from tests.rescind.isolation.conftest import Club
 from tests.rescind.isolation.scripted import Scripted
@@ -110,6 +112,15 @@ async def test_undo_after_commit_waits_for_the_holder(club: Club) -> None:
     await club.end(holder, "fail")
     await undo.result()
     assert club.member.writes == ["gold", "silver", "undo silver", "undo gold"]
+
+
+async def test_run_from_before_the_locks_were_declared_replays(club: Club) -> None:
+    handle = await club.launch("set gold", "commit")
+    await handle.result()
+    history = await handle.fetch_history()
+    (script,) = history.events[0].workflow_execution_started_event_attributes.input.payloads
+    script.data = json.dumps(json.loads(script.data) | {"locks": [club.resource]}).encode()
+    await Replayer(workflows=[Scripted], plugins=[RescindPlugin()]).replay_workflow(history)
 
 
 async def test_invalid_name_fails_the_workflow(club: Club) -> None:
