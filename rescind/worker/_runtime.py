@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import copy
 import inspect
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar, cast
 
@@ -57,6 +59,16 @@ MAX_UNDO_STEPS_PER_RUN = 200
 """Undoing this many steps takes about 1,200 of the 51,200 events that Temporal allows in a history."""
 
 
+@dataclass
+class _SharedResources:
+    """What the first worker of a plugin opens and the last one closes."""
+
+    worker_count: int = 0
+    namespace_id: str | None = None
+    ledger: Ledger | None = None
+    executor: ThreadPoolExecutor | None = None
+
+
 class WorkerRuntime:
     """The tool catalogue, ledger client and thread pool of a running worker.
 
@@ -85,11 +97,14 @@ class WorkerRuntime:
         self._connections = connections
         self._thread_count = threads
         self._thread_slots = asyncio.Semaphore(threads)
-        self._worker_count = 0
-        self._namespace_id: str | None = None
-        self._ledger: Ledger | None = None
-        self._executor: ThreadPoolExecutor | None = None
+        self._resources = _SharedResources()
         self._lifecycle_lock = asyncio.Lock()
+
+    def with_catalogue(self, catalogue: Catalogue) -> WorkerRuntime:
+        """Return a runtime for one worker's tools that shares this one's ledger and threads."""
+        runtime = copy.copy(self)
+        runtime.catalogue = catalogue
+        return runtime
 
     @asynccontextmanager
     async def open_for_worker(self, namespace_id: str) -> AsyncGenerator[WorkerRuntime]:
@@ -107,13 +122,15 @@ class WorkerRuntime:
                 await self._close()
 
     async def _open(self, namespace_id: str) -> None:
-        if self._worker_count and namespace_id != self._namespace_id:
+        if self._resources.worker_count and namespace_id != self._resources.namespace_id:
             raise RuntimeError("one RescindPlugin serves one namespace; create a separate plugin for each")
-        if not self._worker_count:
-            self._ledger = await self._connect_ledger()
-            self._executor = ThreadPoolExecutor(self._thread_count, thread_name_prefix="rescind-tool")
-            self._namespace_id = namespace_id
-        self._worker_count += 1
+        if not self._resources.worker_count:
+            self._resources.ledger = await self._connect_ledger()
+            self._resources.executor = ThreadPoolExecutor(
+                self._thread_count, thread_name_prefix="rescind-tool"
+            )
+            self._resources.namespace_id = namespace_id
+        self._resources.worker_count += 1
 
     async def _connect_ledger(self) -> Ledger:
         if not self._dsn:
@@ -130,31 +147,31 @@ class WorkerRuntime:
             raise LedgerUnavailable(f"Cannot start the worker. {error}", ran=False) from error
 
     async def _close(self) -> None:
-        self._worker_count -= 1
-        if not self._worker_count and self._ledger and self._executor:
+        self._resources.worker_count -= 1
+        if not self._resources.worker_count and self._resources.ledger and self._resources.executor:
             for task in self.background_tasks:
                 task.cancel()
             await asyncio.gather(*self.background_tasks, return_exceptions=True)
-            self._executor.shutdown(wait=False, cancel_futures=True)
-            await self._ledger.__aexit__(None, None, None)
+            self._resources.executor.shutdown(wait=False, cancel_futures=True)
+            await self._resources.ledger.__aexit__(None, None, None)
 
     @property
     def ledger(self) -> Ledger:
         """The open ledger."""
-        if self._ledger is None:
+        if self._resources.ledger is None:
             raise RuntimeError("RescindPlugin is not running; start its worker first: the ledger is not open")
-        return self._ledger
+        return self._resources.ledger
 
     @property
     def namespace_id(self) -> str:
         """The ID of the worker's namespace."""
-        if self._namespace_id is None:
+        if self._resources.namespace_id is None:
             raise RuntimeError("RescindPlugin is not running; start its worker first")
-        return self._namespace_id
+        return self._resources.namespace_id
 
     def ledger_saga_id(self, saga_id: str) -> str:
         """Return the saga's ledger ID, which is prefixed with the namespace ID."""
-        namespace_id = get_foreign_namespace_id(saga_id) or self._namespace_id
+        namespace_id = get_foreign_namespace_id(saga_id) or self._resources.namespace_id
         return f"{namespace_id}/{make_effect_key(saga_id, '').removesuffix('/')}"
 
     def summarize_step(self, tool: str, request: JsonValue) -> str:
@@ -223,7 +240,7 @@ class WorkerRuntime:
                 return await _await_with_timeout(limit, function(argument))
             context = contextvars.copy_context()
             return await attempt.loop.run_in_executor(
-                self._executor, _run_in_thread, context, function, argument, attempt, limit
+                self._resources.executor, _run_in_thread, context, function, argument, attempt, limit
             )
 
     async def run_lookup(
