@@ -9,13 +9,16 @@ import subprocess
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 from temporalio import workflow
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.worker import Replayer, Worker
 
+import embedded
 from embedded.scripted_model import scripted_model
 from rescind import RescindPlugin, Saga
 from rescind.agents import AgentCalls
@@ -28,7 +31,9 @@ from rescind_dev.postgres import LEDGER_LOGIN, binaries
 from tests.forked import run
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import eventually, until
+from tests.support.application import Application
 from tests.support.machine_lock import alone
+from tests.support.stack_fixture import fresh_stack
 
 pytestmark = pytest.mark.slow
 
@@ -64,14 +69,15 @@ class Site:
         self.alerts.append(alert)
 
     @asynccontextmanager
-    async def run_worker(self, keys: str = KEYS) -> AsyncGenerator[Client]:
+    async def run_worker(self, keys: str = KEYS, **options: Any) -> AsyncGenerator[Client]:
         dsn = self.environment["RESCIND_LEDGER_DSN"]
-        plugin = RescindPlugin([vault.DEPOSIT], ledger=dsn, keys=keys, alerts=[self], sweeping=None)
+        plugin = RescindPlugin(
+            [vault.DEPOSIT, vault.READ], ledger=dsn, keys=keys, alerts=[self], sweeping=None
+        )
         client = await Client.connect(self.environment["TEMPORAL_ADDRESS"], plugins=[plugin])
         activities = [vault.hold_card, vault.release_card]
-        async with Worker(
-            client, task_queue="vault", workflows=[vault.Deposits, Agent, ExecutePlan], activities=activities
-        ):
+        options.setdefault("workflows", [vault.Deposits, Agent, ExecutePlan])
+        async with Worker(client, task_queue="vault", activities=activities, **options):
             yield client
 
     async def cli(self, *arguments: str, keys: str = KEYS, codes: tuple[int, ...] = (0,)) -> str:
@@ -191,6 +197,37 @@ async def test_saga_spans_the_introduction_and_a_rotation_of_keys(site: Site) ->
         assert "HIDDEN" not in shown + await undo
     assert len(vault.REFUNDS) == refunds + 2
     assert not any(b"PLANTED-why" in dump for dump in site.dump_databases())
+
+
+async def test_activity_worker_without_the_key(site: Site) -> None:
+    """Steps that allow a single attempt wait for a worker that has the key."""
+
+    async def have_failed() -> bool:
+        descriptions = [(await handle.describe()).raw_description for handle in handles]
+        return all(any(pending.attempt > 1 for pending in run.pending_activities) for run in descriptions)
+
+    async with site.run_worker(no_remote_activities=True) as client:
+        async with site.run_worker(vault.make_keys("other"), workflows=[]):
+            handles = [await start(client, mode, mode) for mode in ("ok", "read")]
+            await until(have_failed)
+        async with site.run_worker(workflows=[]):
+            assert [await handle.result() for handle in handles] == ["PLANTED-workflow"] * 2
+
+
+def test_example_application(tmp_path: Path) -> None:
+    """`RESCIND_KEYS` is all that worker.py and starter.py need, also on the local servers."""
+    with ExitStack() as cleanup:
+        with alone("start"):
+            stack = cleanup.enter_context(fresh_stack(tmp_path)).description
+        application = Application(embedded.environment(stack, os.environ | {"RESCIND_KEYS": KEYS}))
+        admin_dsn = application.environment["RESCIND_LEDGER_ADMIN_DSN"]
+        install(admin_dsn, workers=[LEDGER_LOGIN])
+        with application.worker():
+            result = application.provision("encrypted")
+        assert result.code == 0, result
+        with psycopg.connect(admin_dsn) as connection:
+            query = "select distinct request::text like '_<rescind-encrypted:%' from rescind.effects"
+            assert connection.execute(query).fetchall() == [(True,)]
 
 
 async def test_model_prompts(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,8 +8,20 @@ from pydantic import BaseModel
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Call, Receipt, Request, Restoration, Result, Risk, Saga, Tool, remember, undoable
-from rescind.contract._sensitive import Sensitive
+from rescind import (
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Retries,
+    Risk,
+    Saga,
+    Sensitive,
+    Tool,
+    remember,
+    undoable,
+)
 from rescind.evidence import Conflict, Refused
 
 
@@ -83,8 +95,23 @@ DEPOSIT = Tool(
     forward=deposit,
     compensate=refund_deposit,
     is_reversible=True,
+    retries=Retries(tries=1),
     risk=Risk.CRITICAL,
     timeout=timedelta(seconds=2),
+)
+
+
+@activity.defn
+async def read_deposit(call: Call[Deposit]) -> Deposited:
+    return Deposited(reference="PLANTED-result", token=TOKEN)
+
+
+READ = Tool(
+    name="vault.read",
+    description="Read a deposit.",
+    forward=read_deposit,
+    read_only=True,
+    retries=Retries(tries=1),
 )
 
 
@@ -122,6 +149,8 @@ class Deposits:
                     await workflow.execute_activity(
                         hold_card, args=[Card(CARD), CVV], start_to_close_timeout=timeout
                     )
+                elif mode == "read":
+                    await saga.step(READ, Deposit(mode=mode, iban=IBAN))
                 elif mode == "fail":
                     raise ApplicationError(f"PLANTED-failure for {IBAN}", non_retryable=True)
                 else:
