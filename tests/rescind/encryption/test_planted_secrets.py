@@ -223,7 +223,7 @@ def test_example_application(tmp_path: Path) -> None:
         admin_dsn = application.environment["RESCIND_LEDGER_ADMIN_DSN"]
         install(admin_dsn, workers=[LEDGER_LOGIN])
         with application.worker():
-            result = application.provision("encrypted")
+            result = application.provision("--name", "encrypted")
         assert result.code == 0, result
         with psycopg.connect(admin_dsn) as connection:
             query = "select distinct request::text like '_<rescind-encrypted:%' from rescind.effects"
