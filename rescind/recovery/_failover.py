@@ -47,7 +47,7 @@ async def repair_ledger(
     If this raises, the sagas stay paused and the call can be repeated.
     """
     rebuilder = LedgerRebuilder(ledger, namespace_id)
-    async with _run_in_background(_renew_lease(ledger, namespace_id, who)):
+    async with run_in_background(_renew_lease(ledger, namespace_id, who)):
         while (status := await ledger.watch_timeline(namespace_id, who)).is_paused:
             await asyncio.sleep(_REPORT_SECONDS)
             activities = await scan_histories(
@@ -70,7 +70,8 @@ async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:
 
 
 @asynccontextmanager
-async def _run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator[None]:
+async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator[None]:
+    """Run `work` during the block, then cancel it and wait until it has ended."""
     task = asyncio.create_task(work)
     try:
         yield
@@ -94,8 +95,8 @@ class FailoverWatcher(AttemptMemory):
         """Watch the ledger during the block. The first check comes before the worker's first step."""
         delay = await self._check(task_queue)
         async with (
-            _run_in_background(self._poll(task_queue, delay)),
-            _run_in_background(self._repair(client)),
+            run_in_background(self._poll(task_queue, delay)),
+            run_in_background(self._repair(client)),
         ):
             yield
 
