@@ -29,6 +29,7 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str) -> Client:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.usefixtures("toy_worker")
 async def test_schedule(sagas: Sagas) -> None:
     """Two workers that make it at once make one; a change is taken over, a pause stays, a run looks once.
@@ -72,6 +73,6 @@ async def test_schedule(sagas: Sagas) -> None:
             return False
 
         if swept.is_idle:
-            await until(was_deleted)
+            await until(was_deleted, within=180)  # the server deletes in the background
     finally:
         await handle.delete()

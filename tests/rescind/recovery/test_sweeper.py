@@ -1,5 +1,6 @@
 """The sweeper takes back what no workflow takes back any more, each once, and leaves everything else alone."""
 
+import asyncio
 import logging
 import uuid
 from collections.abc import AsyncIterator
@@ -28,8 +29,10 @@ from rescind.recovery import Sweeping
 from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime
+from tests.rescind.recovery.bank import Account
 from tests.rescind.recovery.conftest import Look as LookOnce
 from tests.rescind.recovery.conftest import Undo
+from tests.rescind.recovery.deployment import Deployment, list_charges
 from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_workflows import BROKEN, MakeThings, MakeWithBug, Plan
 from tests.rescind.toy_world import TOOLS, World
@@ -146,8 +149,7 @@ async def test_terminated_saga_that_was_begun_anew(sagas: Sagas, world: World, l
     first = await started(sagas, world)
     await first.terminate()
     world.things.clear()
-    second = await sagas.start(MakeThings.run, Plan(world=world.name, things=["x", "y"], wait=1), id=first.id)
-    await eventually(lambda: "x" in world.things)
+    second = await sagas.start(MakeThings.run, Plan(world=world.name, things=["x", "y"], wait=0), id=first.id)
     assert name(first) in (await look()).undoing
     assert await ended(sagas, first) is SagaState.CLOSED
     await second.signal(MakeThings.go)
@@ -180,19 +182,20 @@ async def test_sealed_and_gone(sagas: Sagas, world: World, look: LookOnce) -> No
     await sagas.ledger.promote(await sagas.saga_id(handle))
 
 
-async def test_undo_that_has_died(sagas: Sagas, world: World, look: LookOnce) -> None:
+async def test_undo_that_has_died(stack_environment: dict[str, str], ledger_dsn: str) -> None:
     """A saga whose undo was terminated half-way is undone by a new one; while one runs, no other is started."""
-    handle = await started(sagas, world)
-    await handle.terminate()
-    world.plan["unmake b"] = ["slow", "slow"]
-    await look()
-    undo = sagas.client.get_workflow_handle(f"rescind-undo/{name(handle)}")
-    await eventually(lambda: "unmake b" in world.log)
-    assert name(handle) not in (await look()).undoing
-    await undo.terminate()
-    assert name(handle) in (await look()).undoing
-    assert await ended(sagas, handle) is SagaState.CLOSED
-    assert world.things == {}
+    bank, refund = await Deployment.create(stack_environment, ledger_dsn), asyncio.Event()
+    async with bank.run_worker():
+        order = await bank.start_and_wait("charge", "charge", "wait", account=Account(refund=refund))
+        await order.terminate()
+        [saga] = (await bank.sweep()).undoing
+        await bank.wait_for_states(order, "unwinding", "applied", "undoing")
+        assert (await bank.sweep()).undoing == []
+        await bank.client.get_workflow_handle(f"rescind-undo/{saga}").terminate()
+        assert (await bank.sweep()).undoing == [saga]
+        refund.set()
+        await bank.wait_for_states(order, "closed", "undone", "undone")
+    assert list_charges(order) == []
 
 
 async def test_stuck(sagas: Sagas, world: World, look: LookOnce) -> None:

@@ -50,14 +50,17 @@ async def test_saga_that_is_terminated(sagas: Sagas, world: World, look: Look, w
     )
     await eventually(lambda: len(world.things) == 1)
     await handle.terminate()
-    later = await sagas.start(MakeThings.run, Plan(world=world.name, things=["later"]), id=workflow_id)
-    await later.result()
+    later = await sagas.start(
+        MakeThings.run, Plan(world=world.name, things=["later"], wait=0), id=workflow_id
+    )
     saga = f"{workflow_id}/{handle.first_execution_run_id}"
     swept = await look()
     assert saga in swept.undoing, swept
     undo = sagas.client.get_workflow_handle_for(MakeThings.run, undo_id(saga))
     await undo.result()
     assert (await sagas.view(handle)).state is SagaState.CLOSED
+    await later.signal(MakeThings.go)
+    await later.result()
     assert list(world.things) == ["later"]
 
 

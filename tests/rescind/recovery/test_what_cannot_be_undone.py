@@ -71,7 +71,8 @@ async def test_window_is_over(sagas: Sagas, world: World, ledger_dsn: str, toy_w
     within = timedelta(seconds=1)
     tools = but(MAKE_THING.model_copy(update={"undo_within": within}), MAKE_THING.name)
     queue = f"{sagas.task_queue}-windows"
-    handle = await made(sagas, world)
+    async with worker_with(sagas.client, ledger_dsn, queue, TOOLS):
+        handle = await made(Sagas(sagas.client, sagas.ledger, queue), world)
     await asyncio.sleep(1.2)
     async with worker_with(sagas.client, ledger_dsn, queue, tools):
         cause = await sagas.failure(await start_undo(sagas.client, order(handle, queue), join=False))
@@ -86,7 +87,8 @@ async def test_tool_that_nobody_knows(
 ) -> None:
     """Its steps are stuck with a message, at once, and stay as they are."""
     queue = f"{sagas.task_queue}-without"
-    handle = await made(sagas, world)
+    async with worker_with(sagas.client, ledger_dsn, queue, TOOLS):
+        handle = await made(Sagas(sagas.client, sagas.ledger, queue), world)
     async with worker_with(sagas.client, ledger_dsn, queue, but(None, MAKE_THING.name)):
         report = await sagas.report(await start_undo(sagas.client, order(handle, queue), join=False))
     assert report.outcome is Outcome.INCOMPLETE
@@ -106,10 +108,11 @@ async def test_unsettled_step_of_a_tool_that_nobody_knows(
     queue = f"{sagas.task_queue}-without"
     world.plan["make b"] = ["hang"]
     plan = Plan(world=world.name, things=["a", "b"], tool=MAKE_BLIND.name)
-    handle = await sagas.start(MakeThings.run, plan)
-    while "b" not in world.things:
-        await handle.describe()
-    await handle.terminate()
+    async with worker_with(sagas.client, ledger_dsn, queue, TOOLS):
+        handle = await sagas.start(MakeThings.run, plan, task_queue=queue)
+        while "b" not in world.things:
+            await handle.describe()
+        await handle.terminate()
     async with worker_with(sagas.client, ledger_dsn, queue, but(None, MAKE_BLIND.name)):
         report = await sagas.report(await start_undo(sagas.client, order(handle, queue), join=False))
     assert [step.state for step in report.steps] == [RecordState.STUCK, RecordState.IN_DOUBT]
@@ -127,7 +130,8 @@ async def test_receipt_of_a_later_version(
     later = Sagas(sagas.client, sagas.ledger, queue)
     async with worker_with(sagas.client, ledger_dsn, queue, tools):
         handle = await made(later, world)
-    report = await sagas.report(await start_undo(sagas.client, order(handle, sagas.task_queue), join=False))
+    async with worker_with(sagas.client, ledger_dsn, queue, TOOLS):
+        report = await sagas.report(await start_undo(sagas.client, order(handle, queue), join=False))
     assert [step.state for step in report.steps] == [RecordState.STUCK] * 2
     assert "it was written by version 7, and this worker has 1" in str(report.steps[0].error)
     assert sorted(world.things) == ["a", "b"]
