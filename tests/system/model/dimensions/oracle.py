@@ -1,0 +1,147 @@
+"""Compares the provider's state and log with what callers and operators were told. It never reads the ledger."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from tests.system.model.dimensions.provider import OUTSIDE_WRITER, Effect, Provider
+from tests.system.model.dimensions.scenarios import Outcome, SagaProgram
+
+
+class Rule(Enum):
+    """The ways in which a scenario can break a guarantee."""
+
+    DUPLICATE = auto()
+    FALSE_CLEAN = auto()
+    LOST_WORK = auto()
+    NOT_ISOLATED = auto()
+    WRONG_OUTCOME = auto()
+    STALL = auto()
+    """The only kind that recovery can still correct."""
+
+
+@dataclass(frozen=True)
+class Violation:
+    """A broken guarantee."""
+
+    rule: Rule
+    message: str
+
+
+@dataclass(frozen=True)
+class Observation:
+    """A saga's outcome, and the position in the provider's log at which a caller learned it."""
+
+    outcome: Outcome
+    at: int
+
+
+def find_violations(provider: Provider, observations: Mapping[str, Observation]) -> list[Violation]:
+    """Judge a scenario whose workflows have closed."""
+    provider.apply_late_calls()
+    return list(_Oracle(provider, observations).check())
+
+
+class _Oracle:
+    def __init__(self, provider: Provider, observations: Mapping[str, Observation]) -> None:
+        self._provider, self._scenario, self._observations = provider, provider.scenario, observations
+        self._live = {effect.call.step for effect in provider.live_effects}
+        self._present = self._live | provider.no_ops.keys()
+        committed = filter(self._is_committed, self._scenario.sagas)
+        self._kept = {step for saga in committed for step in saga.kept_steps}
+
+    def check(self) -> Iterator[Violation]:
+        yield from self._check_duplicates()
+        for step in sorted(self._kept - self._present):
+            yield Violation(Rule.LOST_WORK, f"{step} was committed, but has no effect")
+        for saga in self._scenario.sagas:
+            yield from self._check_outcome(saga)
+            yield from self._check_leftovers(saga)
+        yield from self._check_record()
+        yield from self._check_isolation()
+
+    def _is_committed(self, saga: SagaProgram) -> bool:
+        """If no caller learned the outcome, accept all of the saga's effects or none."""
+        outcome = self._observations[saga.name].outcome
+        if outcome != "unknown":
+            return outcome == "committed"
+        is_undoing = any(
+            self._provider.calls["remove", step] or self._provider.is_alerted(step)
+            for step in saga.kept_steps
+        )
+        return saga.ending == "commit" and saga.kept_steps <= self._present and not is_undoing
+
+    def _get_effects(self, saga: SagaProgram) -> list[Effect]:
+        return [effect for effect in self._provider.effects if effect.call.step.startswith(f"{saga.name}-")]
+
+    def _check_duplicates(self) -> Iterator[Violation]:
+        counts = Counter(effect.call.step for effect in self._provider.effects)
+        for step in (step for step, count in counts.items() if count > 1):
+            yield Violation(Rule.DUPLICATE, f"{step} took effect {counts[step]} times")
+
+    def _check_outcome(self, saga: SagaProgram) -> Iterator[Violation]:
+        """Reject an engine that is safe only because it commits nothing."""
+        outcome = self._observations[saga.name].outcome
+        if outcome == "committed" and saga.ending != "commit":
+            yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} succeeded without a commit")
+        if outcome not in ("committed", "unknown") and self._must_commit(saga):
+            yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} had only transient faults, but is {outcome}")
+
+    def _must_commit(self, saga: SagaProgram) -> bool:
+        scenario = self._scenario
+        is_contended = scenario.neighbour not in (None, "restart") and not scenario.locking
+        can_block = any(step.undo_fault in ("error", "down until alert") for step in scenario.steps.values())
+        # A remote call has a total deadline, which an outage or a busy machine can exceed.
+        can_fail = any(step.fault == "error" or step.kind == "remote" for step in saga.steps)
+        is_disturbed = saga in scenario.first.sagas and (scenario.interruption or scenario.has_operator_undo)
+        return saga.ending == "commit" and not (is_contended or can_block or can_fail or is_disturbed)
+
+    def _check_leftovers(self, saga: SagaProgram) -> Iterator[Violation]:
+        observed = self._observations[saga.name]
+        for effect in self._get_effects(saga):
+            step = effect.call.step
+            if step in self._kept:
+                continue
+            if observed.outcome in ("committed", "undone"):
+                if effect.removed_at is None or effect.removed_at > observed.at:
+                    yield Violation(Rule.FALSE_CLEAN, f"{step} remained after the outcome {observed.outcome}")
+            elif effect.removed_at is None and not self._needs_operator(effect):
+                yield Violation(Rule.STALL, f"{step} can be undone, but remains")
+            elif effect.removed_at is None and not self._provider.is_alerted(step):
+                yield Violation(Rule.STALL, f"{step} remains without an alert")
+
+    def _needs_operator(self, effect: Effect) -> bool:
+        steps = self._scenario.steps
+        if steps[effect.call.step].kind in ("set", "set_locked"):
+            return OUTSIDE_WRITER in self._live or any(steps[step].value for step in self._kept)
+        return steps[effect.call.step].undo_fault == "error"
+
+    def _check_record(self) -> Iterator[Violation]:
+        """The record has the value of the last write that was not undone. A committed no-op counts as a write."""
+        provider, steps = self._provider, self._scenario.steps
+        writes = [
+            (effect.applied_at, effect.call.value) for effect in provider.live_effects if effect.call.value
+        ]
+        writes += [
+            (at, steps[step].value) for step, at in provider.no_ops.items() if step in self._kept - self._live
+        ]
+        _, expected = max(writes, default=(0, "initial"))
+        if provider.record != expected:
+            yield Violation(Rule.LOST_WORK, f"the record is {provider.record} instead of {expected}")
+
+    def _check_isolation(self) -> Iterator[Violation]:
+        """Neither a restart nor a lock's next holder acts between an effect and its compensation."""
+        scenario = self._scenario
+        if scenario.neighbour == "restart" and scenario.second:
+            earlier, later = (self._get_effects(each.sagas[0]) for each in (scenario.first, scenario.second))
+        elif scenario.locking and not scenario.has_operator_undo:
+            earlier = later = [effect for effect in self._provider.effects if effect.call.value]
+        else:
+            return
+        for effect in earlier:
+            for other in later:
+                if effect.applied_at < other.applied_at < (effect.removed_at or 0):
+                    yield Violation(
+                        Rule.NOT_ISOLATED, f"{other.call.step} ran before the undo of {effect.call.step}"
+                    )

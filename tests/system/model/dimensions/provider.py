@@ -1,0 +1,188 @@
+"""The fake provider and alert receiver. It lives in the test's process, and so outlives the workers."""
+
+import asyncio
+import json
+import re
+import time
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from pydantic import BaseModel
+
+from rescind.reconciliation import Alert
+from tests.system.model.dimensions.scenarios import Scenario, get_scenario_name
+
+LATE_SECONDS = 0.7
+OUTSIDE_WRITER = "outside"
+
+
+class ProviderCall(BaseModel):
+    """A request. With a `value`, it compares and sets the record. The provider drops it after `deadline`."""
+
+    action: str
+    step: str
+    key: str = ""
+    store: str = ""
+    value: str = ""
+    expected: str = ""
+    deduplicate: bool = False
+    release: int = 0
+    deadline: float = float(2**40)
+
+
+@dataclass
+class Effect:
+    """An item or a write. Times are positions in the provider's log."""
+
+    call: ProviderCall
+    applied_at: int
+    removed_at: int | None = None
+    removed_by_release: int = 0
+
+
+@dataclass
+class Provider:
+    """The external state of one scenario.
+
+    Attributes:
+        no_ops: For each step, when it last found that the record already had its value.
+        alerts: For each saga ID, the steps named in alerts since its last all-clear.
+        interrupt: Awaited during the scenario's call number `at_call`.
+    """
+
+    scenario: Scenario
+    interrupt: Callable[[], Awaitable[None]] | None = None
+    record: str = "initial"
+    effects: list[Effect] = field(default_factory=list[Effect])
+    no_ops: dict[str, int] = field(default_factory=dict[str, int])
+    alerts: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    calls: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
+    log: list[str] = field(default_factory=list[str])
+    _late_calls: list[tuple[float, ProviderCall]] = field(default_factory=list[tuple[float, ProviderCall]])
+
+    @property
+    def live_effects(self) -> list[Effect]:
+        """The effects that no compensation has removed."""
+        return [effect for effect in self.effects if effect.removed_at is None]
+
+    def append_log(self, entry: str) -> int:
+        """Log an event and return its position."""
+        self.log.append(f"{time.strftime('%X')} {entry}")
+        return len(self.log)
+
+    def is_alerted(self, step: str) -> bool:
+        """Return whether an open alert names the step."""
+        return any(step in steps for steps in self.alerts.values())
+
+    def receive_alert(self, alert: Alert) -> None:
+        """Record an alert or an all-clear."""
+        steps = self.alerts.setdefault(str(alert.saga), set())
+        lines = [f"{line.summary}: {line.how}: {line.known}" for line in alert.effects]
+        named = {name for line in alert.effects for name in re.findall(r"n\d+-\w-\d+-\d+", line.summary)}
+        if not alert.number:
+            steps.clear()
+        if not alert.number or named - steps:
+            self.append_log(f"alert {alert.number} for {alert.saga}: {lines}")
+        steps |= named
+
+    def apply_late_calls(self) -> None:
+        """Apply the delayed calls that are due. Unlike a timer, this cannot be overtaken on a busy machine."""
+        while self._late_calls and self._late_calls[0][0] <= time.time():
+            self._apply(self._late_calls.pop(0)[1])
+
+    async def handle(self, call: ProviderCall) -> str:
+        """Return the response to a call."""
+        self.apply_late_calls()
+        if call.action == "find":
+            return "found" if self._find(call) else "absent"
+        if call.action == "read":
+            if call.value == self.record:
+                self.no_ops[call.step] = self.append_log(f"{call.step} finds {call.value}")
+            return self.record
+        self.calls[call.action, call.step] += 1
+        interrupt = self.interrupt if self.calls.total() == self.scenario.at_call else None
+        if interrupt and self.scenario.is_before_effect:
+            await interrupt()
+        response = self._change_with_fault(call)
+        if interrupt and not self.scenario.is_before_effect:
+            await interrupt()
+        return response
+
+    def _change_with_fault(self, call: ProviderCall) -> str:
+        step = self.scenario.steps[call.step]
+        fault = step.fault if call.action == "apply" else step.undo_fault
+        change = self._apply if call.action == "apply" else self._remove
+        if time.time() > call.deadline:
+            self.append_log(f"{call.action} {call.step}: expired")
+            return "lost"
+        if fault == "down until alert":
+            return change(call) if self.is_alerted(call.step) else "busy"
+        if fault is None or (fault != "error" and self.calls[call.action, call.step] > 1):
+            return change(call)
+        self.append_log(f"{call.action} {call.step}: {fault}")
+        if fault == "lost response":
+            change(call)
+        elif fault == "late call":
+            self._late_calls.append((time.time() + LATE_SECONDS, call))
+        return "rejected" if fault == "error" else "lost"
+
+    def _find(self, call: ProviderCall) -> Effect | None:
+        address = call.store, call.key
+        return next((each for each in self.live_effects if (each.call.store, each.call.key) == address), None)
+
+    def _apply(self, call: ProviderCall) -> str:
+        if call.deduplicate and any(effect.call.key == call.key for effect in self.effects):
+            return "ok"
+        if not self._compare_and_set(call):
+            return "busy"
+        entry = f"applied {call.step} {call.value} in {call.store} as {call.key}"
+        self.effects.append(Effect(call, self.append_log(entry)))
+        is_first_write = call.value and sum(bool(effect.call.value) for effect in self.effects) == 1
+        if is_first_write and self.scenario.neighbour == "outside writer":
+            self._apply(ProviderCall(action="apply", step=OUTSIDE_WRITER, value="z", expected=self.record))
+        return "ok"
+
+    def _remove(self, call: ProviderCall) -> str:
+        if not self._compare_and_set(call):
+            return "busy"
+        position = self.append_log(f"removed {call.step} {call.value} in {call.store} as {call.key}")
+        if effect := self._find(call):
+            effect.removed_at, effect.removed_by_release = position, call.release
+        return "ok"
+
+    def _compare_and_set(self, call: ProviderCall) -> bool:
+        if call.value and call.expected != self.record:
+            return False
+        self.record = call.value or self.record
+        return True
+
+
+@asynccontextmanager
+async def serve_providers(providers: Mapping[str, Provider]) -> AsyncGenerator[int]:
+    """Serve one line of JSON per connection, and yield the port."""
+
+    async def dispatch(message: dict[str, Any]) -> str:
+        if "action" in message:
+            return await providers[get_scenario_name(message["step"])].handle(ProviderCall(**message))
+        if message["saga"]:
+            providers[get_scenario_name(message["saga"])].receive_alert(Alert(**message))
+        return "ok"
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            if line := await reader.readline():
+                writer.write((await dispatch(json.loads(line))).encode())
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, backlog=1000) as server:
+        yield server.sockets[0].getsockname()[1]
+
+
+async def send_message(port: int, message: ProviderCall | Alert) -> str:
+    """Return the provider's response."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer):
+        writer.write(message.model_dump_json().encode() + b"\n")
+        return (await reader.read()).decode() or "lost"

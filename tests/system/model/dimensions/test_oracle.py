@@ -1,0 +1,70 @@
+"""The oracle rejects each kind of wrong external state, and accepts the nearest correct one."""
+
+import pytest
+
+from tests.system.model.dimensions.oracle import Observation, Rule, find_violations
+from tests.system.model.dimensions.provider import Provider, ProviderCall
+from tests.system.model.dimensions.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
+
+
+def _build_program(saga: str, *steps: Step) -> Program:
+    groups = [Group(kind="sequence", steps=[*steps])]
+    return Program(
+        shape="one saga", layout="single", sagas=[SagaProgram(name=saga, groups=groups, ending="commit")]
+    )
+
+
+async def _judge(scenario: Scenario, events: str, outcomes: dict[str, Outcome]) -> set[Rule]:
+    """Play events of the form `ACTION STEP [STORE]`. The outcomes arrive at `result`, or else last."""
+    provider, result_at = Provider(scenario), 100
+    for event in filter(None, events.split(", ")):
+        match event.split():
+            case ["alert", step]:
+                provider.alerts["a"] = {step}
+            case [action, step, *store]:
+                await provider.handle(ProviderCall(action=action, step=step, key=step, store="".join(store)))
+            case _:
+                result_at = provider.append_log(event)
+    observations = {saga: Observation(outcome, result_at) for saga, outcome in outcomes.items()}
+    return {violation.rule for violation in find_violations(provider, observations)}
+
+
+@pytest.mark.parametrize(
+    ("events", "outcome", "rule"),
+    [
+        ("apply a-1, apply a-2", "committed", None),
+        ("apply a-1, apply a-2, apply a-2", "committed", Rule.DUPLICATE),
+        ("apply a-1, apply a-2, result, remove a-1", "committed", Rule.LOST_WORK),
+        ("apply a-1, remove a-1", "undone", None),
+        ("apply a-1, result, remove a-1", "undone", Rule.FALSE_CLEAN),
+        ("apply a-1 east, remove a-1 west", "undone", Rule.FALSE_CLEAN),
+        ("apply a-2, alert a-2", "undone", Rule.FALSE_CLEAN),
+        ("apply a-2, alert a-2", "incomplete", None),
+        ("apply a-2, alert a-1", "incomplete", Rule.STALL),
+        ("apply a-1, alert a-1", "incomplete", Rule.STALL),
+        ("apply a-1, result, remove a-1", "abandoned", None),
+        ("apply a-1, apply a-2", "abandoned", Rule.STALL),
+        ("apply a-1, apply a-2", "unknown", None),
+        ("apply a-1", "unknown", Rule.STALL),
+    ],
+)
+async def test_one_saga(events: str, outcome: Outcome, rule: Rule | None) -> None:
+    """An effect may remain only if its compensation is rejected, as for `a-2`, and an alert names it."""
+    steps = Step(name="a-1", kind="tool"), Step(name="a-2", kind="tool", undo_fault="error")
+    scenario = Scenario(name="n", first=_build_program("a", *steps))
+    assert await _judge(scenario, events, {"a": outcome}) == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("events", "outcome", "rule"),
+    [
+        ("apply a-1, remove a-1, apply b-1", "committed", None),
+        ("apply a-1, apply b-1, remove a-1", "committed", Rule.NOT_ISOLATED),
+        ("apply a-1, remove a-1", "undone", Rule.WRONG_OUTCOME),
+    ],
+)
+async def test_restart(events: str, outcome: Outcome, rule: Rule | None) -> None:
+    """A healthy restart must wait for its predecessor's undo, and then commit."""
+    first, second = (_build_program(saga, Step(name=f"{saga}-1", kind="tool")) for saga in "ab")
+    scenario = Scenario(name="n", first=first, second=second, neighbour="restart", interruption="terminate")
+    assert await _judge(scenario, events, {"a": "abandoned", "b": outcome}) == {rule} - {None}

@@ -1,0 +1,98 @@
+"""The process that runs the workers of every layout, each with a plugin and a store of its own."""
+
+import asyncio
+import gc
+import logging
+import os
+from contextlib import AsyncExitStack
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+
+from temporalio.client import Client
+from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
+
+from rescind import RescindPlugin
+from rescind.plans import ExecutePlan
+from rescind.reconciliation import Alert, Pace
+from tests.system.model.dimensions import steps
+from tests.system.model.dimensions.provider import send_message
+from tests.system.model.dimensions.scenarios import OTHER_REGION_QUEUE
+from tests.system.model.dimensions.workflows import RunChild, RunPart, RunSagas, RunSagasWithHandlers
+
+_SECOND = timedelta(seconds=1)
+_PACE = Pace(alerts=(10 * _SECOND,), alert_every=60 * _SECOND, retries=(_SECOND,), retry_every=3 * _SECOND)
+
+
+class _AlertChannel:
+    name = "model"
+
+    async def send(self, alert: Alert) -> None:
+        assert await send_message(steps.PORT, alert) == "ok"
+
+
+class _StoreInterceptor(Interceptor):
+    def __init__(self, store: str) -> None:
+        self._store = store
+
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (the SDK's name)
+        return _StoreInbound(next, self._store)
+
+
+class _StoreInbound(ActivityInboundInterceptor):
+    def __init__(self, inner: ActivityInboundInterceptor, store: str) -> None:
+        super().__init__(inner)
+        self._store = store
+
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (the SDK's name)
+        steps.STORE.set(self._store)
+        return await super().execute_activity(input)
+
+
+async def _build_worker(queue: str, **options: Any) -> Worker:
+    plugin = RescindPlugin(
+        steps.TOOLS.values(),
+        sweeping=None,
+        operations=queue == "single",
+        quick_steps=True,
+        alerts=[_AlertChannel()],
+        pace=_PACE,
+    )
+    address, namespace = os.environ["TEMPORAL_ADDRESS"], os.environ["TEMPORAL_NAMESPACE"]
+    return Worker(
+        await Client.connect(address, namespace=namespace, plugins=[plugin]),
+        task_queue=queue,
+        interceptors=[_StoreInterceptor(queue)],
+        sticky_queue_schedule_to_start_timeout=2 * _SECOND,
+        **options,
+    )
+
+
+async def run_workers() -> None:
+    """Run until the process is killed."""
+    workflows = [RunSagas, RunSagasWithHandlers, RunChild, RunPart, ExecutePlan]
+    activities = [steps.reserve, steps.release]
+    workers = [
+        await _build_worker(queue, workflows=workflows, activities=activities)
+        for queue in ("single", "regional", OTHER_REGION_QUEUE)
+    ]
+    workers += [
+        await _build_worker("split", workflows=workflows),
+        await _build_worker("split", activities=activities),
+    ]
+    async with AsyncExitStack() as stack:
+        if predicate := os.environ["MODEL_DISABLED_PREDICATE"]:
+            stack.enter_context(patch(predicate, return_value=False))
+        for worker in workers:
+            await stack.enter_async_context(worker)
+        while not all(worker.is_running for worker in workers):  # noqa: ASYNC110  (the SDK has no event for this)
+            await asyncio.sleep(0.05)
+        gc.freeze()
+        print("workers started", flush=True)  # noqa: T201  (the test waits for it)
+        await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    logging.getLogger("temporalio.activity").setLevel(logging.ERROR)
+    asyncio.run(run_workers())

@@ -1,0 +1,185 @@
+"""The workflows that run a program and return what they observed of each saga."""
+
+import asyncio
+from contextlib import suppress
+from datetime import timedelta
+
+from temporalio import workflow
+from temporalio.exceptions import ActivityError, ApplicationError, FailureError
+
+from rescind import Saga, StepFailed, saga_part
+from tests.system.model.dimensions.scenarios import (
+    SERVICE_QUEUE,
+    Group,
+    Outcome,
+    Program,
+    SagaProgram,
+    Step,
+    build_request,
+    classify_failure,
+)
+from tests.system.model.dimensions.steps import RETRIES, TIMEOUT, TOOLS, reserve
+
+
+class PlannedError(Exception):
+    """An exception that is not a workflow failure."""
+
+
+@workflow.defn
+class RunSagas:
+    """Runs sagas in its run method."""
+
+    @workflow.init
+    def __init__(self, program: Program) -> None:
+        self.program = program
+        self.is_withdrawn = False
+
+    @workflow.run
+    async def run(self, program: Program) -> dict[str, Outcome]:
+        for saga in program.sagas:
+            if saga.name not in program.outcomes:
+                await self.run_saga(saga)
+        return program.outcomes
+
+    async def run_saga(self, saga: SagaProgram) -> None:
+        outcomes = self.program.outcomes
+        try:
+            outcomes[saga.name] = await self._run_block(saga)
+        except PlannedError:
+            await _call_driver("wait_for_undo", saga.name)
+            outcomes[saga.name] = "abandoned"
+        except (FailureError, asyncio.CancelledError) as error:
+            if not self.program.catches_failures:
+                raise
+            workflow.logger.warning("%s failed: %r, caused by %r", saga.name, error, error.__cause__)
+            outcomes[saga.name] = classify_failure(error)
+
+    async def _run_block(self, program: SagaProgram) -> Outcome:
+        async with Saga(key=program.key, locks=program.locks) as saga:
+            while program.groups and not self.is_withdrawn:
+                group = program.groups.pop(0)
+                await _run_group(saga, group)
+                if group.continues_as_new:
+                    workflow.continue_as_new(self.program)
+            if program.waits_for_neighbour:
+                await _call_driver("run_neighbour", program.name)
+            if program.ending == "rollback" or self.is_withdrawn:
+                await saga.rollback("withdrawn")
+                return "undone"
+            if program.ending == "failure":
+                raise ApplicationError("planned", non_retryable=True)
+            if program.ending == "caught exception":
+                raise PlannedError
+            if program.ending == "commit":
+                await saga.commit(final=program.is_final)
+        return "committed"
+
+
+@workflow.defn
+class RunSagasWithHandlers(RunSagas):
+    """Also has handlers. It is a separate type because their presence changes how a saga is sealed."""
+
+    @workflow.init
+    def __init__(self, program: Program) -> None:
+        super().__init__(program)
+        self._started: set[int] = set()
+
+    @workflow.run
+    async def run(self, program: Program) -> dict[str, Outcome]:
+        if "handlers" not in program.shape:
+            return await super().run(program)
+        await workflow.wait_condition(
+            lambda: len(program.outcomes) == len(program.sagas) and workflow.all_handlers_finished()
+        )
+        return program.outcomes
+
+    @workflow.signal
+    def withdraw(self) -> None:
+        self.is_withdrawn = True
+
+    @workflow.signal
+    async def start_saga(self, number: int) -> None:
+        await self.execute_saga(number)
+
+    @workflow.update
+    async def execute_saga(self, number: int) -> dict[str, Outcome]:
+        if number not in self._started:
+            self._started.add(number)
+            await self.run_saga(self.program.sagas[number])
+        return self.program.outcomes
+
+
+@workflow.defn
+class RunChild:
+    """A child saga."""
+
+    @workflow.run
+    async def run(self, group: Group) -> None:
+        async with Saga() as saga:
+            await _run_steps(saga, group)
+            await saga.commit()
+
+
+@workflow.defn
+class RunPart:
+    """A child saga without a block, which can run on another queue."""
+
+    @workflow.run
+    async def run(self, group: Group) -> None:
+        for step in group.steps:
+            await _call_activity(step)
+
+
+saga_part(RunPart)
+
+
+async def _run_group(saga: Saga, group: Group) -> None:
+    match group.kind:
+        case "sequence":
+            await _run_steps(saga, group)
+        case "concurrent":
+            await asyncio.gather(*(_run_step(saga, step) for step in group.steps))
+        case "child" if group.queue:
+            await workflow.execute_child_workflow(RunPart.run, group, task_queue=group.queue)
+        case "child":
+            await saga.child(RunChild.run, group)
+        case _:
+            with suppress(PlannedError, StepFailed, ActivityError):
+                async with saga.savepoint():
+                    await _run_steps(saga, group)
+                    failure = StepFailed("planned", step="planned", absent=True)
+                    raise failure if group.kind == "savepoint" else PlannedError
+
+
+async def _run_steps(saga: Saga, group: Group) -> None:
+    for step in group.steps:
+        await _run_step(saga, step)
+
+
+async def _run_step(saga: Saga, step: Step) -> None:
+    if tool := TOOLS.get(step.kind):
+        await saga.step(tool, tool.request_type(**build_request(step)))
+    else:
+        await _call_activity(step)
+
+
+async def _call_activity(step: Step) -> None:
+    policy = RETRIES.policy()
+    if step.kind == "undoable":
+        await workflow.execute_activity(
+            reserve, step.name, task_queue=step.queue, start_to_close_timeout=TIMEOUT, retry_policy=policy
+        )
+    else:
+        await workflow.execute_activity(
+            "book",
+            step.name,
+            task_queue=SERVICE_QUEUE,
+            schedule_to_close_timeout=2 * TIMEOUT,
+            retry_policy=policy,
+        )
+
+
+async def _call_driver(name: str, saga: str) -> None:
+    await workflow.execute_activity(
+        name, saga, task_queue=SERVICE_QUEUE, start_to_close_timeout=timedelta(hours=1)
+    )
