@@ -44,7 +44,7 @@ class RestoredStep(BaseModel):
 
     Attributes:
         version: 0 if unknown.
-        attempt: The attempt's number in the ledger, if a worker restores it.
+        attempt: The attempt's number in the ledger, or 0 if unknown.
         activity_attempts: How many attempts of the forward activity Temporal has started.
         in_flight: Seconds in which a lost attempt may still take effect.
         undo_outcome: Why the step is stuck.

@@ -172,8 +172,8 @@ class _RunReader:
                 activity.name.startswith("rescind.") or {"epoch", "seq"} <= {*params}
             ):
                 activity.params = dict(params)
-                if not isinstance(activity.params.get("step"), str):  # a wait for locks holds an object there
-                    activity.params.pop("step", None)
+                if isinstance(activity.params.get("step"), dict):  # a remote outcome nests its `StepRef`
+                    activity.params |= activity.params["step"]
                 self._activities[event.event_id] = activity
             case _:
                 pass

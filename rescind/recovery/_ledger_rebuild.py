@@ -24,6 +24,7 @@ from rescind.protocol._keys import make_effect_key
 from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
 from rescind.protocol._origin import StepOrigin
 from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC
+from rescind.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind.protocol._system_workflows import undo_id
 from rescind.protocol._task_queues import get_application_queue
@@ -38,7 +39,7 @@ from rescind.worker._approvals import record_approval_request
 _INTERNAL_STEP_ACTIVITIES = (
     GENERIC_SETTLE_ACTIVITY,
     _saga_activities.MARK_STUCK_ACTIVITY.name,
-    "rescind.finish_remote",
+    FINISH_REMOTE_ACTIVITY.name,
 )
 
 
@@ -188,6 +189,7 @@ def _start_step(activity: SagaActivity) -> RestoredStep:
         and activity.failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
     )
     timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
+    timeout += activity.params.get("seconds", 0)  # a remote call starts after the activity that records it
     return RestoredStep(
         tool=activity.params["tool"],
         origin=origin.model_dump(mode="json"),
@@ -216,7 +218,15 @@ def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
             outcomes = {"Conflict": "conflict", "Stuck": "failed"}
             step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
         case {"state": RecordState.APPLIED, "changed": bool(changed)} if not failure:
-            step.state, step.result, step.changed = RecordState.APPLIED, activity.result["result"], changed
+            step.state, step.changed = RecordState.APPLIED, changed
+            step.result = (
+                activity.params.get("result") or activity.result["result"]
+            )  # a remote result is an input
+        case {
+            "state": RecordState.INTENDED,
+            "attempt": int(attempt),
+        }:  # the number that a remote outcome will name
+            step.attempt = attempt
         case {"state": RecordState.ABSENT | RecordState.IN_DOUBT as state} if not is_undo:
             step.state = RecordState(state)
             step.error = (
