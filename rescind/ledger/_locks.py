@@ -101,6 +101,10 @@ class LockCalls(LedgerConnection):
         """Return the ledger ID of the saga that an undo of the effect would conflict with."""
         return await self._call_function(_DECODE_SAGA, "conflict_of", key)
 
+    async def record_conflict(self, at: EffectAddress, call_key: str) -> str | None:
+        """Record that the running undo conflicts with this call, and return its saga if that is another one."""
+        return await self._call_function(_DECODE_SAGA, "record_conflict", at.saga, at.key, call_key)
+
 
 def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:
     """Return the SQL form of a step's isolation. The values of `locks` must be marked for encryption."""

@@ -141,10 +141,35 @@ begin
     other_saga := coalesce(other_saga, find_purged_conflict(e));
 end $$;
 
+-- Record the saga of the later step that a running compensation found in its way. `call_key` is that step's
+-- idempotency key, which ends with a hash of its effect key.
+create or replace function record_conflict(saga_id text, effect_key text, call_key text) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter(saga_id, null);
+    was effect := known_effect(saga_id, effect_key);
+    become effect := was;
+begin
+    select other.saga into become.conflict_saga
+    from uses_since(saga_id, was.resources, was.first_turn) as other
+    where right(call_key, 32) = left(encode(sha256(convert_to(other.key, 'utf8')), 'hex'), 32);
+    if was.state = 'undoing' and become is distinct from was then
+        perform store('record_conflict', entered, entered, was, become, '{}');
+    end if;
+    return jsonb_build_object('saga', become.conflict_saga);
+end $$;
+
+-- Whether the saga from `record_conflict` still has an effect on the resources.
+create or replace function has_recorded_conflict(e effect) returns boolean language sql stable as $$
+    select e.detects_conflicts is not true and e.fingerprint is null and exists (
+        select from uses_since(e.saga, e.resources, e.first_turn) as other
+        where other.saga = e.conflict_saga and may_be_applied(other))
+$$;
+
 -- Whether the effect is stuck on a conflict with other sagas, all of which have been undone since.
 create or replace function is_conflict_cleared(e effect) returns boolean language sql stable as $$
     select case when e.state = 'stuck' and e.conflict_saga is not null
-        then (find_conflict(e)).other_saga is null else false end
+        then (find_conflict(e)).other_saga is null and not has_recorded_conflict(e) else false end
 $$;
 
 -- For a dry run: the saga that an undo of the effect would conflict with.
@@ -152,4 +177,4 @@ create or replace function conflict_of(effect_key text) returns jsonb language s
     select jsonb_build_object('saga', (select (find_conflict(e)).other_saga from effect as e where key = effect_key))
 $$;
 
-select grant_to_workers('conflict_of');
+select grant_to_workers('conflict_of', 'record_conflict');
