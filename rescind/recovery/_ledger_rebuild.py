@@ -218,10 +218,7 @@ def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
             outcomes = {"Conflict": "conflict", "Stuck": "failed"}
             step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
         case {"state": RecordState.APPLIED, "changed": bool(changed)} if not failure:
-            step.state, step.changed = RecordState.APPLIED, changed
-            step.result = (
-                activity.params.get("result") or activity.result["result"]
-            )  # a remote result is an input
+            step.state, step.result, step.changed = RecordState.APPLIED, activity.result["result"], changed
         case {
             "state": RecordState.INTENDED,
             "attempt": int(attempt),

@@ -7,7 +7,8 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from tests.compat.released.workers import Handle
-from tests.rescind.recovery.bank import TOOLS, Script, ScriptedChild, ScriptedOrder
+from tests.rescind.recovery.bank import TOOLS as BANK_TOOLS
+from tests.rescind.recovery.bank import Script, ScriptedChild, ScriptedOrder
 
 SCENARIOS = {"rescind-step-origins": ScriptedOrder}
 
@@ -17,7 +18,7 @@ async def run_scenario(address: str, dsn: str, patch: str) -> Handle:
         await Client.connect(
             address, plugins=[RescindPlugin(tools, ledger=dsn, sweeping=None)], identity="recorder"
         )
-        for tools in ([], TOOLS.values())
+        for tools in ([], BANK_TOOLS.values())
     ]
     async with (
         Worker(parent, task_queue=patch, workflows=[ScriptedOrder]),
