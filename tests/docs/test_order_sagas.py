@@ -39,17 +39,18 @@ def find_leftovers(report: SagaCheck) -> dict[Fault, set[str]]:
 async def test_leftovers(
     tmp_path: Path, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The hand-written sagas leave effects unreported. The Rescind versions report all that they leave."""
+    """The hand-written sagas leave effects unreported. With Rescind, only an undeclared email does."""
     monkeypatch.setenv("VENDOR", str(tmp_path / "vendor.sqlite"))
     with own_database() as dsn:
         install(dsn)
         reports = [await tried(name, dsn, stack_environment["TEMPORAL_ADDRESS"]) for name in SAGAS]
     assert [(len(report.wrong), len(report.points)) for report in reports] == [
-        (10, 30),
-        (6, 30),
-        (0, 31),
-        (0, 31),
+        (10, 34),
+        (6, 34),
+        (4, 35),
+        (0, 35),
     ]
+    assert {left.what for point in reports[2].wrong for left in point.left} == {"mail"}
     simple, careful, with_undoable, with_tools = map(find_leftovers, reports)
     assert careful == {Fault.LOST: {"courier", "mail"}, Fault.TERMINATED: ALL_EFFECTS}
     assert simple == careful | {Fault.CANCELLED: ALL_EFFECTS}

@@ -125,7 +125,9 @@ async def check_saga(
             await stack.enter_async_context(saga_worker)
         baseline, expected = await _run_baseline(runner, name)
         say(_format_time_estimate(name, runner, baseline, faults))
-        explorer = FaultExplorer(runner, faults, expected, _to_step_names(leftovers))
+        explorer = FaultExplorer(
+            runner, faults, expected, _to_step_names(leftovers), _to_step_names(optional)
+        )
         runs = await explorer.run_all(baseline)
     causes = find_change_causes([baseline, *runs])
     oracle = FaultRunEvaluator(

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 from temporalio.client import Client
 
+from rescind.protocol._task_queues import get_application_queue
+
 _INTERNAL_PREFIX = "rescind."
 
 
@@ -20,21 +22,18 @@ class BypassedCall:
 
 
 async def find_bypassed_calls(
-    client: Client, workflow_id: str, run_id: str | None, intercepted: Container[tuple[str, str]]
+    client: Client, workflow_id: str, run_id: str | None, intercepted: Container[tuple[str, str, str]]
 ) -> AsyncIterator[BypassedCall]:
-    """Search a run, its later runs and their children. `intercepted` holds pairs of run ID and activity ID."""
+    """Search a run, its later runs and their children. `intercepted` is `FaultInjector.intercepted`."""
     while run_id:
         events = (await client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history()).events
         finished = {event.activity_task_completed_event_attributes.scheduled_event_id for event in events}
         finished |= {event.activity_task_failed_event_attributes.scheduled_event_id for event in events}
         for event in events:
             call = event.activity_task_scheduled_event_attributes
-            if (
-                _is_application_type(call.activity_type.name)
-                and (run_id, call.activity_id) not in intercepted
-            ):
-                description = f"{call.activity_type.name} on task queue {call.task_queue.name!r}"
-                yield BypassedCall(description, has_run=event.event_id in finished)
+            queue, name = get_application_queue(call.task_queue.name), call.activity_type.name
+            if _is_application_type(name) and (queue, name, call.activity_id) not in intercepted:
+                yield BypassedCall(f"{name} on task queue {queue!r}", has_run=event.event_id in finished)
             if operation := event.nexus_operation_scheduled_event_attributes.operation:
                 yield BypassedCall(operation, has_run=True, is_nexus=True)
             child = event.child_workflow_execution_started_event_attributes

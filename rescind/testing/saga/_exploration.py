@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Collection, Sequence
 
 from temporalio.client import WorkflowExecutionStatus
@@ -11,6 +12,8 @@ from rescind.testing.saga._expected_state import ExpectedState
 from rescind.testing.saga._faults import STEP_FAULTS, UNDO_FAULTS, UNDO_PREFIX, ActivityKey, Fault
 from rescind.testing.saga._runner import FaultRunner, RunResult
 from rescind.testing.saga._snapshot_diff import REMOVED_SUFFIX
+
+_STEP_NUMBER = re.compile(r"#\d+")
 
 _MAX_FALLBACK_DEPTH = 3
 """How many failures in one run are followed. A workflow could try alternatives without end."""
@@ -29,9 +32,11 @@ class FaultExplorer:
         faults: Collection[Fault],
         baseline: ExpectedState,
         leftovers: Collection[str],
+        optional: Collection[str],
     ) -> None:
         self.outcomes = [baseline]
         self._runner, self._faults, self._leftovers = runner, faults, leftovers
+        self._optional = optional
         self._paths = list[tuple[RunResult, Sequence[ActivityKey]]]()
         self._failing = list[RunResult]()
 
@@ -56,7 +61,7 @@ class FaultExplorer:
         failing = await asyncio.gather(*map(self._runner.run_once, plans))
         self._failing += failing
         for run in sorted(failing, key=lambda run: len(run.changes)):
-            if not self._is_new_fallback(run):
+            if not self._is_new_fallback(run, path):
                 continue
             repeated = await self._runner.run_once(run.injector.plan)
             if outcome := ExpectedState.from_runs(run.changes, repeated.changes):
@@ -64,12 +69,13 @@ class FaultExplorer:
                 if len(run.injector.plan) < _MAX_FALLBACK_DEPTH:
                     await self._explore_path(run, run.injector.get_steps_after_failure())
 
-    def _is_new_fallback(self, run: RunResult) -> bool:
+    def _is_new_fallback(self, run: RunResult, path: RunResult) -> bool:
         """Return whether the workflow made up for a failed step with new effects, and kept none that it rolled back.
 
         A run with all effects of a known fallback and more took that fallback without cleaning up first.
         """
-        if run.outcome.status is not WorkflowExecutionStatus.COMPLETED or run.sagas.is_any_undone:
+        is_rolled_back = run.sagas.is_any_undone and not run.sagas.committed
+        if run.outcome.status is not WorkflowExecutionStatus.COMPLETED or is_rolled_back:
             return False
         if any(not outcome.compare(run.changes).missing for outcome in self.outcomes[1:]):
             return False
@@ -81,11 +87,23 @@ class FaultExplorer:
             undone.issuperset(step.removeprefix(UNDO_PREFIX) for step in change.whose) for change in added
         ):
             return False
-        later = {run.injector.steps[step] for step in run.injector.get_steps_after_failure()}
+        later = self._find_replacement_steps(run, path)
         return any(
             later.intersection(change.whose) and not any(known.includes(change) for known in self.outcomes)
             for change in run.changes
         )
+
+    def _find_replacement_steps(self, run: RunResult, path: RunResult) -> set[str]:
+        """Return the steps that ran instead of the failed one, as opposed to those that merely followed it."""
+        names = run.injector.steps
+        failed = names.get(next(reversed(run.injector.plan)), "")
+        later = {names[step] for step in run.injector.get_steps_after_failure()}
+        if failed in self._optional:
+            return later
+        added = {
+            _STEP_NUMBER.sub("", name) for name in (failed, *later.difference(path.injector.steps.values()))
+        }
+        return {name for name in later if _STEP_NUMBER.sub("", name) in added}
 
     def _plan_compensation_faults(self) -> list[dict[ActivityKey, Fault]]:
         """Plan faults for each activity that runs only after a failure, in the longest run that reached it."""

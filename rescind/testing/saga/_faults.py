@@ -21,6 +21,7 @@ from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Refused
 from rescind.protocol._payloads import ForwardInput, SealInput, UndoInput
+from rescind.protocol._task_queues import get_application_queue
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
 from rescind.worker._runtime import fault_injector
@@ -130,7 +131,7 @@ class FaultInjector:
         sagas_before_restart: Those that belong to the terminated workflow of a restart.
         steps_by_effect: The display name for each effect key in the ledger.
         steps_after_commit: The ordinary activities that ran after a saga block.
-        intercepted: The run ID and activity ID of every attempt.
+        intercepted: The task queue, activity type and activity ID of every attempt.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class FaultInjector:
         self.durations = dict[ActivityKey, float]()
         self.sagas, self.sagas_before_restart = dict[str, int](), set[str]()
         self.steps_by_effect, self.steps_after_commit = dict[str, str](), set[str]()
-        self.intercepted = set[tuple[str, str]]()
+        self.intercepted = set[tuple[str, str, str]]()
         self.closed, self.idle = asyncio.Event(), asyncio.Event()
         self.idle.set()
         self._baseline_seconds = baseline_seconds
@@ -180,7 +181,7 @@ class FaultInjector:
     def observe_activity(self, params: object) -> None:
         """Record an attempt of any activity, and the saga and step that it belongs to."""
         info = activity.info()
-        self.intercepted.add((info.workflow_run_id or "", info.activity_id))
+        self.intercepted.add((get_application_queue(info.task_queue), info.activity_type, info.activity_id))
         if isinstance(params, ForwardInput | SealInput):
             self._is_sealed = isinstance(params, SealInput)
         if isinstance(params, ForwardInput):

@@ -7,13 +7,12 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
-from temporalio import activity, workflow
+from temporalio import activity
 from temporalio.api.common.v1 import Payload
 from temporalio.worker import (
     ActivityInboundInterceptor,
     ContinueAsNewInput,
     ExecuteActivityInput,
-    ExecuteWorkflowInput,
     Interceptor,
     StartActivityInput,
     StartChildWorkflowInput,
@@ -26,9 +25,13 @@ from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
 from rescind.ledger._resource_paths import resource_scope
 from rescind.protocol._payloads import ForwardInput, StepRef, UndoInput
+from rescind.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"
+
+_REMOTE_WAIT_SECONDS = 10.0
+"""Limits how long an undo waits for an interrupted remote call, which is otherwise the call's whole timeout."""
 
 
 class FaultInterceptor(Interceptor):
@@ -60,6 +63,8 @@ class _FaultActivityInbound(ActivityInboundInterceptor):
         if run := self._runs.get(root):
             resource_scope.set(root)  # a lock that one run leaves quarantined must not block the others
             run.observe_activity(params)
+        if run and isinstance(params, BeginRemoteInput | FinishRemoteInput):
+            input.args = [params.model_copy(update={"seconds": min(params.seconds, _REMOTE_WAIT_SECONDS)})]
         if run is None or _is_internal_activity(step.activity, params):
             return await super().execute_activity(input)
         return await run.run_attempt(
@@ -81,7 +86,7 @@ def _is_internal_activity(name: str, params: object) -> bool:
     if isinstance(
         params, ForwardInput
     ):  # a remote step's effect comes from the ordinary activity that follows
-        return params.tool.startswith("remote.")
+        return isinstance(params, BeginRemoteInput)
     module = type(params).__module__
     is_own_payload = module.startswith("rescind.") and not module.startswith("rescind.tools.")
     return name.startswith("rescind.") or (is_own_payload and not isinstance(params, UndoInput))
@@ -91,17 +96,7 @@ class _StepNumberingInbound(WorkflowInboundInterceptor):
     runs: Mapping[str, FaultInjector]
 
     def init(self, outbound: WorkflowOutboundInterceptor) -> None:
-        self._outbound = _StepNumberingOutbound(outbound, self.runs)
-        super().init(self._outbound)
-
-    async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        header = input.headers.get(_POSITION_HEADER)
-        if header is None:
-            self._outbound.root = workflow.info().workflow_id
-        else:
-            self._outbound.root, self._outbound.workflow_path, counts = json.loads(header.data)
-            self._outbound.counts.update(counts)
-        return await super().execute_workflow(input)
+        super().init(_StepNumberingOutbound(outbound, self.runs))
 
 
 class _StepNumberingOutbound(WorkflowOutboundInterceptor):
@@ -110,7 +105,14 @@ class _StepNumberingOutbound(WorkflowOutboundInterceptor):
     def __init__(self, next: WorkflowOutboundInterceptor, runs: Mapping[str, FaultInjector]) -> None:  # noqa: A002  (Temporal's own parameter name)
         super().__init__(next)
         self._runs = runs
-        self.root, self.workflow_path, self.counts = "", "", Counter[str]()
+        info = next.info()  # handlers can start activities before the run method begins
+        header = info.headers.get(_POSITION_HEADER)
+        position: list[Any] = json.loads(header.data) if header else [info.workflow_id, "", {}]
+        self.root, self.workflow_path, self.counts = (
+            str(position[0]),
+            str(position[1]),
+            Counter[str](position[2]),
+        )
 
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         self._tag_activity(input)

@@ -88,21 +88,39 @@ class FaultRunEvaluator:
         completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
         if completed and not sagas.is_any_undone and not result.undone_after_commit:
             return self._judge_success(result)
+        damage = min((self._compare_committed_steps(result, outcome) for outcome in self.outcomes), key=len)
+        if damage:
+            return RunVerdict.DIFFERENT, str(damage)
         # A final commit holds even if the workflow, or another saga in it, fails afterwards.
         kept = set(sagas.committed_steps)
-        if result.undone_after_commit or (kept and not sagas.is_any_undone):
+        if result.undone_after_commit or (kept and (completed or not sagas.is_any_undone)):
             kept |= result.injector.steps_after_commit
         remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
         return self._judge_leftovers(result, remaining) or (RunVerdict.SILENT, "")
 
     def _judge_success(self, result: RunResult) -> tuple[RunVerdict, str]:
         differences = sorted((outcome.compare(result.changes) for outcome in self.outcomes), key=len)
+        from_baseline = self.outcomes[0].compare(result.changes)
         for difference in differences:
             if self._lacks_only_optional_steps(difference) and (
                 verdict := self._judge_leftovers(result, difference.unexpected)
             ):
-                return verdict
+                is_fallback = verdict[0] is RunVerdict.DONE and from_baseline
+                return (RunVerdict.DONE, f"by a fallback; {from_baseline}") if is_fallback else verdict
         return RunVerdict.DIFFERENT, str(differences[0])
+
+    def _compare_committed_steps(self, result: RunResult, outcome: ExpectedState) -> StateDifference:
+        """Return the effects of committed steps that are missing or duplicated."""
+        difference, steps = outcome.compare(result.changes), result.sagas.committed_steps
+        duplicates = filter(outcome.includes, difference.unexpected)
+        return StateDifference(
+            tuple(change for change in difference.missing if self._is_caused_by(change, steps)),
+            tuple(
+                change
+                for change in duplicates
+                if self._is_caused_by(change, steps.difference(self.leftovers))
+            ),
+        )
 
     def _lacks_only_optional_steps(self, difference: StateDifference) -> bool:
         return all(self._is_caused_by(change, self.optional) for change in difference.missing)

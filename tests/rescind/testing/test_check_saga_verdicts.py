@@ -38,6 +38,8 @@ BROKEN = {
     "savepoint with a broken undo": ("[empty_undo+transfer|train]", Fault.FAILS, DIFFERENT, "payment"),
     "fallback is not idempotent": ("[flight|debit]", Fault.LOST_ONCE, DIFFERENT, "800"),
     "fallback has no undo": ("[flight|untracked parcel]", Fault.FAILS, SILENT, "payment"),
+    "ships with an unpaid label": ("[payment? label]", Fault.FAILS, DIFFERENT, "paid=False"),
+    "undo wipes a committed saga": ("[a: stock bus] [b: greedy_undo parcel]", Fault.FAILS, DIFFERENT, "bus"),
     "restart charges again": ("keyed", Fault.RESTARTED, DIFFERENT, "payment"),
     "second saga has a broken undo": ("[a: stock] [b: empty_undo parcel]", Fault.FAILS, SILENT, "payment"),
 }

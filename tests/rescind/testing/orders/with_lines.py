@@ -18,9 +18,9 @@ with workflow.unsafe.imports_passed_through():
         reserve,
     )
 
-undoable(reserve, undo=release, undo_if_unsure=True)
-undoable(charge, undo=refund, undo_if_unsure=True)
-undoable(book_courier, undo=cancel_courier, undo_args=lambda _, booking: [booking])
+undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True)
+undoable(charge, undo=refund, undo_if_unsure=True, idempotent=True)
+undoable(book_courier, undo=cancel_courier, undo_args=lambda _, booking: [booking], idempotent=True)
 
 
 @workflow.defn
