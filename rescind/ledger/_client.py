@@ -33,6 +33,7 @@ from rescind.ledger._results import (
     Wait,
 )
 from rescind.ledger._retention import RetentionCalls
+from rescind.ledger._routes import RouteCalls
 from rescind.ledger._unresolved import UnresolvedCalls
 from rescind.ledger._values import (
     JsonDocument,
@@ -83,7 +84,14 @@ class StaleRead(LedgerError):
 
 
 class Ledger(
-    LockCalls, ApprovalMethods, ViewCalls, RetentionCalls, UnresolvedCalls, RestoreCalls, RecoveryCalls
+    LockCalls,
+    ApprovalMethods,
+    ViewCalls,
+    RetentionCalls,
+    UnresolvedCalls,
+    RestoreCalls,
+    RecoveryCalls,
+    RouteCalls,
 ):
     """A client for the effect ledger in one database. Use it as an async context manager.
 

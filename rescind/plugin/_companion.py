@@ -10,29 +10,25 @@ from temporalio.client import Client
 from temporalio.client import Interceptor as ClientInterceptor
 from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterceptor, Interceptor, Worker
 
-from rescind.plugin._routing import ServedQueue, make_companion_identity
+from rescind.ledger._routes import WorkerRoute
 from rescind.worker._foreign_calls import ReplacedInfoInterceptor
 
 
-def create_companion(worker: Worker, served: ServedQueue, activities: Sequence[Callable[..., Any]]) -> Worker:
+def create_companion(worker: Worker, route: WorkerRoute, activities: Sequence[Callable[..., Any]]) -> Worker:
     """Return an activity-only worker with the settings and interceptors of `worker`."""
     client_config = worker.client.config(active_config=True)
     client_config["plugins"] = []  # the active configurations already include the plugins' changes
-    client_config["interceptors"] = [_QueueNameInterceptor(served.task_queue), *client_config["interceptors"]]
+    client_config["interceptors"] = [_QueueNameInterceptor(route.task_queue), *client_config["interceptors"]]
     config: dict[str, Any] = {
         **worker.config(active_config=True),
         "client": Client(**client_config),
-        "task_queue": served.polled_queue,
+        "task_queue": route.polled_queue,
         "activities": activities,
         "no_remote_activities": False,
         "workflows": [],
         "nexus_service_handlers": [],
         "plugins": [],
     }
-    if served.polled_queue != served.task_queue:
-        config["identity"] = make_companion_identity(
-            config["identity"] or worker.client.identity, served.tools
-        )
     return Worker(**config)
 
 
@@ -64,7 +60,7 @@ async def run_with_companion(
 
 
 class _QueueNameInterceptor(ClientInterceptor, Interceptor):
-    """Shows activities the application's task queue, so that the ledger never stores the companion's."""
+    """Shows activities the application's task queue, so that no step's origin depends on the layout."""
 
     def __init__(self, task_queue: str) -> None:
         self._task_queue = task_queue

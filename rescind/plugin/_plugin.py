@@ -124,7 +124,6 @@ class RescindPlugin(SimplePlugin):
         ]
         self.catalogue = self._shared_tools = Catalogue(tools)
         self._queues_by_tool: dict[str, set[str]] = {}
-        self._router = ActivityRouter()
         self._runtime = WorkerRuntime(
             self.catalogue,
             ledger or resolve_ledger_dsn(),
@@ -132,6 +131,7 @@ class RescindPlugin(SimplePlugin):
             threads=threads,
             page=undo_page,
         )
+        self._router = ActivityRouter(self._runtime)
         self._origin = OriginInterceptor(
             self._runtime.fetch_origin, stored_headers=stored_headers, ignored_headers=ignored_headers
         )

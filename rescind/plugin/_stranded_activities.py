@@ -1,7 +1,6 @@
-"""Moves Rescind's waiting activities between a task queue and its companion queue.
+"""The safety net for activities that wait on the wrong one of a task queue and its companion queue.
 
-An activity waits on the wrong one if an earlier release scheduled it, if no worker was running at the time, or if the
-worker has since gained or lost activities of its own. Polling the application's queue instead would take its tasks too.
+That happens if an earlier release scheduled them, or if the worker layout has changed since.
 """
 
 from __future__ import annotations
@@ -10,128 +9,199 @@ import asyncio
 import json
 import logging
 import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import NoReturn
 
 from temporalio.api.activity.v1 import ActivityOptions
 from temporalio.api.common.v1 import WorkflowExecution
-from temporalio.api.enums.v1 import PendingActivityState
+from temporalio.api.enums.v1 import PendingActivityState, TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
-from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionRequest, UpdateActivityOptionsRequest
-from temporalio.client import Client
+from temporalio.api.workflowservice.v1 import (
+    DescribeTaskQueueRequest,
+    DescribeTaskQueueResponse,
+    UpdateActivityOptionsRequest,
+)
+from temporalio.client import Client, WorkflowExecutionDescription
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
-from rescind.plugin._routing import (
-    ANY_TOOL,
-    ServedQueue,
-    can_companion_report_missing,
-    describe_activity_queue,
-)
+from rescind.ledger import LedgerError
+from rescind.ledger._report import workflow_id_from_ledger_id
+from rescind.ledger._routes import WorkerRoute
+from rescind.plugin._routing import ActivityRouter, can_report_missing
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.saga._routing_interceptor import LEDGER_ONLY_ACTIVITIES
+from rescind.worker._runtime import WorkerRuntime
 
 _LOG = logging.getLogger(__name__)
 
 _MIN_INTERVAL_SECONDS = 1.0
-_MAX_INTERVAL_SECONDS = 15.0
-
-_FULL_SCAN_SECONDS = 30.0
-"""A worker without the plugin fails the activities instead of leaving a backlog, so companions also scan regularly."""
+_MAX_CHECK_INTERVAL_SECONDS = 15.0
+_MAX_SCAN_INTERVAL_SECONDS = 600.0
 
 _IDLE_FACTOR = 20
-"""After a scan that moved nothing, wait this many times its duration. This bounds the load on the server."""
+"""After a scan that moved nothing, wait at least this many times its duration. This bounds the load on the server."""
+
+_MAX_POLL_GAP = timedelta(seconds=15)
+"""While a queue has a backlog, a worker with a free slot polls it continuously."""
 
 
-async def move_stranded_activities(worker: Worker, served: ServedQueue) -> NoReturn:
-    """Watch the queue that this worker does not poll, and fetch the activities that it can run."""
-    is_companion = served.polled_queue != served.task_queue
-    source = served.task_queue if is_companion else get_companion_queue(served.task_queue)
-    interval, scanned_at = _MIN_INTERVAL_SECONDS, time.monotonic()
-    while True:
-        await asyncio.sleep(interval)
-        interval, started = min(1.5 * interval, _MAX_INTERVAL_SECONDS), time.monotonic()
-        try:
-            stats = (await describe_activity_queue(worker.client, source, stats=True)).stats
-            if stats.approximate_backlog_count:
-                workflow_queues = [*OPERATIONS_QUEUES, served.task_queue]
-            elif is_companion and started - scanned_at > _FULL_SCAN_SECONDS:
-                workflow_queues = [*OPERATIONS_QUEUES]
-            else:
-                continue
-            moved = await _scan_workflows(worker.client, workflow_queues, source, served)
-        except RPCError as error:
-            _LOG.debug("Could not check task queue %r for waiting activities: %s", source, error.message)
-            continue
-        scanned_at = time.monotonic()
-        interval = _MIN_INTERVAL_SECONDS if moved else max(interval, _IDLE_FACTOR * (scanned_at - started))
+async def describe_activity_queue(client: Client, task_queue: str) -> DescribeTaskQueueResponse:
+    """Return a task queue's recent activity pollers and its backlog."""
+    request = DescribeTaskQueueRequest(
+        namespace=client.namespace,
+        task_queue=TaskQueue(name=task_queue),
+        task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
+        report_stats=True,
+    )
+    return await client.workflow_service.describe_task_queue(request, retry=True)
 
 
-async def _scan_workflows(
-    client: Client, workflow_queues: list[str], source: str, served: ServedQueue
-) -> int:
-    names = ", ".join(json.dumps(name, ensure_ascii=False) for name in workflow_queues)
-    moved = 0
-    async for listed in client.list_workflows(f'ExecutionStatus = "Running" AND TaskQueue IN ({names})'):
-        execution = WorkflowExecution(workflow_id=listed.id, run_id=listed.run_id)
-        try:
-            moved += await _move_activities(client, execution, source, served)
-        except RPCError as error:
-            if error.status is RPCStatusCode.NOT_FOUND:  # finished since it was listed
-                continue
-            _LOG.error(
-                "Could not move the activities of workflow %r from task queue %r to this worker: %s. They keep "
-                "waiting. Allow this worker to update activity options, or run Worker(client, task_queue=%r) with the "
-                "plugin until they have finished.",
-                *(listed.id, source, error.message, source),
-            )
-            break
-    return moved
+class _ScanBackoff:
+    """Spaces out scans that move nothing."""
+
+    def __init__(self) -> None:
+        self._due, self._interval = 0.0, _MIN_INTERVAL_SECONDS
+
+    async def run_if_due(self, scan: Callable[[], Awaitable[int]]) -> int:
+        if (started := time.monotonic()) < self._due:
+            return 0
+        if moved := await scan():
+            self._interval = _MIN_INTERVAL_SECONDS
+        else:
+            self._due = started + max(self._interval, _IDLE_FACTOR * (time.monotonic() - started))
+            self._interval = min(2 * self._interval, _MAX_SCAN_INTERVAL_SECONDS)
+        return moved
 
 
-async def _move_activities(
-    client: Client, execution: WorkflowExecution, source: str, served: ServedQueue
-) -> int:
-    service = client.workflow_service
-    describe = DescribeWorkflowExecutionRequest(namespace=client.namespace, execution=execution)
-    stranded = [
-        pending.activity_id
-        for pending in (await service.describe_workflow_execution(describe, retry=True)).pending_activities
-        if pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
-        and pending.activity_options.task_queue.name == source
-        and pending.activity_type.name in served.activities
-    ]
-    if stranded and source == served.task_queue:
-        foreign = await _find_activities_of_other_tools(client, execution, stranded, served)
-        stranded = [activity_id for activity_id in stranded if activity_id not in foreign]
-    for activity_id in stranded:
-        update = UpdateActivityOptionsRequest(
-            namespace=client.namespace,
-            execution=execution,
-            identity=client.identity,
-            id=activity_id,
-            activity_options=ActivityOptions(task_queue=TaskQueue(name=served.polled_queue)),
+class ActivityMover:
+    """Moves to one worker the stranded activities that it can run.
+
+    It inspects the application's running workflows only while the queue that this worker does not poll is abandoned:
+    it has a backlog that no worker takes. A worker that rejects an activity leaves no backlog, so if both queues are
+    polled, it inspects the system workflows and the sagas that the sweeper found stalled. Both scans back off.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        route: WorkerRoute,
+        activities: Collection[str],
+        router: ActivityRouter,
+        runtime: WorkerRuntime,
+    ) -> None:
+        self._worker, self._route, self._activities = worker, route, activities
+        self._router, self._runtime = router, runtime
+        self._other_queue = route.task_queue if route.is_companion else get_companion_queue(route.task_queue)
+        self._started_at, self._is_abandoned = datetime.now(UTC), False
+        self._full_scans, self._partial_scans = _ScanBackoff(), _ScanBackoff()
+
+    async def run(self) -> NoReturn:
+        """Watch the other queue until cancelled, most closely just after the worker's start."""
+        interval = _MIN_INTERVAL_SECONDS
+        while True:
+            await asyncio.sleep(interval)
+            interval = min(1.5 * interval, _MAX_CHECK_INTERVAL_SECONDS)
+            try:
+                if await self._check_other_queue():
+                    interval = _MIN_INTERVAL_SECONDS
+            except (RPCError, LedgerError) as error:
+                _LOG.debug(
+                    "Could not check task queue %r for stranded activities: %s", self._other_queue, error
+                )
+
+    async def _check_other_queue(self) -> int:
+        queue = await describe_activity_queue(self._worker.client, self._other_queue)
+        since = max(self._started_at, datetime.now(UTC) - _MAX_POLL_GAP)
+        is_polled = any(poller.last_access_time.ToDatetime(UTC) > since for poller in queue.pollers)
+        self._is_abandoned = queue.stats.approximate_backlog_count > 0 and not is_polled
+        if not queue.stats.approximate_backlog_count:
+            self._full_scans = _ScanBackoff()
+        if self._is_abandoned:
+            return await self._full_scans.run_if_due(self._scan)
+        may_hide_backlog = bool(queue.pollers) or not queue.HasField("stats")  # older servers report none
+        return await self._partial_scans.run_if_due(self._scan) if may_hide_backlog else 0
+
+    async def _scan(self) -> int:
+        moved = 0
+        async for workflow_id in self._list_workflows():
+            try:
+                moved += await self._move_activities(workflow_id)
+            except RPCError as error:
+                if error.status is not RPCStatusCode.NOT_FOUND:  # otherwise it has just finished
+                    self._log_remedy(workflow_id, error)
+                    break
+        return moved
+
+    def _log_remedy(self, workflow_id: str, error: RPCError) -> None:
+        _LOG.error(
+            "Could not move the activities of workflow %r from task queue %r to this worker: %s. They keep waiting. "
+            "Allow this worker to update activity options, or run Worker(client, task_queue=%r) with the plugin until "
+            "they have finished.",
+            *(workflow_id, self._other_queue, error.message, self._other_queue),
         )
-        update.update_mask.paths.append("task_queue.name")
-        await service.update_activity_options(update, retry=True)
-    return len(stranded)
 
+    async def _list_workflows(self) -> AsyncIterator[str]:
+        # The ledger does not know a saga until its first activity has run.
+        queues = [*OPERATIONS_QUEUES, self._route.task_queue] if self._is_abandoned else OPERATIONS_QUEUES
+        names = ", ".join(json.dumps(name, ensure_ascii=False) for name in queues)
+        async for run in self._worker.client.list_workflows(
+            f'ExecutionStatus = "Running" AND TaskQueue IN ({names})'
+        ):
+            yield run.id
+        for stall in await self._runtime.ledger.list_stalls(f"{self._runtime.namespace_id}/"):
+            yield workflow_id_from_ledger_id(stall.saga)
 
-async def _find_activities_of_other_tools(
-    client: Client, execution: WorkflowExecution, activity_ids: list[str], served: ServedQueue
-) -> set[str]:
-    """Return the generic activities, such as `rescind.settle`, that need a tool of the queue's activity worker."""
-    events = client.get_workflow_handle(execution.workflow_id, run_id=execution.run_id).fetch_history_events()
-    attributes = (event.activity_task_scheduled_event_attributes async for event in events)
-    latest = {item.activity_id: item async for item in attributes if item.activity_id in activity_ids}
-    foreign = set[str]()
-    for activity_id, scheduled in latest.items():
-        tool: str | None = None
-        with suppress(Exception):  # the codec may need a context, and not every input is an object
-            tool = (await client.data_converter.decode(scheduled.input.payloads))[0].get("tool")
-        if not tool or tool in served.tools or scheduled.activity_type.name in LEDGER_ONLY_ACTIVITIES:
-            continue
-        if not (ANY_TOOL in served.tools and can_companion_report_missing(tool)):
-            foreign.add(activity_id)
-    return foreign
+    async def _move_activities(self, workflow_id: str) -> int:
+        client, moved = self._worker.client, 0
+        run = await client.get_workflow_handle(workflow_id).describe()
+        execution = WorkflowExecution(workflow_id=workflow_id, run_id=run.run_id)
+        async for activity_id, tool in self._list_waiting_activities(run):
+            if self._should_take(tool):
+                update = UpdateActivityOptionsRequest(
+                    namespace=client.namespace,
+                    execution=execution,
+                    identity=client.identity,
+                    id=activity_id,
+                    activity_options=ActivityOptions(task_queue=TaskQueue(name=self._route.polled_queue)),
+                )
+                update.update_mask.paths.append("task_queue.name")
+                await client.workflow_service.update_activity_options(update, retry=True)
+                moved += 1
+        return moved
+
+    def _should_take(self, tool: str | None) -> bool:
+        routes = self._router.list_routes(self._route.task_queue, tool)
+        others = [route for route in routes if route.polled_queue == self._other_queue]
+        if tool is None or tool in self._route.tools:
+            return self._is_abandoned or not any(route.is_live for route in others)
+        return self._is_abandoned and not others and can_report_missing(self._route, tool)
+
+    async def _list_waiting_activities(
+        self, run: WorkflowExecutionDescription
+    ) -> AsyncIterator[tuple[str, str | None]]:
+        """Yield the ID and the tool of each of Rescind's activities that waits on the other queue."""
+        client = self._worker.client
+        queues = {
+            pending.activity_id: queue
+            for pending in run.raw_description.pending_activities
+            if pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
+            and pending.activity_type.name in self._activities
+            and (queue := pending.activity_options.task_queue.name) in (self._other_queue, "")
+        }
+        if not queues:
+            return
+        events = client.get_workflow_handle(run.id, run_id=run.run_id).fetch_history_events()
+        attributes = (event.activity_task_scheduled_event_attributes async for event in events)
+        latest = {item.activity_id: item async for item in attributes if item.activity_id in queues}
+        for activity_id, scheduled in latest.items():
+            tool: str | None = None
+            if scheduled.activity_type.name not in LEDGER_ONLY_ACTIVITIES:
+                with suppress(Exception):  # the codec may need a context, and not every input is an object
+                    tool = (await client.data_converter.decode(scheduled.input.payloads))[0].get("tool")
+            # Older servers report the queue only in the history.
+            if (queues[activity_id] or scheduled.task_queue.name) == self._other_queue:
+                yield activity_id, tool

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 from temporalio.worker import Interceptor, Worker, WorkerConfig
@@ -13,14 +12,15 @@ from rescind._temporal_compat import get_activity_name, get_workflow_name
 from rescind.adapters._remote import REMOTE_DECLARATIONS
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._catalogue import AnyTool, Catalogue
+from rescind.ledger._routes import WorkerRoute
 from rescind.plugin._companion import create_companion, run_with_companion
-from rescind.plugin._routing import ANY_TOOL, ActivityRouter, ServedQueue
-from rescind.plugin._stranded_activities import move_stranded_activities
+from rescind.plugin._routing import ActivityRouter
+from rescind.plugin._stranded_activities import ActivityMover
 from rescind.plugin._system_worker import build_system_activities
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.protocol._task_queues import get_companion_queue
 from rescind.reconciliation._alerts import AlertConfig
-from rescind.recovery._failover import FailoverWatcher
+from rescind.recovery._failover import FailoverWatcher, run_in_background
 from rescind.worker._foreign_calls import ForeignCallInterceptor
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
 from rescind.worker._remote_steps import (
@@ -36,23 +36,15 @@ from rescind.worker._undo import create_undo_activity
 Activities = Sequence[Callable[..., Any]]
 
 
-class _QueueRuntime(WorkerRuntime):
-    """The plugin's ledger and threads with one worker's tools, which may be bound to that worker's instances."""
-
-    def __init__(self, shared: WorkerRuntime, tools: Iterable[AnyTool]) -> None:
-        from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
-
-        self._shared, self.catalogue = shared, Catalogue([*tools, *build_remote_tools(), REPLAN_TOOL])
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._shared, name)
-
-
 class WorkerSetup(Interceptor):
     """One worker's share of the plugin. It is an interceptor so that the worker's configuration can carry it."""
 
     def __init__(self, shared: WorkerRuntime, tools: Sequence[AnyTool], alerting: AlertConfig) -> None:
-        runtime = _QueueRuntime(shared, tools)
+        from rescind.plans._replan_tool import REPLAN_TOOL  # noqa: PLC0415  (`import rescind` must not load plans)
+
+        runtime = self._runtime = shared.with_catalogue(
+            Catalogue([*tools, *build_remote_tools(), REPLAN_TOOL])
+        )
         self._failover = FailoverWatcher(runtime)
         self._generic = [
             *create_saga_activities(runtime),
@@ -90,30 +82,31 @@ class WorkerSetup(Interceptor):
     ) -> None:
         """Run the worker, with a companion if it needs one."""
         config, activities = worker.config(active_config=True), self._list_activities()
-        names = frozenset(str(get_activity_name(function)) for function in activities)
-        queue, registered = worker.task_queue, config.get("activities", ())
-        has_more = any(get_activity_name(function) not in names for function in registered)
-        if has_more and config.get("no_remote_activities") and not self._declines_activities:
-            activities = (
-                registered  # a later plugin added activities, so the worker would have polled its queue
-            )
-        elif self._needs_companion:
-            queue = get_companion_queue(queue)
-        marker = [ANY_TOOL] if self._application_tools and not self._declines_activities else []
-        served = ServedQueue(worker.task_queue, queue, frozenset([*self._by_tool, *marker]), names)
-        watcher = None
-        if config.get("workflows") and worker.task_queue not in OPERATIONS_QUEUES:
-            watcher = asyncio.create_task(move_stranded_activities(worker, served))
-        try:
-            with router.register(served, worker):
-                async with self._failover.watch(worker.client, worker.task_queue):
-                    if self._needs_companion:
-                        await run_with_companion(worker, create_companion(worker, served, activities), run)
-                    else:
-                        await run(worker)
-        finally:
-            if watcher:
-                watcher.cancel()
+        names, registered = _list_names(activities), config.get("activities", ())
+        # If a later plugin added activities, the worker would have polled its own queue.
+        polls_own_queue = not self._needs_companion
+        if (
+            _list_names(registered) - names
+            and config.get("no_remote_activities")
+            and not self._declines_activities
+        ):
+            activities, polls_own_queue = registered, True
+        route = WorkerRoute(
+            task_queue=worker.task_queue,
+            polled_queue=worker.task_queue if polls_own_queue else get_companion_queue(worker.task_queue),
+            tools=tuple(sorted(self._by_tool)),
+            has_application_tools=bool(self._application_tools) and not self._declines_activities,
+        )
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self._failover.watch(worker.client, worker.task_queue))
+            await stack.enter_async_context(router.register(route, _list_names(self._generic)))
+            if worker.task_queue not in OPERATIONS_QUEUES:
+                mover = ActivityMover(worker, route, names, router, self._runtime)
+                await stack.enter_async_context(run_in_background(mover.run()))
+            if self._needs_companion:
+                await run_with_companion(worker, create_companion(worker, route, activities), run)
+            else:
+                await run(worker)
 
     def _list_activities(self) -> Activities:
         return [*self._generic, *(function for functions in self._by_tool.values() for function in functions)]
@@ -123,6 +116,10 @@ def get_worker_setup(worker: Worker) -> WorkerSetup:
     """Return the setup that the plugin added to the worker's configuration."""
     interceptors = worker.config(active_config=True).get("interceptors", ())
     return next(item for item in reversed(interceptors) if isinstance(item, WorkerSetup))
+
+
+def _list_names(activities: Activities) -> set[str]:
+    return {str(get_activity_name(function)) for function in activities}
 
 
 def _build_tool_activities(tool: AnyTool, runtime: WorkerRuntime) -> Activities:

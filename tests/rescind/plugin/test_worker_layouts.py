@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import pytest
 from temporalio import activity
-from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.client import Client
 from temporalio.common import RawValue
 from temporalio.converter import DataConverter
@@ -14,8 +13,7 @@ from temporalio.plugin import SimplePlugin
 from temporalio.worker import CustomSlotSupplier, FixedSizeSlotSupplier, Worker, WorkerTuner
 
 from rescind import RescindPlugin
-from rescind.plugin._routing import ANY_TOOL, ServedQueue, describe_activity_queue
-from rescind.plugin._stranded_activities import _move_activities
+from rescind.plugin._stranded_activities import ActivityMover, describe_activity_queue
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.recovery._undo_workflow import UndoSagaWorkflow
 from tests.rescind.namespaces import new_namespace
@@ -174,8 +172,15 @@ async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, 
 
 
 @pytest.mark.slow
-async def test_a_step_is_settled_by_its_restarted_activity_worker(connect, sagas, task_queue):
+async def test_a_step_is_settled_by_its_restarted_activity_worker(connect, sagas, task_queue, monkeypatch):
     """The companion, which lacks the activity, leaves the waiting lookup alone."""
+    decisions, should_take = asyncio.Queue(), ActivityMover._should_take
+
+    def record_decision(mover, tool):
+        decisions.put_nowait(decision := should_take(mover, tool))
+        return decision
+
+    monkeypatch.setattr(ActivityMover, "_should_take", record_decision)
     client = await connect(TOOLS)
     async with Worker(client, task_queue=task_queue, workflows=WORKFLOWS):
         handle = await sagas.start(HoldAndFail.run, [task_queue])
@@ -189,11 +194,6 @@ async def test_a_step_is_settled_by_its_restarted_activity_worker(connect, sagas
             ]
 
         await until(is_settling)
-        served = ServedQueue(
-            task_queue, f"{task_queue}.rescind", frozenset([ANY_TOOL]), frozenset(["rescind.settle"])
-        )
-        assert (
-            await _move_activities(client, WorkflowExecution(workflow_id=handle.id), task_queue, served) == 0
-        )
+        assert await decisions.get() is False
         async with Worker(await connect(), task_queue=task_queue, activities=Depot().activities):
             await sagas.cancelled(handle)

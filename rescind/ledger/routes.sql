@@ -1,0 +1,40 @@
+-- Which queue the workers of a task queue poll, and for which tools. Only task queues with a companion have rows, and
+-- identical workers share one. Workers renew their rows, so the table needs no journal and no repair after a failover.
+create table if not exists worker_route (
+    namespace  text not null,
+    id         uuid not null,  -- hash of `route`
+    task_queue text not null,
+    route      jsonb not null,
+    renewed_at timestamptz not null default now(),
+    primary key (namespace, id)
+);
+
+create or replace function renew_route(namespace_id text, own jsonb) returns void language plpgsql as $$
+declare
+    route_id uuid := left(encode(sha256(convert_to(own::text, 'UTF8')), 'hex'), 32);
+begin
+    insert into worker_route (namespace, id, task_queue, route)
+    select namespace_id, route_id, own ->> 'task_queue', own
+    where (own -> 'polled_queue' <> own -> 'task_queue'
+           or exists (select from worker_route
+                      where namespace = namespace_id and task_queue = own ->> 'task_queue'
+                        and route ->> 'polled_queue' <> task_queue))
+      and not exists (select from worker_route
+                      where namespace = namespace_id and id = route_id and renewed_at > now() - interval '3 seconds')
+    on conflict (namespace, id) do update set renewed_at = now();
+end $$;
+
+-- Renew one process's routes and return the namespace's, newest first. A route outlasts a restart of its workers.
+create or replace function exchange_routes(namespace_id text, own jsonb) returns jsonb language plpgsql as $$
+begin
+    perform renew_route(namespace_id, value) from jsonb_array_elements(own) order by value;  -- one lock order
+    delete from worker_route where (namespace, id) in (
+        select namespace, id from worker_route where renewed_at < now() - interval '2 minutes' for update skip locked);
+    return (
+        select jsonb_build_object('routes', coalesce(jsonb_agg(
+            route || jsonb_build_object('is_live', renewed_at > now() - interval '10 seconds')
+            order by renewed_at desc), '[]'))
+        from worker_route where namespace = namespace_id);
+end $$;
+
+select grant_to_workers('exchange_routes');
