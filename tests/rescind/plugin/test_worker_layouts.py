@@ -10,6 +10,7 @@ from temporalio.client import Client
 from temporalio.common import RawValue
 from temporalio.converter import DataConverter
 from temporalio.plugin import SimplePlugin
+from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import CustomSlotSupplier, FixedSizeSlotSupplier, Worker, WorkerTuner
 
 from rescind import RescindPlugin
@@ -134,6 +135,30 @@ async def test_a_step_was_scheduled_for_another_layout(connect, sagas, task_queu
         assert await handle.result() == ["a", "b"]
 
 
+@pytest.mark.slow
+async def test_the_server_cannot_move_activities(connect, sagas, task_queue, world, caplog, monkeypatch):
+    """The log names the queue, and a temporary worker on that queue finishes the step."""
+
+    async def reject(*_args, **_options):
+        raise RPCError("unknown method", RPCStatusCode.UNIMPLEMENTED, b"")
+
+    async def is_logged():
+        return any(record.levelname == "ERROR" and task_queue in record.args for record in caplog.records)
+
+    options = {"task_queue": task_queue, "workflows": WORKFLOWS, "max_cached_workflows": 0}
+    async with Worker(
+        await connect(TOOLS), activities=[ping], tuner=tuner_without_activity_slots(), **options
+    ):
+        handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
+        await sagas.until(handle, "activity_task_scheduled")
+    client = await connect(TOOLS)
+    monkeypatch.setattr(client.workflow_service, "update_activity_options", reject)
+    async with Worker(client, **options):
+        await until(is_logged)
+        async with Worker(await connect(TOOLS), task_queue=task_queue):
+            assert await handle.result() == ["a"]
+
+
 def tuner_without_activity_slots():
     class NoSlots(CustomSlotSupplier):
         async def reserve_slot(self, ctx):
@@ -156,7 +181,6 @@ async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, 
     async with (
         Worker(client, task_queue="q", workflows=WORKFLOWS),
         Worker(await connect(None, namespace=namespace), task_queue="q", activities=[ping]),
-        Worker(await connect(operations=True, namespace=namespace), task_queue="other", activities=[ping]),
     ):
         handle = await client.start_workflow(
             MakeThings.run, Plan(world=world.name, things=["a"]), id="w", task_queue="q"
@@ -165,9 +189,14 @@ async def test_another_process_undoes_a_saga_of_a_workflow_only_worker(connect, 
         params = UndoSagaInput(
             saga=f"w/{handle.first_execution_run_id}", who="ada", why="test", committed=True, task_queue="q"
         )
-        await client.execute_workflow(
-            UndoSagaWorkflow.run, params, id="undo", task_queue="rescind-operations"
-        )
+        async with Worker(await connect(operations=True, namespace=namespace), task_queue="other"):
+            undo = await client.start_workflow(
+                UndoSagaWorkflow.run, params, id="undo", task_queue="rescind-operations"
+            )
+            await undo.result()
+    events = (await undo.fetch_history()).events
+    queues = {event.activity_task_scheduled_event_attributes.task_queue.name for event in events}
+    assert queues - {""} == {"q.rescind"}, "no activity had to be moved"
     assert get_undone_things(world) == ["a"]
 
 
