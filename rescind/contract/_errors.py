@@ -83,7 +83,7 @@ class SagaTakenOver(ApplicationError):
 
     def __init__(self, why: str) -> None:
         super().__init__(
-            f"this run no longer owns the saga: {why}. This run stops, and the new owner undoes the saga. To repeat "
+            f"this run no longer owns the saga: {why}. This run stops, and `rescind show` has the outcome. To repeat "
             "the work, start a new workflow",
             type=TAKEN_OVER_FAILURE_TYPE,
             non_retryable=True,

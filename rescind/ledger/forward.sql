@@ -35,9 +35,9 @@ declare
     blocker jsonb;
     locked jsonb;
 begin
-    if this.state in ('sealed', 'committed') and this.owner = run
+    if (this.state = 'committed' or (this.state = 'sealed' and this.owner = run))
         and was.state = 'applied' and same_request
-    then  -- a retry of the workflow task that sealed the saga
+    then  -- a reset to before the commit, or a retry of the workflow task that sealed the saga
         return jsonb_build_object('answer', 'replay', 'result', was.result);
     elsif this.state <> 'open' then
         return refused('saga_not_open', 'saga', this.state);
