@@ -89,7 +89,7 @@ class OperationsMail:
         try:
             await send_via_smtp(_build_operations_email(alert.key, address, alert.headline, alert.text))
         except SMTPException as error:
-            activity.logger.warning("the mail server did not confirm the alert %s: %s", alert.key, error)
+            activity.logger.warning(f"the mail server did not confirm the alert {alert.key}: {error}")
 
 
 ALERTS: tuple[AlertChannel, ...] = (OperationsChat(), OperationsMail())

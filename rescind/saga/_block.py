@@ -22,6 +22,8 @@ from rescind.saga._state import SagaContext
 from rescind.saga._step import raise_if_cancelled
 from rescind.saga._unwind import unwind_child_saga, unwind_saga
 
+_TAKEN_OVER = "taken over by another workflow"
+
 
 class SagaBlock:
     """Ends one saga, exactly once.
@@ -34,6 +36,7 @@ class SagaBlock:
         is_ending: Whether a seal or unwind has begun.
         has_ended: Whether it has finished, or the saga was taken over.
         is_sealed: Whether the saga ended successfully.
+        is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
     """
 
     def __init__(self, context: SagaContext, on_failure: Sequence[_exit.FailureNotifier | str] = ()) -> None:
@@ -42,6 +45,8 @@ class SagaBlock:
         self.handler: object = None
         self.on_ended: list[Callable[[], None]] = []
         self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
+        self.is_outcome_unreported = False
+        self._handover_reason: str | None = None
         self._unwound: tuple[SagaReport, BaseException] | None = None
         self._background_undo: asyncio.Task[None] | None = None
         self._has_own_rollback = False
@@ -50,7 +55,15 @@ class SagaBlock:
         """Return the saga's current report."""
         if self._unwound:
             return self._unwound[0]
+        if self._handover_reason:
+            error = f"{self._handover_reason}; `rescind show` has the outcome"
+            return self.context.build_report(Outcome.RUNNING, error=error)
         return self.context.build_report(Outcome.COMPLETED if self.is_sealed else Outcome.RUNNING)
+
+    def hand_over(self, reason: str) -> None:
+        """Report that another workflow decides the outcome, which this run will never learn."""
+        self._handover_reason = reason
+        self.context.set_headline(reason)
 
     async def exit(self, error: BaseException | None) -> None:
         """Seal a committed saga or unwind a failed one. Do nothing on an eviction or continue-as-new."""
@@ -63,9 +76,8 @@ class SagaBlock:
             and not context.key
             and not workflow.patched(_exit.CAUGHT_EXCEPTION_PATCH)
         ):
-            error = (
-                sys.exception()
-            )  # earlier releases mistook an exception being handled around the block for its own
+            # Earlier releases mistook an exception being handled around the block for its own.
+            error = sys.exception()
         action = _exit.classify_exit(error, committed=context.committed)
         try:
             with redeliver_cancellation(
@@ -84,8 +96,9 @@ class SagaBlock:
         if error is not None and not self.is_ending:
             if _exit.is_takeover(error):
                 with self._ending():
-                    self.context.set_headline("taken over by another workflow")
+                    self.hand_over(_TAKEN_OVER)
             elif _exit.should_undo_if_caught(error):
+                self.is_outcome_unreported = True
                 self.undo_in_background(_exit.to_failure(error))
         _exit.raise_takeover_from_group(error)
 
@@ -116,6 +129,9 @@ class SagaBlock:
         self.is_ending = True
         try:
             yield
+        except SagaTakenOver:
+            self.hand_over(_TAKEN_OVER)
+            raise
         finally:
             self.has_ended = True
             while self.on_ended:
@@ -181,7 +197,7 @@ class SagaBlock:
         """Cancel the code in the block and start the unwind, unless the saga is already ending."""
         self.context.abort_cause = cause
         if not self.is_ending:
-            workflow.logger.warning("undoing the saga %s, because its workflow is closing", self.context.saga)
+            workflow.logger.warning(f"undoing the saga {self.context.saga}, because its workflow is closing")
             self.undo_in_background(cause)
             if self.context.task and not self.has_exited:
                 self.context.task.cancel()
@@ -211,6 +227,7 @@ class SagaBlock:
     def mark_continued(self) -> None:
         """Reject further steps, which the next run would not know."""
         self.context.stop_reason = "the workflow has continued as new"
+        self.context.starting_steps.has_continued = True
 
     def make_parent_checkpoint(self) -> SagaCheckpoint:
         """Return a child saga's checkpoint for its parent."""

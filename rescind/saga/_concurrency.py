@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -14,6 +15,22 @@ from rescind.contract._errors import SagaRefused
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 T = TypeVar("T")
+
+is_cancellation_handled = contextvars.ContextVar("rescind_cancellation_handled", default=False)
+"""True in a keyed saga that cleans up after the workflow's cancellation."""
+
+
+def is_workflow_cancelled() -> bool:
+    """Return whether the workflow has a cancellation request that applies to the current task's saga."""
+    return workflow.cancellation_reason() is not None and not is_cancellation_handled.get()
+
+
+def mark_cancellation_handled() -> None:
+    """Keep a cancellation that the current task has caught from cancelling its next steps."""
+    is_cancellation_handled.set(workflow.cancellation_reason() is not None)
+    task = asyncio.current_task()
+    while task and task.cancelling():
+        task.uncancel()
 
 
 class InFlightTasks:
@@ -103,22 +120,22 @@ class StepThrottle:
 
 
 class StartingSteps:
-    """Tracks steps until they have a record, to find those that a commit overtakes without the block noticing."""
+    """Tracks steps until they have a record, to find those that a commit or continue-as-new overtakes unnoticed."""
 
     def __init__(self) -> None:
-        self.has_block_exited = False
+        self.has_block_exited = self.has_continued = False
         self._starting: list[str] = []
         self._rejected: list[tuple[str, asyncio.Task[Any] | None]] = []
 
     @contextmanager
     def track(self, label: str, is_committed: Callable[[], bool]) -> Generator[None]:
-        """Count a step as starting for the duration of the block, and remember it if the commit rejects it."""
+        """Count a step as starting for the duration of the block, and remember it if it was overtaken."""
         self._starting.append(label)
         try:
             yield
         except SagaRefused as error:
-            if is_committed():
-                workflow.logger.error("%s", error.message)
+            if is_committed() or self.has_continued:
+                workflow.logger.error(error.message)
                 self._rejected.append((label, None if self.has_block_exited else asyncio.current_task()))
             raise
         finally:

@@ -165,4 +165,4 @@ async def _send_failure_notice(notifier: FailureNotifier | str, number: int, not
             cancellation_type=ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
         )
     except ActivityError as error:
-        workflow.logger.error("failure notice %s was not delivered: %s", notice.key, get_cause_message(error))
+        workflow.logger.error(f"failure notice {notice.key} was not delivered: {get_cause_message(error)}")

@@ -25,6 +25,7 @@ from temporalio.worker import (
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.protocol._payloads import ForwardInput
+from rescind.saga._concurrency import is_workflow_cancelled
 from rescind.saga._start_activity import make_activity_error
 from rescind.saga._step import read_failed_attempt
 
@@ -82,7 +83,7 @@ def to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> 
     if isinstance(original, ApplicationError):  # the wrapper added for an unusable result
         original = original.__cause__
     task = asyncio.current_task()
-    is_cancelled = workflow.cancellation_reason() is not None or bool(task and task.cancelling())
+    is_cancelled = is_workflow_cancelled() or bool(task and task.cancelling())
     if isinstance(original, ActivityError) and not is_cancelled:
         error = rebuild_activity_error(original, call)
         is_unwrapped = isinstance(call, StartLocalActivityInput) and isinstance(error.cause, ApplicationError)

@@ -14,6 +14,7 @@ from temporalio.workflow import ActivityHandle
 from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
 from rescind.protocol import _locks
 from rescind.protocol._step_record import Record
+from rescind.saga._concurrency import is_workflow_cancelled
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext, is_savepoint_rolled_back
 
@@ -86,7 +87,7 @@ async def run_when_admitted(
 def _is_cancelled(context: SagaContext) -> bool:
     """Detect a cancellation that the SDK dropped because the activity ended at the same time."""
     task = asyncio.current_task()
-    is_requested = workflow.cancellation_reason() is not None or bool(task and task.cancelling())
+    is_requested = is_workflow_cancelled() or bool(task and task.cancelling())
     return is_requested or context.closed or is_savepoint_rolled_back(context.saga)
 
 

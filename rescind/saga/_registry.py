@@ -39,6 +39,8 @@ class SagaRegistry:
         unkeyed: The saga without a key, also after it has ended.
         keyed: The keyed sagas that have not ended, by escaped key.
         inherited: The keyed sagas of the previous run that this run has not taken up yet.
+        entering_keys: The keys of the sagas whose `once` check is running.
+        unreported_undos: By handler, its incomplete background undos, until it returns or begins another saga.
         is_closing: Whether the workflow closes as soon as its sagas have ended.
         has_handler_failed: Whether a signal handler's failure will close the workflow.
         add_delayed_headers: Completes a continue-as-new that has to wait for a savepoint's rollback.
@@ -47,6 +49,8 @@ class SagaRegistry:
     def __init__(self) -> None:
         self.unkeyed: SagaBlock | None = None
         self.keyed: dict[str, SagaBlock] = {}
+        self.entering_keys: set[str] = set()
+        self.unreported_undos: dict[object, list[SagaBlock]] = {}
         self.is_closing = self.has_handler_failed = False
         self.add_delayed_headers: Callable[[], None] | None = None
         self._ended = deque[SagaReport](maxlen=_MAX_ENDED_REPORTS)
@@ -106,12 +110,17 @@ class SagaRegistry:
     def add(self, block: SagaBlock) -> None:
         """Track a saga until it has ended."""
         block.handler = current_handler.get()
+        block.on_ended.append(lambda: self._keep_if_unreported(block))
         if key := block.context.key:
             self.keyed[key] = block
             self.inherited.resumable.pop(key, None)
             block.on_ended.append(lambda: self._remove(key))
         else:
             self.unkeyed = block
+
+    def _keep_if_unreported(self, block: SagaBlock) -> None:
+        if block.is_incomplete and block.is_outcome_unreported:
+            self.unreported_undos.setdefault(block.handler, []).append(block)
 
     def _remove(self, key: str) -> None:
         self._ended.append(self.keyed.pop(key).report())

@@ -1,6 +1,7 @@
 """`Saga`: records steps on a stack and undoes them in a `finally` unless they are committed."""
 
 import asyncio
+import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
@@ -9,6 +10,7 @@ from typing import Any, Self
 
 from temporalio import workflow
 from temporalio.api.common.v1 import Payload
+from temporalio.exceptions import is_cancelled_exception
 
 from rescind.contract._errors import SagaRefused, truncate_and_escape
 from rescind.contract._models import RequestT, ToolResultT
@@ -23,6 +25,7 @@ from rescind.saga import _exit, _preconditions, _step_activities
 from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
 from rescind.saga._block import SagaBlock
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
+from rescind.saga._concurrency import is_cancellation_handled, mark_cancellation_handled
 from rescind.saga._locks import acquire_declared_locks, require_first_execution, validate_locks
 from rescind.saga._registry import (
     QUERY,
@@ -130,24 +133,31 @@ class Saga:
 
     async def __aenter__(self) -> Self:
         """Open the saga."""
-        registry = ensure_registry()
+        registry, caught = ensure_registry(), sys.exception()
+        is_cleanup = bool(self._context.key) and caught is not None and is_cancelled_exception(caught)
         await self._check_entry(registry)
         self._context.task, self._block.owner = asyncio.current_task(), self
         registry.add(self._block)
         self._approvals.register_update_handlers()
-        self._scope = self._run_block()
+        self._scope = self._run_block(is_cleanup=is_cleanup)
         return await self._scope.__aenter__()
 
     async def _check_entry(self, registry: SagaRegistry) -> None:
         context, key = self._context, self._context.key
         if earlier := registry.get_background_undos():
             await workflow.wait_condition(lambda: all(block.has_ended for block in earlier))
-        _preconditions.validate_workflow_for_saga(has_key=bool(key), had_saga=registry.unkeyed is not None)
+        registry.unreported_undos.pop(current_handler.get(), None)
+        had_saga = registry.unkeyed is not None or "" in registry.entering_keys
+        _preconditions.validate_workflow_for_saga(has_key=bool(key), had_saga=had_saga)
         is_resumed = key in registry.inherited.resumable if key else get_inherited_checkpoint() is not None
         if key and registry.reserve_key(key):
             await _preconditions.require_unused_key(context)
         if self._once and not is_resumed:
-            await require_first_execution(context)
+            registry.entering_keys.add(key)
+            try:
+                await require_first_execution(context)
+            finally:
+                registry.entering_keys.remove(key)
         if registry.is_closing and (key or not is_resumed):
             raise SagaRefused("a saga can't begin while its workflow is closing. Nothing was done")
 
@@ -161,8 +171,10 @@ class Saga:
         return await self._scope.__aexit__(kind, error, trace)
 
     @asynccontextmanager
-    async def _run_block(self) -> AsyncGenerator[Self]:
-        outer = enclosing_blocks.get()
+    async def _run_block(self, *, is_cleanup: bool) -> AsyncGenerator[Self]:
+        outer, was_handled = enclosing_blocks.get(), is_cancellation_handled.get()
+        if is_cleanup:
+            mark_cancellation_handled()
         enclosing_blocks.set((*(block for block in outer if not block.has_exited), self._block))
         error: BaseException | None = None
         try:
@@ -174,6 +186,7 @@ class Saga:
         finally:
             if not isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
                 enclosing_blocks.set(outer)
+                is_cancellation_handled.set(was_handled)
                 await self._block.exit(error)
 
     async def step(

@@ -16,7 +16,7 @@ from rescind.protocol._report import sort_newest_first
 from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.saga import _exit, _unwind
-from rescind.saga._concurrency import raise_if_evicted, run_shielded
+from rescind.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
 
@@ -125,7 +125,7 @@ async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step"
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
     """
     await wait_for_rollbacks(context)
-    if context.committed or not context.get_abandoned_steps() or workflow.cancellation_reason() is not None:
+    if context.committed or not context.get_abandoned_steps() or is_workflow_cancelled():
         return
     if not workflow.patched(f"rescind-undoes-before-{before}"):  # older runs did not undo at this point
         return
@@ -164,7 +164,7 @@ async def _roll_back_steps(
 
 
 def _is_workflow_cancellation(cause: BaseException) -> bool:
-    return isinstance(cause, asyncio.CancelledError) and workflow.cancellation_reason() is not None
+    return isinstance(cause, asyncio.CancelledError) and is_workflow_cancelled()
 
 
 def _format_unresolved_state(record: Record) -> str:

@@ -26,7 +26,7 @@ async def seal_saga(context: SagaContext) -> BaseException | None:
 
     A child saga is sealed with its root.
     """
-    if dropped := await _find_dropped_steps(context):
+    if dropped := await find_dropped_steps(context):
         return SagaRefused(
             f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
             "every step before `saga.commit()`"
@@ -114,8 +114,11 @@ async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
     return bool(records)
 
 
-async def _find_dropped_steps(context: SagaContext) -> list[str]:
-    """Return the steps that were started in the block, but that the commit has overtaken."""
+async def find_dropped_steps(context: SagaContext) -> list[str]:
+    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
+
+    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
+    """
     is_possible = (
         workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
     )

@@ -22,6 +22,7 @@ from rescind.protocol._payloads import (
 from rescind.protocol._states import CLEARED_STATES, RecordState
 from rescind.protocol._step_record import Record
 from rescind.saga import _step_activities
+from rescind.saga._concurrency import is_workflow_cancelled
 from rescind.saga._locks import run_when_admitted
 from rescind.saga._state import SagaContext
 from rescind.saga._unregistered_steps import run_when_registered
@@ -32,7 +33,7 @@ def raise_if_cancelled() -> None:
 
     This covers cancellation of the workflow and of the calling task, for example by a timeout or a task group.
     """
-    if workflow.cancellation_reason() is not None:
+    if is_workflow_cancelled():
         raise asyncio.CancelledError(workflow.cancellation_reason())
     task = asyncio.current_task()
     if task is not None and task.cancelling():

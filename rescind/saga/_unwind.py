@@ -265,11 +265,9 @@ def _state_after_failed_undo(record: Record) -> RecordState:
 
 def _log_undo_result(record: Record) -> None:
     if not has_no_outstanding_effect(record):
-        workflow.logger.error(
-            "%s is %s and needs an operator: %s", record.step, record.state.value, record.error
-        )
+        workflow.logger.error(f"{record.step} is {record.state.value} and needs an operator: {record.error}")
     elif record.restoration is not None:
-        workflow.logger.warning("%s is undone, restoration %s", record.step, record.restoration.grade.value)
+        workflow.logger.warning(f"{record.step} is undone, restoration {record.restoration.grade.value}")
 
 
 async def finish_unwind(context: SagaContext, error: BaseException) -> SagaReport:
@@ -281,7 +279,7 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
     incomplete = outcome is Outcome.INCOMPLETE
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN if incomplete else StateAttributeValue.UNDONE)
     if report.beside:
-        workflow.logger.warning("ran in the saga block without an undo: %s", ", ".join(report.beside))
+        workflow.logger.warning(f"ran in the saga block without an undo: {', '.join(report.beside)}")
     params = StoreReportInput(
         saga=context.saga,
         epoch=context.epoch,

@@ -12,15 +12,17 @@ from temporalio.exceptions import ApplicationError, is_cancelled_exception
 from rescind.contract._errors import SagaRefused, SagaUndone, UndoIncomplete
 from rescind.protocol._keyed_sagas import KEYED_SAGAS_HEADER
 from rescind.saga._block import SagaBlock, raise_if_incomplete, wait_for_blocks
-from rescind.saga._concurrency import raise_if_evicted, wait_shielded
+from rescind.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
 from rescind.saga._registry import (
     SagaRegistry,
     current_handler,
     enclosing_blocks,
     ensure_registry,
     find_registry,
+    find_unkeyed_block,
 )
 from rescind.saga._savepoint import wait_for_rollbacks
+from rescind.saga._seal import find_dropped_steps
 from rescind.saga._state import (
     SagaContext,
     get_inherited_checkpoint,
@@ -45,6 +47,16 @@ def undo_interrupted_sagas() -> None:
 
 async def run_and_end_sagas(run: Callable[[], Awaitable[Any]]) -> Any:
     """Run the workflow's run method, and then end the sagas that are left. A bug propagates immediately."""
+    try:
+        return await _run_and_close(run)
+    except (Exception, asyncio.CancelledError):
+        block = find_unkeyed_block()
+        if block and block.is_sealed and not (block.context.final or block.context.parent):
+            block.hand_over("left to the sweeper to undo, because the workflow did not complete")
+        raise
+
+
+async def _run_and_close(run: Callable[[], Awaitable[Any]]) -> Any:
     try:
         result = await run()
     except workflow.ContinueAsNewError:
@@ -93,7 +105,7 @@ async def run_signal_handler(
             raise
         registry = ensure_registry()
         if registry.has_handler_failed or (registry.is_closing and _is_caused_by_closing(error)):
-            workflow.logger.error("a signal handler failed while the workflow was closing: %s", error)
+            workflow.logger.error(f"a signal handler failed while the workflow was closing: {error}")
         elif workflow.patched("rescind-signal-failure-fails-workflow"):
             registry.has_handler_failed = True
             cancel_run_method()
@@ -101,6 +113,8 @@ async def run_signal_handler(
             raise
         elif isinstance(error, asyncio.CancelledError):  # earlier releases dropped every other failure
             raise
+        else:
+            workflow.logger.error(f"a signal handler failed, and the signal is dropped: {error}")
     else:
         await _wait_for_background_undos()
 
@@ -109,20 +123,23 @@ def _enter_handler() -> None:
     # A buffered signal inherits the context of the task that registers its handler.
     current_handler.set(object())
     enclosing_blocks.set(())
+    is_cancellation_handled.set(False)
     set_savepoint_scope(None)
 
 
 async def _wait_for_background_undos() -> list[SagaBlock]:
     registry = find_registry()
-    blocks = registry.get_background_undos() if registry else []
+    if registry is None:
+        return []
+    blocks = registry.get_background_undos()
     await wait_for_blocks(blocks)
-    return blocks
+    return [*registry.unreported_undos.pop(current_handler.get(), ()), *blocks]
 
 
 async def _close_workflow(registry: SagaRegistry, cause: BaseException) -> None:
     blocks = await _abort_sagas(registry, cause)
     await _yield_to_failed_handler(registry)
-    raise_if_incomplete(blocks)
+    raise_if_incomplete([*registry.unreported_undos.pop(None, ()), *blocks])
 
 
 async def _yield_to_failed_handler(registry: SagaRegistry) -> None:
@@ -168,16 +185,26 @@ async def _prepare_continue_as_new() -> None:
         return
     if registry.unkeyed and registry.unkeyed.is_undoing_in_background:
         await wait_for_blocks([registry.unkeyed])
-    if registry.add_delayed_headers:
-        try:
+    try:
+        if registry.add_delayed_headers:
             for block in registry.get_unfinished():
                 await wait_for_rollbacks(block.context)
             registry.add_delayed_headers()
-        except (ApplicationError, asyncio.CancelledError) as error:
-            raise_if_evicted()
-            await _close_workflow(registry, error)
-            raise
+        for block in registry.get_unfinished():
+            await _require_no_dropped_steps(block.context)
+    except (ApplicationError, asyncio.CancelledError) as error:
+        raise_if_evicted()
+        await _close_workflow(registry, error)
+        raise
     await _yield_to_failed_handler(registry)
+
+
+async def _require_no_dropped_steps(context: SagaContext) -> None:
+    if context.starting_steps.has_continued and (dropped := await find_dropped_steps(context)):
+        raise SagaRefused(
+            f"the workflow can't continue as new: {', '.join(dropped)} was started but not awaited, and has not run. "
+            "The saga is undone. Await every step first"
+        )
 
 
 def _has_saga() -> bool:

@@ -1,12 +1,13 @@
 """Every way of leaving a saga or savepoint block either commits, compensates or pauses the workflow."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 from pydantic import ValidationError
 from temporalio import workflow
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowFailureError, WorkflowUpdateFailedError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
@@ -26,7 +27,7 @@ from tests.rescind.saga.scripted import (
     start,
     step,
 )
-from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
 
 
@@ -135,6 +136,46 @@ UNAWAITED = {
 async def test_unawaited_step_fails_the_commit(sagas: Sagas, world: World, case: str) -> None:
     failure = await sagas.failure(await start(sagas, world, saga(step("a"), *UNAWAITED[case])))
     assert (failure.cause.type, world.things) == ("SagaRefused", {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_unawaited_step_fails_continue_as_new(sagas: Sagas, world: World, key: str | None) -> None:
+    script = saga(step("a"), ["start_call", "b"], ["continue_as_new", saga(COMMIT, key=key)], key=key)
+    failure = await sagas.failure(await start(sagas, world, script))
+    assert (failure.type, world.things) == ("SagaRefused", {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_update", [False, True])
+async def test_incomplete_compensation_fails_a_later_result(
+    sagas: Sagas, world: World, in_update: bool
+) -> None:
+    async def has_ended() -> bool:
+        return "unmake a" in world.log and ((await handle.query("rescind_report"))["outcome"] == "incomplete")
+
+    world.plan["unmake a"] = ["conflict"] * 9
+    script = [["catch", saga(step("a"), BUG)], WAIT]
+    handle = await start(sagas, world, *([["wait", "never"]] if in_update else script))
+    result = asyncio.ensure_future(handle.execute_update("update", script) if in_update else handle.result())
+    await until(has_ended)
+    await handle.signal("signal", [["set"]])
+    with pytest.raises((WorkflowFailureError, WorkflowUpdateFailedError)) as failed:
+        await result
+    assert failed.value.cause.type == "UndoIncomplete"
+
+
+async def test_report_is_not_completed_if_the_sweeper_will_undo(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, saga(step("a"), COMMIT), FAIL)
+    await sagas.failure(handle)
+    report = await handle.query("rescind_report")
+    assert (report["outcome"], bool(report["error"])) == ("running", True)
+
+
+async def test_second_saga_is_rejected_during_the_once_check(sagas: Sagas, world: World) -> None:
+    both = [["catch", saga(step(name), COMMIT, once=True)] for name in "ab"]
+    handle = await start(sagas, world, ["gather", *both])
+    assert (await handle.result(), world.log) == (["SagaRefused"], ["make a"])
 
 
 async def test_task_that_outlives_an_undone_block_runs_no_step(sagas: Sagas, world: World) -> None:

@@ -111,6 +111,24 @@ async def test_saga_that_is_not_resumed_is_undone(sagas: Sagas, world: World) ->
     assert (failure.type, world.things) == ("SagaRefused", {})
 
 
+async def test_reset_repeats_committed_sagas_without_new_calls(sagas: Sagas, world: World) -> None:
+    handle = await start(
+        sagas, world, order("a", locks=[world.name], once=True), saga(step("b"), COMMIT, key="b")
+    )
+    await handle.result()
+    await (await sagas.reset(handle, before_activity=1)).result()
+    assert (sorted(world.things), world.makes) == (["a", "b"], {"a": 1, "b": 1})
+
+
+async def test_saga_can_clean_up_after_a_cancellation(sagas: Sagas, world: World) -> None:
+    cleanup = order("b", ["catch", ["savepoint", step("c"), FAIL]], step("d"), COMMIT)
+    handle = await start(sagas, world, ["catch", order("a", WAIT), cleanup], order("e"))
+    await eventually(lambda: "a" in world.things)
+    await handle.cancel()
+    await sagas.cancelled(handle)
+    assert list(world.things) == ["b", "d"]
+
+
 async def test_reset_of_a_continued_run_resumes_its_saga(sagas: Sagas, world: World) -> None:
     handle = await start(
         sagas, world, order("a"), ["continue_as_new", saga(step("b"), WAIT, COMMIT, key="b")]
