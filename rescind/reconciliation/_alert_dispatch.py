@@ -60,7 +60,7 @@ class AlertDispatcher:
         """Log an alert and send it in the background. Only log it if the previous alert is still being sent."""
         alert = self._build_alert(status, number)
         log = workflow.logger.critical if alert.severity is Severity.CRITICAL else workflow.logger.error
-        log("%s", alert.text)
+        log(alert.text)
         if self._delivery_task is None or self._delivery_task.done():
             self._delivery_task = asyncio.create_task(self._send_to_channels(status, status.channels, alert))
 
@@ -89,7 +89,7 @@ class AlertDispatcher:
                 return
             self.delivery_errors[channel] = get_cause_message(error)
             workflow.logger.error(
-                "alert %s was not delivered to %s: %s", alert.key, channel, get_cause_message(error)
+                f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
             )
         else:
             self.delivery_errors.pop(channel, None)

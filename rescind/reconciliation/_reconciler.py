@@ -237,9 +237,9 @@ class Reconciler:
 
     def _track_outcome(self, step: UnresolvedStep, state: RecordState, message: str) -> None:
         if state in _UNRESOLVED_STATES:
-            workflow.logger.error("%s still needs an operator: %s", step.step, message)
+            workflow.logger.error(f"{step.step} still needs an operator: {message}")
         else:
-            workflow.logger.warning("%s is closed: %s", step.step, message)
+            workflow.logger.warning(f"{step.step} is closed: {message}")
             self.progress.close(step.step, message)
 
     def _track_closed_steps(self, status: ReconciliationStatus, closed: set[str]) -> None:

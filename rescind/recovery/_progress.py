@@ -18,6 +18,7 @@ from rescind.ledger._report import strip_namespace
 from rescind.protocol._keys import parse_saga_id, prefix_with_saga_key
 from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES, undo_id
+from rescind.protocol._task_queues import get_application_queue
 from rescind.reconciliation._alerts import SweepFinding
 from rescind.recovery import _sweep_alerts
 from rescind.recovery._sweep_workflow import Sweeping
@@ -147,7 +148,8 @@ def _describe_unstarted_task(
     for pending in activities:
         is_due = pending.state == _SCHEDULED and not pending.HasField("next_attempt_schedule_time")
         if is_due and _seconds_since(pending.scheduled_time) >= limit:
-            queue = pending.activity_options.task_queue.name  # older servers do not report it
+            # Older servers do not report the queue.
+            queue = get_application_queue(pending.activity_options.task_queue.name)
             return f"the activity {pending.activity_type.name!r}{queue and f' on the task queue {queue!r}'}"
     return None
 

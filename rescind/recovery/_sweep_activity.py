@@ -194,7 +194,7 @@ class Sweeper:
     def _record_failure(self, saga: Unfinished, error: Exception) -> None:
         """Leave a saga to the next sweep, and add a finding unless the error is transient."""
         name = strip_namespace(saga.saga)
-        activity.logger.error("the sweeper could not process %s: %s", name, truncated_message(error))
+        activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
         if not _is_transient(error):
             self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
 
@@ -226,7 +226,7 @@ class Sweeper:
             case RecoveryOutcome.SEALED_AND_GONE:
                 return _sweep_alerts.sealed_orphan_finding(name)
             case RecoveryOutcome.UNDOING:
-                activity.logger.warning("undoing saga %s: its workflow is %s", name, owner.status_text)
+                activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
                 workflow_id = undo_id(name)
             case RecoveryOutcome.UNCHANGED if saga.needs_person:
                 workflow_id = reconciliation_id(name)
@@ -264,7 +264,7 @@ class Sweeper:
         merged = previous.merge_findings(findings, round_over=round_over)
         alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
         if alert is not None:
-            activity.logger.log(logging.ERROR if alert.number else logging.WARNING, "%s", alert.text)
+            activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
         channels = [channel.name for channel in self.alerting.channels]
         update = {
             "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],

@@ -74,7 +74,7 @@ async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
         )
     except ActivityError as error:
         reason = get_cause_message(error)
-        workflow.logger.error("alert %s was not delivered to %s: %s", params.alert.key, channel, reason)
+        workflow.logger.error(f"alert {params.alert.key} was not delivered to {channel}: {reason}")
         return channel
     return None
 

@@ -49,7 +49,6 @@ from rescind.saga._state import SagaContext
 from rescind.saga._step_queues import StepQueues
 from rescind.saga._system_workflows import open_reconciliation
 from rescind.saga._unwind import finish_unwind, undo_steps
-from rescind.worker._start_recovery import start_undo as start_undo  # noqa: PLC0414  (re-export)
 from rescind.worker._step_queues import find_local_tool
 
 _UNDO_APPROVAL_STEP = "undo"
@@ -237,7 +236,7 @@ async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, 
         )
     except ActivityError as error:
         raise_if_taken_over(error)
-        workflow.logger.error("%s needs an operator: %s", record.step, get_cause_message(error))
+        workflow.logger.error(f"{record.step} needs an operator: {get_cause_message(error)}")
         context.set_state(record, RecordState.STUCK, error=get_cause_message(error))
         return
     # Same wording as the detail that the ledger's SQL function `resolve` stores.

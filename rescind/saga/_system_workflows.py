@@ -109,7 +109,7 @@ def _get_report_from_failure(failure: ChildWorkflowError) -> SagaReport | None:
         raise SagaTakenOver(get_cause_message(failure)) from failure
     if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete":
         return SagaReport.model_validate(cause.details[0])
-    workflow.logger.error("the undo workflow ended without a report: %s", get_cause_message(failure))
+    workflow.logger.error(f"the undo workflow ended without a report: {get_cause_message(failure)}")
     return None
 
 
@@ -173,7 +173,7 @@ async def open_reconciliation(
             if await _signal_reconciliation(saga):
                 return
         except FailureError as error:
-            workflow.logger.error("could not start the reconciliation of %s: %s", saga, error)
+            workflow.logger.error(f"could not start the reconciliation of {saga}: {error}")
             return
         else:
             return

@@ -18,8 +18,8 @@ from rescind.contract._errors import get_cause_message
 from rescind.ledger import Ledger
 from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput
+from rescind.recovery import start_undo
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
-from rescind.recovery._undo_workflow import start_undo
 from tests.rescind.adapters import providers
 from tests.rescind.adapters.congress import Guest, InviteByHand, charge, refund
 from tests.rescind.adapters.converted import GreetAndLeave, Invite, PayAtTheBank
