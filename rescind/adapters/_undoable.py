@@ -30,6 +30,16 @@ T = TypeVar("T")
 _NO_LOOKUP_WARNING = "no lookup: a call whose reply is lost {}"
 
 
+class _Unstated(int):
+    """Equals True, the published default of `idempotent`, but can be told from a True that the author passed."""
+
+    def __repr__(self) -> str:
+        return "True"
+
+
+_UNSTATED: Any = _Unstated(1)
+
+
 def undoable(
     do: AnyFunction,
     *,
@@ -37,7 +47,7 @@ def undoable(
     undo_args: Callable[[Any, Any], Sequence[Any]] | None = None,
     undo_if_unsure: bool = False,
     lookup: AnyFunction | None = None,
-    idempotent: bool | None = None,
+    idempotent: bool = _UNSTATED,
     refused: Collection[str | type[BaseException]] = (),
     name: str | None = None,
     description: str | None = None,
@@ -62,8 +72,8 @@ def undoable(
         lookup: An activity or function with the parameters of `do` that returns the call's result, or None if the call
             had no effect. It runs after a lost response and after the undo. It should search by `idempotency_key()`.
             Otherwise it also runs before the call, and an effect that may be another call's is escalated.
-        idempotent: Whether `do` is safe to retry after a lost response. If this is not stated, the call is retried as
-            in Temporal, and an undo that cannot rule out a second effect is escalated.
+        idempotent: Whether `do` is safe to retry after a lost response. Unless you pass it, True is assumed only
+            for retries: an undo that cannot rule out a second effect is escalated.
         refused: Exception types, or their names, which guarantee that the call had no effect.
         name: The tool name, stored permanently in the ledger. Defaults to `activity.` plus the activity name.
         description: Shown to operators and planners, followed by the name of the undo. Defaults to the first paragraph
@@ -98,7 +108,7 @@ def undoable(
         signature=AdaptedSignature(do, activity_name),
         undo_args=undo_args,
         undo_if_unsure=undo_if_unsure,
-        idempotent=idempotent,
+        idempotent=None if idempotent is _UNSTATED else idempotent,
         refused=frozenset(error if isinstance(error, str) else error.__name__ for error in refused),
         retired=retired,
         tool_name=name or _derive_tool_name(activity_name),
