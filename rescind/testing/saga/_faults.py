@@ -21,6 +21,7 @@ from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Refused
 from rescind.protocol._payloads import ForwardInput, SealInput, UndoInput
+from rescind.protocol._remote_calls import BeginRemoteInput
 from rescind.protocol._task_queues import get_application_queue
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
@@ -159,7 +160,7 @@ class FaultInjector:
         self._lost = Counter[ActivityKey]()
         self._running = Counter[str]()
         self._made, self._reverting = set[str](), set[str]()
-        self._is_sealed = False
+        self._is_sealed, self._max_hold_seconds = False, _MAX_HOLD_SECONDS
         self._last_snapshot, self._snapshot_lock = FlatSnapshot(), asyncio.Lock()
 
     async def take_initial_snapshot(self) -> FlatSnapshot:
@@ -182,6 +183,8 @@ class FaultInjector:
         """Record an attempt of any activity, and the saga and step that it belongs to."""
         info = activity.info()
         self.intercepted.add((get_application_queue(info.task_queue), info.activity_type, info.activity_id))
+        if isinstance(params, BeginRemoteInput):  # the call must end before its shortened deadline
+            self._max_hold_seconds = _HOLD_SECONDS
         if isinstance(params, ForwardInput | SealInput):
             self._is_sealed = isinstance(params, SealInput)
         if isinstance(params, ForwardInput):
@@ -283,7 +286,7 @@ class FaultInjector:
     async def _hold_until_workflow_idle(self, workflow_id: str) -> None:
         """Hold a call until its workflow has closed or is waiting only for this call."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_MAX_HOLD_SECONDS):
+            async with asyncio.timeout(self._max_hold_seconds):
                 while not self.closed.is_set():
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self.closed.wait(), _HOLD_SECONDS)

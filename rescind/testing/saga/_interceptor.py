@@ -83,10 +83,8 @@ class _FaultActivityInbound(ActivityInboundInterceptor):
 
 def _is_internal_activity(name: str, params: object) -> bool:
     """Return whether the activity is Rescind's bookkeeping, a lookup or a failure notice."""
-    if isinstance(
-        params, ForwardInput
-    ):  # a remote step's effect comes from the ordinary activity that follows
-        return isinstance(params, BeginRemoteInput)
+    if isinstance(params, ForwardInput):
+        return isinstance(params, BeginRemoteInput)  # its effect comes from the call that follows
     module = type(params).__module__
     is_own_payload = module.startswith("rescind.") and not module.startswith("rescind.tools.")
     return name.startswith("rescind.") or (is_own_payload and not isinstance(params, UndoInput))

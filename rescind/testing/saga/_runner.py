@@ -209,6 +209,5 @@ async def _take_snapshot(world: SnapshotSource, workflow_input: object) -> FlatS
     if isinstance(world, World):
         return flatten_snapshot(await world.snapshot())
     args = (workflow_input,) if _is_snapshot_per_run(world) else ()
-    if inspect.iscoroutinefunction(world):
-        return flatten_snapshot(await world(*args))
-    return flatten_snapshot(await asyncio.to_thread(cast("Callable[..., object]", world), *args))
+    snapshot = await asyncio.to_thread(cast("Callable[..., object]", world), *args)
+    return flatten_snapshot(await snapshot if inspect.isawaitable(snapshot) else snapshot)
