@@ -42,6 +42,7 @@ from rescind.worker._failures import (
     taken_over_error,
     truncated_message,
 )
+from rescind.worker._step_conflict import attribute_conflict
 
 KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
@@ -124,10 +125,10 @@ class _UndoAttempt:
         try:
             restoration = await self._compensate_with_duplicates(receipt, admission)
         except Conflict as error:
-            await self._record_outcome(admission, UndoOutcome.CONFLICT, error=truncated_message(error))
-            raise _stuck_error(
-                f"conflict, nothing was changed: {truncated_message(error)}", "Conflict"
-            ) from error_if_serializable(error)
+            message = await attribute_conflict(self.runtime.ledger, self.address, error)
+            await self._record_outcome(admission, UndoOutcome.CONFLICT, error=message)
+            failure = _stuck_error(f"conflict, nothing was changed: {message}", "Conflict")
+            raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
             if _is_non_retryable(error):
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=truncated_message(error))
