@@ -47,7 +47,7 @@ async def _time_step_and_undo(up: str, down: str) -> tuple[float, float]:
     deadline = time.monotonic() + 3600
     set_current_attempt(AttemptContext(None, forbid_before_image, deadline, asyncio.get_running_loop()))
     request = Migrate(database="app", name="benchmark", up=up, down=down, restores="exact")
-    call = Call(request=request, key="benchmark", undo_key="benchmark-undo")
+    call = Call[Migrate](request=request, key="benchmark", undo_key="benchmark-undo")
     started = time.perf_counter()
     result = await migrate(call)
     applied = time.perf_counter()

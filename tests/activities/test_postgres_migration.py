@@ -400,12 +400,12 @@ async def test_what_others_have_added_since(
 
 
 async def test_columns_that_fill_themselves(database: str) -> None:
-    """A time or a number that the server gives to new rows is nobody's work, and goes with its column."""
+    """A time or a number that the server gives to new rows goes with its column, but a client may have set it."""
     before = snapshot(database)
     up = "ALTER TABLE orders ADD at timestamptz DEFAULT now(), ADD number int GENERATED ALWAYS AS IDENTITY"
     result = await migrate(made := call(up, "ALTER TABLE orders DROP at, DROP number", restores="exact"))
     run(database, "INSERT INTO orders VALUES (3, 'rice')")
-    assert (await migrate_back(receipt(made, result))).grade is Grade.EXACT
+    assert (await migrate_back(receipt(made, result))).grade is Grade.UNVERIFIED
     run(database, "DELETE FROM orders WHERE id = 3")
     assert snapshot(database) == before
 

@@ -329,7 +329,7 @@ async def test_a_table_that_outgrew_the_limit(shop, monkeypatch):
     """No approval covers an unchecked undo, so it waits for a higher limit."""
     monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "9")
     receipt = await apply(*SEED)
-    run(shop, "INSERT INTO client SELECT generate_series(10, 30)")
+    run(shop, "INSERT INTO client SELECT generate_series(10, 50)")
     with pytest.raises(Conflict, match="RESCIND_MIGRATION_MAX_ROWS"):
         await migrate_back(receipt)
     monkeypatch.delenv("RESCIND_MIGRATION_MAX_ROWS")
@@ -422,3 +422,25 @@ async def test_later_steps_set_the_same_name_again(database):
     with pytest.raises(Conflict):
         await rename_table_back(receipts[0])
     assert {(await rename_table_back(receipt)).grade for receipt in reversed(receipts)} == {Grade.EXACT}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "columns",
+    ["repeat('x', 50000) AS body", ", ".join(f"0 AS c{n}" for n in range(40))],
+    ids=["long", "many"],
+)
+async def test_wide_rows_count_towards_the_limit(database, monkeypatch, columns):
+    """Compressed values and many columns make a table with few rows too costly to scan under a lock."""
+    monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "100")
+    run(database, f"CREATE TABLE t AS SELECT n, {columns} FROM generate_series(1, 50) AS n")
+    with pytest.raises(StepNeedsApproval):
+        await apply("UPDATE t SET n = n + 1", "UPDATE t SET n = n - 1")
+
+
+@pytest.mark.slow
+async def test_up_takes_its_tables_over_the_limit(database, monkeypatch):
+    """The undo still compares them."""
+    monkeypatch.setenv("RESCIND_MIGRATION_MAX_ROWS", "2")
+    receipt = await apply("INSERT INTO orders VALUES (9, 'x')", "DELETE FROM orders WHERE id = 9")
+    assert (await migrate_back(receipt)).grade is Grade.EXACT

@@ -13,6 +13,7 @@ MAX_LISTED_ENTRIES = 10_000
 """Bounds the marker, at about 200 kB for each column. A larger footprint is stored only as a checksum."""
 
 _ENTRY_BYTES, _VALUE_BITS = 16, 64
+_ROW_ID_SHIFT = 32  # half of a hash is enough, because a collision only causes a conflict
 
 
 class Footprint(FrozenModel):
@@ -20,10 +21,12 @@ class Footprint(FrozenModel):
 
     Attributes:
         checksum: The hash of all entries.
+        size: The number of entries.
         entries: The entries in Base64, or None if there are too many.
     """
 
     checksum: str
+    size: int
     entries: str | None
 
     def decode_entries(self) -> list[int]:
@@ -36,6 +39,9 @@ class Footprint(FrozenModel):
 
 Footprints: TypeAlias = dict[str, dict[str, Footprint]]
 """By table, then by column or `WHOLE_ROWS`."""
+
+RowClaims: TypeAlias = dict[str, dict[str, list[int] | None]]
+"""`Table.row_ids` by table, then by column or `WHOLE_ROWS`. None if the rows have no key or are too many."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +66,39 @@ def record_footprints(diffs: list[TableDiff]) -> Footprints:
             if entries:
                 footprints.setdefault(diff.source.name, {})[column] = _build_footprint(entries)
     return footprints
+
+
+def record_row_claims(diffs: list[TableDiff]) -> RowClaims:
+    """Identify the rows whose content is missing from the targets."""
+    claims: RowClaims = {}
+    for diff in diffs:
+        table = diff.source
+        for column in [*diff.missing, *diff.dropped]:
+            rows, columns = diff.missing.get(column, []), claims.setdefault(table.name, {})
+            known = columns.get(column, [])
+            if known is not None and table.row_ids and 0 < len(rows) <= MAX_LISTED_ENTRIES:
+                columns[column] = sorted({*known, *(table.row_ids[row] >> _ROW_ID_SHIFT for row in rows)})
+            else:
+                columns[column] = None
+    return claims
+
+
+def count_recorded(footprints: Footprints, table: str, column: str) -> int:
+    """Return how many rows or values were recorded."""
+    footprint = footprints.get(table, {}).get(column)
+    return footprint.size if footprint else 0
+
+
+def has_new_generated_values(diff: TableDiff, expected: Footprints) -> bool:
+    """Return whether later rows lost values that either a client or a default such as `now()` wrote."""
+    if all(column.default is not None for column in diff.dropped.values()):
+        return False
+    for column, _, entries in _iter_entries(diff):
+        if column in diff.dropped and diff.dropped[column].default is None:
+            recorded = expected.get(diff.source.name, {}).get(column) or _build_footprint([])
+            if recorded.entries is not None and find_surplus(entries, recorded.decode_entries()):
+                return True
+    return False
 
 
 def find_unexpected_changes(diffs: list[TableDiff], expected: Footprints) -> list[UnexpectedChange]:
@@ -130,4 +169,4 @@ def _hash_keys(diff: TableDiff) -> Sequence[int]:
 def _build_footprint(entries: list[int]) -> Footprint:
     data = b"".join(entry.to_bytes(_ENTRY_BYTES) for entry in sorted(entries))
     listed = base64.b64encode(data).decode() if len(entries) <= MAX_LISTED_ENTRIES else None
-    return Footprint(checksum=hashlib.sha256(data).hexdigest(), entries=listed)
+    return Footprint(checksum=hashlib.sha256(data).hexdigest(), size=len(entries), entries=listed)

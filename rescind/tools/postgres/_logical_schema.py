@@ -8,7 +8,8 @@ from typing import LiteralString, NamedTuple, TypeAlias
 from rescind.contract._models import FrozenModel
 from rescind.tools.postgres._transaction import Cursor
 
-_OBJECTS_QUERY: LiteralString = """
+# PostgreSQL prints `IN` on a varchar column differently once it has rebuilt the expression, so those casts are removed.
+_OBJECTS_QUERY: LiteralString = r"""
 WITH spaces AS (
   SELECT xmin, * FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'rescind_marks')
 ), members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
@@ -96,7 +97,10 @@ WITH spaces AS (
     ~ '^pg_(am|cast|collation|conversion|event_trigger|foreign_.*|language|largeobject|op.*|transform|ts_.*)$'
 )
 SELECT 'the ' || named.type || ' ' || named.identity,
-  md5(ROW(definition, ARRAY(SELECT unnest(acl)::text COLLATE "C" ORDER BY 1), description)::text),
+  md5(ROW(CASE WHEN strpos(definition, 'ARRAY[') = 0 THEN definition ELSE regexp_replace(regexp_replace(definition,
+      $$\(('(?:[^']|'')*'::character varying)\)::text$$, '\1', 'g'),
+      $$\((ARRAY\[[^]]*::character varying\])\)::text\[\]$$, '\1', 'g') END,
+    ARRAY(SELECT unnest(acl)::text COLLATE "C" ORDER BY 1), description)::text),
   id::bigint, parent::bigint, version::text::bigint
 FROM objects LEFT JOIN pg_description ON (classoid, objoid, objsubid) = (class, id, part),
   pg_identify_object(class, id, part) AS named

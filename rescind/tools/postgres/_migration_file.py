@@ -18,7 +18,8 @@ _DIRECTIVE_PATTERN = re.compile(r"--+\s*(migrate:\S|\+\s*(goose|migrate)\b)", re
 _HARMLESS_DIRECTIVE_PATTERN = re.compile(r"\b(Statement(Begin|End)|ENVSUB\s+OFF)\s*$", re.IGNORECASE)
 _NO_TRANSACTION_PATTERN = re.compile(r"transaction:\s*false|no\s*transaction", re.IGNORECASE)
 _DOWN_HEADING_PATTERN = re.compile(
-    r"\W*((migrat(e|ion)\W+|goose\W+)?(downs?|downgrade|undo|rollback)(\s+(migration|section))?"
+    r"\W*((migrat(e|ion)\W+|goose\W+)?(downs?|downgrade|undo|rollback|revert)(\W+(migration|section|script|sql))?"
+    r"|down:.*"
     r"|create above / drop below)\W*",
     re.IGNORECASE,
 )

@@ -7,7 +7,7 @@ from pydantic import Field, ValidationInfo, field_validator
 from rescind import Request, Result, WhenNew
 from rescind.contract._input_validators import NEW
 from rescind.contract._models import FrozenModel
-from rescind.tools.postgres._footprint import Footprints
+from rescind.tools.postgres._footprint import Footprints, RowClaims
 from rescind.tools.postgres._introspection import TableDefinition
 from rescind.tools.postgres._logical_schema import SchemaChange
 from rescind.tools.postgres._migration_file import parse_down, parse_up
@@ -95,11 +95,14 @@ class Trial(FrozenModel):
 
     Attributes:
         ran_down: False if PostgreSQL could not run `down` in the transaction of `up`.
+        is_no_op: Whether `up` changed nothing.
+        tables: The OIDs of the affected tables after `up`.
+        claimed_rows: The rows that `down` changed, in a form that other markers can be compared with.
         down_objects: The definition hashes of the objects that `down` changed, from before it ran.
         checksums_before: The affected tables before `up`.
         checksums_after: The affected tables after `up`.
         column_order: The columns of the affected tables before `up`.
-        removed: The data that `down` deleted or overwrote.
+        removed: The data that `down` deleted or overwrote, and the values that `up` wrote over lost ones.
         restored: The data that `down` wrote.
         initial_values: For each added column, the hashes of the values that it has until a client writes to it.
         unchecked: The tables that were approved without comparison, and how many rows `down` deleted from each.
@@ -108,6 +111,9 @@ class Trial(FrozenModel):
     """
 
     ran_down: bool
+    is_no_op: bool
+    tables: list[int]
+    claimed_rows: RowClaims
     down_objects: dict[str, str | None]
     checksums_before: dict[str, str]
     checksums_after: dict[str, str]
@@ -124,6 +130,11 @@ class MigrationMarker(Migration):
     """What is committed with a migration. Earlier releases wrote no `trial`, and reject a marker that has one."""
 
     trial: Trial | None = None
+
+    @property
+    def objects(self) -> set[str]:
+        """The names of the schema objects that either script changes."""
+        return {*(self.changes or ()), *(self.trial.down_objects if self.trial else ())}
 
     def to_result(self) -> Migration:
         """Return the step's result, which every release can read."""

@@ -43,6 +43,9 @@ from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 ResultT = TypeVar("ResultT")
 
+_GROWTH_FACTOR = 3
+"""How far scanned tables may grow beyond the limit, so that what `up` adds does not prevent its undo."""
+
 _SETTINGS_QUERY: LiteralString = """
 SELECT jsonb_object_agg(name, setting)::text, current_setting('role') FROM pg_settings
 WHERE context IN ('user', 'superuser')
@@ -180,9 +183,9 @@ class Observer:
         }
 
     async def _read_tables(self, observed: list[Relation]) -> list[Table]:
-        limit = 2 * get_max_rows()  # leaves room for the rows that the scripts add
+        limit = _GROWTH_FACTOR * get_max_rows()
         created = [relation for relation in observed if relation.oid not in self.relations]
-        skipped = self.skipped | await find_unscannable(self.cursor, created, limit)
+        skipped = self.skipped | await find_unscannable(self.cursor, created, 2 * get_max_rows())
         return [
             await read_table(self.cursor, relation, self.seed, 0 if relation.oid in skipped else limit)
             for relation in observed
@@ -197,6 +200,7 @@ async def observe(
     secret: str,
     script: Script,
     names: Collection[str] = (),
+    scanned: Collection[str] = (),
 ) -> ResultT:
     """Run `work`, and repeat it until it writes only to relations that were read first.
 
@@ -206,6 +210,7 @@ async def observe(
         secret: Seeds the hashes. Every database role can read a marker, and must not be able to guess values from it.
         script: The statements to guess the targets from.
         names: Relations that are known to be affected.
+        scanned: For an undo, the tables that the step scanned.
     """
     if (await fetch_one(cursor, "SHOW track_counts"))[0] != "on":
         raise Refused(
@@ -221,8 +226,7 @@ async def observe(
     targets |= await guess_targets(cursor, script, relations)
     while True:
         targets = _add_descendants(targets, relations)
-        async with use_canonical_settings(cursor):
-            skipped = await find_unscannable(cursor, map(relations.__getitem__, targets), get_max_rows())
+        skipped = await _select_skipped(cursor, [relations[oid] for oid in targets], scanned)
         skipped |= _find_ancestors(skipped, relations)
         observer = Observer(cursor, seed, relations, targets, setval_targets, skipped)
         try:
@@ -230,6 +234,16 @@ async def observe(
                 return await work(observer)
         except _TargetsMissed as missed:
             relations, targets = observer.relations, targets | missed.targets
+
+
+async def _select_skipped(cursor: Cursor, targets: list[Relation], scanned: Collection[str]) -> set[int]:
+    known = {table.oid: table for table in targets if table.name in scanned}
+    async with use_canonical_settings(cursor):
+        skipped = await find_unscannable(cursor, targets, get_max_rows())
+        if skipped.isdisjoint(known):
+            return skipped
+        outgrown = await find_unscannable(cursor, known.values(), _GROWTH_FACTOR * get_max_rows())
+        return skipped.difference(known) | outgrown
 
 
 def _add_descendants(targets: Targets, relations: Relations) -> Targets:

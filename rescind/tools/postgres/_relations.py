@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import LiteralString, TypeAlias
+from typing import Any, LiteralString, TypeAlias
 
 from psycopg import sql
 
@@ -103,7 +103,7 @@ Targets: TypeAlias = dict[int, bool]
 async def read_relations(cursor: Cursor) -> Relations:
     """Return the relations of all schemas by OID. Requires `use_canonical_settings`."""
     await cursor.execute(_RELATIONS_QUERY)
-    rows = ([*row[:-3], Writes(*row[-3:])] for row in await cursor.fetchall())
+    rows: Iterator[list[Any]] = ([*row[:-3], Writes(*row[-3:])] for row in await cursor.fetchall())
     return {relation.oid: relation for relation in (Relation(*row) for row in rows)}
 
 

@@ -16,9 +16,12 @@ from rescind.tools.postgres._relations import Relation
 from rescind.tools.postgres._transaction import Cursor, fetch_one
 
 MAX_ROWS_VARIABLE = "RESCIND_MIGRATION_MAX_ROWS"
-_DEFAULT_MAX_ROWS = 200_000
-_BYTES_PER_ROW, _FREE_BYTES = 1_000, 1_000_000
-"""A table with large values counts as one row per kilobyte on disk, beyond its first megabyte."""
+_DEFAULT_MAX_ROWS = 100_000
+_BYTES_PER_ROW, _BYTES_PER_VALUE = 1_000, 80
+"""Wide rows count as one row per kilobyte of text. Each value costs about as much as 80 more bytes."""
+_DISK_BYTES_PER_ROW, _FREE_DISK_BYTES = 5_000, 1_000_000
+"""Bounds the scan of a table that is mostly dead rows."""
+_SAMPLE_ROWS = 200
 
 _CANONICAL_SETTINGS: LiteralString = """
 SET LOCAL search_path = pg_catalog; SET LOCAL timezone = UTC; SET LOCAL datestyle = 'ISO, MDY';
@@ -68,6 +71,7 @@ class Table:
     Attributes:
         is_scanned: False if the table is too large or unreadable. The columns then hold at most one row.
         null: The hash of NULL.
+        row_ids: Unseeded hashes of the rows' keys, which are equal in every migration. Empty without a key.
     """
 
     relation: Relation
@@ -75,6 +79,7 @@ class Table:
     rows: int
     is_scanned: bool
     null: int
+    row_ids: Sequence[int]
 
     @property
     def name(self) -> str:
@@ -149,12 +154,24 @@ async def _measure_table(cursor: Cursor, table: Relation, max_rows: int) -> int:
     if not (table.is_readable and table.is_lockable):
         return max_rows + 1
     size = (await fetch_one(cursor, "SELECT coalesce(pg_table_size(%s::oid), 0)", (table.oid,)))[0]
-    if (weight := int(size - _FREE_BYTES) // _BYTES_PER_ROW) > max_rows:
+    if (weight := int(size - _FREE_DISK_BYTES) // _DISK_BYTES_PER_ROW) > max_rows:
         return weight
     query = sql.SQL("SELECT count(*) FROM (SELECT FROM ONLY {} LIMIT {}) AS t").format(
         table.identifier, max_rows + 1
     )
-    return max(weight, int((await fetch_one(cursor, query))[0]))
+    rows = int((await fetch_one(cursor, query))[0])
+    if 0 < rows <= max_rows:
+        width = await _sample_row_width(cursor, table, rows) + _BYTES_PER_VALUE * len(table.layout)
+        weight = max(weight, rows * width // _BYTES_PER_ROW)
+    return max(weight, rows)
+
+
+async def _sample_row_width(cursor: Cursor, table: Relation, rows: int) -> int:
+    """Estimate the length of a row as text. The size on disk does not show it, because large values are compressed."""
+    query = sql.SQL(
+        "SELECT coalesce(avg(octet_length((t.*)::text)), 0) FROM ONLY {} AS t TABLESAMPLE BERNOULLI ({}) REPEATABLE (0)"
+    ).format(table.identifier, min(100, 100 * _SAMPLE_ROWS / rows))
+    return int((await fetch_one(cursor, query))[0])
 
 
 async def read_table(cursor: Cursor, relation: Relation, seed: int, max_rows: int) -> Table:
@@ -168,12 +185,17 @@ async def read_table(cursor: Cursor, relation: Relation, seed: int, max_rows: in
     query = sql.SQL("SELECT ARRAY[{}]").format(sql.SQL(", ").join(constants))
     null, *defaults = unpack_hashes(b"".join((await fetch_one(cursor, query))[0]))
     if relation.is_readable:
-        rows, values = await _scan_table(
-            cursor, relation, [row[1] for row in definitions], seed, max_rows + 1
+        hashes = [_build_hash(sql.Identifier(row[1]), seed) for row in definitions]
+        key = [sql.Identifier(row[1]) for row in definitions if row[3]]
+        row_id = (
+            _build_hash(sql.SQL("ROW({})").format(sql.SQL(", ").join(key)), 0)
+            if key
+            else sql.SQL("NULL::bytea")
         )
+        rows, (row_ids, *values) = await _scan_table(cursor, relation, [row_id, *hashes], max_rows + 1)
         is_scanned = rows <= max_rows
     else:
-        rows, values = 0, [b""] * len(definitions)
+        rows, row_ids, values = 0, b"", [b""] * len(definitions)
         size = (await fetch_one(cursor, "SELECT pg_relation_size(%s::oid)", (relation.oid,)))[0]
         is_scanned = relation.kind == "r" and size == 0
     columns = [
@@ -189,14 +211,14 @@ async def read_table(cursor: Cursor, relation: Relation, seed: int, max_rows: in
             definitions, defaults, values, strict=True
         )
     ]
-    return Table(relation, columns, rows, is_scanned, null)
+    return Table(relation, columns, rows, is_scanned, null, unpack_hashes(row_ids))
 
 
 async def _scan_table(
-    cursor: Cursor, relation: Relation, names: list[str], seed: int, limit: int
+    cursor: Cursor, relation: Relation, hashes: list[sql.Composable], limit: int
 ) -> tuple[int, list[bytes]]:
     aggregate = sql.SQL(", coalesce(string_agg({}, ''), '')")
-    aggregates = sql.Composed([aggregate.format(_build_hash(sql.Identifier(name), seed)) for name in names])
+    aggregates = sql.Composed([aggregate.format(value) for value in hashes])
     query = sql.SQL("SELECT count(*) {} FROM (SELECT * FROM ONLY {} LIMIT {}) AS t")
     await cursor.execute(query.format(aggregates, relation.identifier, limit), binary=True)
     ((rows, *values),) = await cursor.fetchall()

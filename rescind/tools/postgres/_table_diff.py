@@ -39,7 +39,7 @@ class TableDiff:
 
     def may_change_values(self, ignored_columns: Collection[str] = ()) -> bool:
         """Return whether anything other than inserts and new columns may have happened to the table."""
-        old, new = self.source.relation, self.target and self.target.relation
+        old, new = self.source.relation, self.target.relation if self.target else None
         if new is None or new.filenode != old.filenode or old.kind == "f":
             return True
         writes = new.writes.count_since(old.writes)

@@ -17,6 +17,7 @@ from typing import Any, LiteralString, TypeAlias, TypeVar
 import psycopg
 from psycopg import sql
 from psycopg.rows import TupleRow
+from pydantic import BaseModel
 
 from rescind import Absent, Applied, Grade, Restoration, Result, Retries, Unknown, time_left
 from rescind.evidence import Conflict, NothingHappened, Refused
@@ -26,6 +27,7 @@ from rescind.tools._settings import settings
 Cursor: TypeAlias = psycopg.AsyncCursor[TupleRow]
 Connection: TypeAlias = psycopg.AsyncConnection[TupleRow]
 ResultT = TypeVar("ResultT", bound=Result)
+MarkerT = TypeVar("MarkerT", bound=BaseModel)
 
 # Stored and compared.
 AUTO_CREATED_COMMENT: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
@@ -55,8 +57,15 @@ WHERE n.nspname = 'rescind_marks' AND c.relname = %s AND c.relkind = 'v'
 """
 
 _LATER_MARKERS_QUERY: LiteralString = """
-SELECT obj_description(later.oid, 'pg_class') FROM pg_class own JOIN pg_class later USING (relnamespace, relkind)
+SELECT later.relname, obj_description(later.oid, 'pg_class')
+FROM pg_class own JOIN pg_class later USING (relnamespace, relkind)
 WHERE own.relnamespace = 'rescind_marks'::regnamespace AND own.relname = %s AND later.oid > own.oid
+ORDER BY later.oid DESC
+"""
+
+_LATER_MARKER_ROWS_QUERY: LiteralString = """
+SELECT later.key, later.effect::text FROM rescind_marks.rescind_effects own, rescind_marks.rescind_effects later
+WHERE own.key = %s AND age(later.xmin) BETWEEN 0 AND age(own.xmin) - 1 ORDER BY age(later.xmin)
 """
 
 _MARKER_SCHEMA_QUERY: LiteralString = """
@@ -136,13 +145,14 @@ async def read_marker_transaction_id(cursor: Cursor, key: str) -> str:
     return str((await _fetch_optional(cursor, view, key) or await fetch_one(cursor, row, (key,)))[0])
 
 
-async def read_later_markers(cursor: Cursor, key: str, model: type[ResultT]) -> list[ResultT]:
-    """Return the marker views that were created after this key's and that `model` can read."""
-    await cursor.execute(_LATER_MARKERS_QUERY, (key,))
-    markers: list[ResultT] = []
-    for (text,) in await cursor.fetchall():
+async def read_later_markers(cursor: Cursor, key: str, model: type[MarkerT]) -> dict[str, MarkerT]:
+    """Return the markers that were written after this existing one and that `model` can read, by key, newest first."""
+    is_view = await _fetch_optional(cursor, _MARKER_VIEW_QUERY, key) is not None
+    await cursor.execute(_LATER_MARKERS_QUERY if is_view else _LATER_MARKER_ROWS_QUERY, (key,))
+    markers: dict[str, MarkerT] = {}
+    for other, text in await cursor.fetchall():
         with suppress(ValueError):
-            markers.append(model.model_validate_json(text))
+            markers[other] = model.model_validate_json(text)
     return markers
 
 

@@ -8,7 +8,7 @@ from psycopg import errors
 
 from rescind import require_approval
 from rescind.evidence import Refused
-from rescind.tools.postgres._footprint import record_footprints
+from rescind.tools.postgres._footprint import Footprints, record_footprints, record_row_claims
 from rescind.tools.postgres._introspection import (
     TableDefinition,
     hash_table_rows,
@@ -185,19 +185,27 @@ def _compare_catalogs(before: Snapshot, applied: Snapshot, final: Snapshot, find
 def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, findings: _Findings) -> Trial:
     expected = undone or before  # an untested `down` is expected to restore the original
     diffs = diff_tables(applied.tables, expected.tables, follow_renames=True)
+    written = diff_tables(expected.tables, applied.tables, follow_renames=True)
     unchecked = {
         diff.source.name: max(0, diff.count_deleted())
         for diff in diffs
         if not diff.is_compared and (diff.target or diff.source).name in findings.at_risk
     }
+    removed = record_footprints(diffs)
+    if findings.lost:
+        _add_own_values(removed, before, applied)
+    checksums_before, checksums_after = before.compute_checksums(), applied.compute_checksums()
     return Trial(
         ran_down=undone is not None,
+        is_no_op=checksums_before == checksums_after and not _has_other_changes(before, applied),
+        tables=[table.relation.oid for table in applied.tables],
+        claimed_rows=record_row_claims(diffs + written),
         down_objects={name: change.before for name, change in undone.changes.items()} if undone else {},
-        checksums_before=before.compute_checksums(),
-        checksums_after=applied.compute_checksums(),
+        checksums_before=checksums_before,
+        checksums_after=checksums_after,
         column_order={table.name: [column.name for column in table.columns] for table in before.tables},
-        removed=record_footprints(diffs),
-        restored=record_footprints(diff_tables(expected.tables, applied.tables, follow_renames=True)),
+        removed=removed,
+        restored=record_footprints(written),
         initial_values={
             diff.source.name: _list_initial_values(diff, before) for diff in diffs if diff.dropped
         },
@@ -205,6 +213,25 @@ def _record_trial(before: Snapshot, applied: Snapshot, undone: Snapshot | None, 
         sequences=applied.sequences,
         harmless=findings.harmless,
     )
+
+
+def _has_other_changes(before: Snapshot, applied: Snapshot) -> bool:
+    """Return whether `up` may have changed anything that the checksums of tables do not cover."""
+    unscanned = [table.relation for table in before.tables if not table.is_scanned]
+    views = [relation for relation in before.relations.values() if relation.kind == "m"]
+    return (
+        bool(applied.changes)
+        or (before.sequences, before.catalog_writes) != (applied.sequences, applied.catalog_writes)
+        or any(old.kind == "f" or applied.relations.get(old.oid) != old for old in unscanned + views)
+    )
+
+
+def _add_own_values(removed: Footprints, before: Snapshot, applied: Snapshot) -> None:
+    """Let `down` overwrite what `up` wrote. A trial misses that for `updated_at`, as both scripts see one `now()`."""
+    own = record_footprints(diff_tables(applied.tables, before.tables, follow_renames=True))
+    for table, columns in own.items():
+        columns.pop(WHOLE_ROWS, None)
+        removed[table] = columns | removed.get(table, {})
 
 
 def _list_initial_values(diff: TableDiff, before: Snapshot) -> dict[str, list[int]]:

@@ -7,7 +7,9 @@ from rescind import Restoration
 from rescind.evidence import Conflict
 from rescind.tools.postgres._footprint import (
     Footprints,
+    count_recorded,
     find_unexpected_changes,
+    has_new_generated_values,
     has_surviving_rows,
     record_footprints,
 )
@@ -21,7 +23,7 @@ from rescind.tools.postgres._later_writes import (
 )
 from rescind.tools.postgres._logical_schema import describe_unrestored_objects, get_digest
 from rescind.tools.postgres._migration_file import Script
-from rescind.tools.postgres._migration_models import Migrate, Migration, MigrationMarker, Trial
+from rescind.tools.postgres._migration_models import Migrate, Migration, Trial
 from rescind.tools.postgres._observer import Observer, Snapshot
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_tables
 
@@ -67,6 +69,7 @@ class MigrationUndo:
         self._require_unaltered(
             [name for name, change in undone.changes.items() if change.before != expected.get(name)]
         )
+        self._require_originals_kept(undone)
         effect = await asyncio.to_thread(_compute_effect, current, undone)
         unscanned = [
             diff for diff in effect.removed if not diff.is_compared and diff.source.name not in unedited
@@ -83,6 +86,23 @@ class MigrationUndo:
                 f"objects in {self.request.database!r} were created, altered or dropped after the migration "
                 f"{self.request.name!r}: {', '.join(objects)}. Nothing was changed. Revert that and retry, or undo "
                 "the migration manually"
+            )
+
+    def _require_originals_kept(self, undone: Snapshot) -> None:
+        """Raise `Conflict` if `down` drops, without approval, an empty table or column that `up` found in place."""
+        if self.migration.lost or self.trial.unchecked or self.request.restores == "residue":
+            return
+        dropped = [
+            name
+            for name, change in undone.changes.items()
+            if change.after is None
+            and name not in (self.migration.changes or {})
+            and name.startswith("the table column ")
+        ]
+        if dropped:
+            raise Conflict(
+                f"`down` of the migration {self.request.name!r} would drop {', '.join(dropped)}, which `up` did not "
+                "create. Nothing was changed. Undo the migration manually"
             )
 
     async def _check_large_created_tables(self, observer: Observer) -> set[str]:
@@ -108,7 +128,15 @@ class MigrationUndo:
     async def _find_destroyed_data(self, observer: Observer, effect: _DownEffect) -> list[str]:
         removed = await asyncio.to_thread(find_unexpected_changes, effect.removed, self.trial.removed)
         written = await asyncio.to_thread(find_unexpected_changes, effect.written, self.trial.restored)
-        added = [change for change in written if change.column == WHOLE_ROWS and change.diff.target]
+        # Rows that `down` also added in the trial, such as those of an audit trigger, differ in their IDs and times.
+        added = [
+            change
+            for change in written
+            if change.column == WHOLE_ROWS
+            and change.diff.target
+            and len(change.diff.missing[WHOLE_ROWS])
+            > count_recorded(self.trial.restored, change.diff.source.name, WHOLE_ROWS)
+        ]
         has_footprints = all(
             change.is_certain and change.diff.source.name in self.trial.checksums_after for change in removed
         )
@@ -174,6 +202,8 @@ class MigrationUndo:
         ]
         for diff in effect.removed:
             name = diff.source.name
+            if has_new_generated_values(diff, self.trial.removed):
+                names.append(f"the values that later rows of {name} had in the dropped columns")
             if diff.target and (diff.target.name in unequal or name not in self.trial.checksums_after):
                 deleted = record_footprints([diff]).get(name, {}).get(WHOLE_ROWS)
                 names += [name] if deleted != self.trial.removed.get(name, {}).get(WHOLE_ROWS) else []
@@ -181,27 +211,6 @@ class MigrationUndo:
         return names + [
             name for name in suspect if effect.restored.get(name) != self.trial.restored.get(name)
         ]
-
-
-def _list_claims(marker: MigrationMarker) -> set[str]:
-    """Return the objects that a migration's scripts change, and the columns whose values its `down` removes."""
-    claims = set(marker.changes or ())
-    if trial := marker.trial:
-        claims |= trial.down_objects.keys()
-        for table, columns in trial.removed.items():
-            claims |= {f"the values of {table}.{column}" for column in columns if column != WHOLE_ROWS}
-    return claims
-
-
-def require_no_dependents(migration: MigrationMarker, later_markers: list[MigrationMarker]) -> None:
-    """Raise `Conflict` if a later migration claims the same objects. Equal content does not rule that out."""
-    claims = _list_claims(migration)
-    for later in later_markers:
-        if later.trial and (shared := sorted(claims & _list_claims(later))):
-            raise Conflict(
-                f"the later migration {later.name!r} also relies on {', '.join(shared)}, so {migration.name!r} was "
-                "not undone. Nothing was changed. Keep this step's effect, or undo the later migration first"
-            )
 
 
 def grade_restoration(

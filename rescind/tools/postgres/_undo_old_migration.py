@@ -175,7 +175,7 @@ class OldMigrationUndo:
 
 
 def _deletes_only_own_rows(change: UnexpectedChange, own_deleted: dict[int, int]) -> bool:
-    old, new = change.diff.source.relation, change.diff.target and change.diff.target.relation
+    old, new = change.diff.source.relation, change.diff.target.relation if change.diff.target else None
     # An update or rewrite also gives rows a new `xmin`, so they would count as deleted.
     only_deletes = new is not None and (new.filenode, new.writes[:2]) == (old.filenode, old.writes[:2])
     return only_deletes and change.column == WHOLE_ROWS and len(change.rows) == own_deleted.get(old.oid)

@@ -8,6 +8,7 @@ from temporalio import activity
 from rescind import Absent, Applied, Call, Receipt, Restoration, Risk, Tool, Unknown
 from rescind.evidence import Refused
 from rescind.evidence.postgres import proves
+from rescind.tools.postgres._later_steps import require_no_dependents, undo_step
 from rescind.tools.postgres._migration_file import Script, parse_down, parse_up, parse_without_sections
 from rescind.tools.postgres._migration_models import Migrate, Migration, MigrationMarker, Touched
 from rescind.tools.postgres._observer import observe
@@ -16,12 +17,10 @@ from rescind.tools.postgres._transaction import (
     Cursor,
     apply_once,
     look_up_outcome,
-    read_later_markers,
     read_marker_transaction_id,
-    undo_once,
 )
 from rescind.tools.postgres._trial import UNDO_TIMEOUT_SECONDS, apply_with_trial
-from rescind.tools.postgres._undo_migration import MigrationUndo, require_no_dependents
+from rescind.tools.postgres._undo_migration import MigrationUndo
 from rescind.tools.postgres._undo_old_migration import OldMigrationUndo
 
 __all__ = ["MIGRATE", "Migrate", "Migration", "Touched", "find_migration", "migrate", "migrate_back"]
@@ -56,7 +55,9 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
     call, request = receipt.call, receipt.call.request
 
     async def undo(cursor: Cursor, marker: MigrationMarker) -> Restoration:
-        require_no_dependents(marker, await read_later_markers(cursor, call.key, MigrationMarker))
+        if marker.trial and marker.trial.is_no_op and marker.trial.down_objects and not marker.lost:
+            return Restoration.nothing("`up` changed nothing, so `down` was not run")
+        await require_no_dependents(cursor, call.key, marker.objects, marker.trial)
         if marker.trial is None:
             up, down = parse_without_sections(request.up), parse_without_sections(request.down)
             old = OldMigrationUndo(
@@ -65,10 +66,13 @@ async def migrate_back(receipt: Receipt[Migrate, Migration]) -> Restoration:
             return await observe(cursor, old.run, secret=call.undo_key, script=up + down)
         up, down = _parse_scripts(request)
         work = MigrationUndo(request, up, down, marker, marker.trial).run
-        names = {*marker.trial.checksums_after, *marker.trial.initial_values, *marker.trial.sequences}
-        return await observe(cursor, work, secret=call.undo_key, script=up + down, names=names)
+        scanned = marker.trial.checksums_after
+        names = {*scanned, *marker.trial.initial_values, *marker.trial.sequences}
+        return await observe(
+            cursor, work, secret=call.undo_key, script=up + down, names=names, scanned=scanned
+        )
 
-    return await undo_once(request.database, call.key, MigrationMarker, undo)
+    return await undo_step(request.database, call.key, MigrationMarker, undo)
 
 
 @activity.defn

@@ -19,6 +19,7 @@ from rescind.tools.postgres._introspection import (
     read_column_definition,
     read_table_definitions,
 )
+from rescind.tools.postgres._later_steps import require_no_dependents, undo_step
 from rescind.tools.postgres._transaction import (
     LOCK_RETRIES,
     Cursor,
@@ -26,7 +27,6 @@ from rescind.tools.postgres._transaction import (
     fetch_one,
     look_up_outcome,
     read_later_markers,
-    undo_once,
 )
 
 
@@ -105,16 +105,16 @@ async def rename_table_back(receipt: Receipt[RenameTable, RenamedTable]) -> Rest
             )
         if current.digest != result.definition:
             raise Conflict(f"{subject} was altered after this step; it keeps its new name")
-        if any(
-            later.oid == oid for later in await read_later_markers(cursor, receipt.call.key, RenamedTable)
-        ):
+        renames = await read_later_markers(cursor, receipt.call.key, RenamedTable)
+        if any(later.oid == oid for later in renames.values()):
             raise Conflict(f"{subject} has its name from a later step and keeps it. Undo that step first")
         if await find_relation(cursor, request.schema_name, request.table):
             raise Conflict(f"{subject} cannot be renamed back: the name {request.table!r} is now in use")
+        await _require_no_later_migration(cursor, receipt.call.key, result.oid)
         await _execute_rename(cursor, request.schema_name, request.to, request.table)
         return Restoration.exact()
 
-    return await undo_once(request.database, receipt.call.key, RenamedTable, undo)
+    return await undo_step(request.database, receipt.call.key, RenamedTable, undo)
 
 
 @activity.defn
@@ -213,6 +213,7 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
             raise Conflict(
                 f"{subject} was altered or gained dependent objects after this step; it was not dropped"
             )
+        await _require_no_later_migration(cursor, receipt.call.key, result.table, result.number)
         await cursor.execute("SELECT set_config('row_security', 'off', true)")
         if (
             await fetch_one(
@@ -230,7 +231,7 @@ async def drop_column(receipt: Receipt[AddColumn, AddedColumn]) -> Restoration:
         )
         return Restoration.exact()
 
-    return await undo_once(request.database, receipt.call.key, AddedColumn, undo)
+    return await undo_step(request.database, receipt.call.key, AddedColumn, undo)
 
 
 @activity.defn
@@ -265,6 +266,14 @@ async def _lock_table(cursor: Cursor, schema: str, name: str) -> int | None:
         sql.SQL("LOCK TABLE {} IN ACCESS EXCLUSIVE MODE").format(sql.Identifier(schema, name))
     )
     return await find_table_oid(cursor, schema, name)
+
+
+async def _require_no_later_migration(cursor: Cursor, key: str, table: int, column: int = 0) -> None:
+    """Raise `Conflict` if a later migration relies on the column, or on the table if `column` is 0."""
+    query = (
+        "SELECT 'the ' || type || ' ' || identity FROM pg_identify_object('pg_class'::regclass, %s::oid, %s)"
+    )
+    await require_no_dependents(cursor, key, await fetch_one(cursor, query, (table, column)))
 
 
 async def _execute_rename(cursor: Cursor, schema: str, table: str, to: str) -> None:
