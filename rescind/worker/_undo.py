@@ -14,7 +14,6 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.adapters._declaration import ExplicitUndoCall, explicit_undo_call, get_adapter
 from rescind.adapters._lookup import EffectRemains
-from rescind.adapters._signature import get_set_fields
 from rescind.adapters._value_encoding import encode_value, get_payload_converter
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable, truncate_and_escape
@@ -48,9 +47,6 @@ KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no comp
 
 _LEDGER_WRITE_RESERVE = timedelta(seconds=1)
 """Time that follow-up calls in an attempt leave for recording the outcome."""
-
-_MAX_BLIND_UNDOS = 10
-"""With more attempts of unknown outcome, `undo_if_unsure` escalates instead of compensating each."""
 
 _MIN_CALL_TIMEOUT = timedelta(milliseconds=100)
 
@@ -155,10 +151,8 @@ class _UndoAttempt:
             return await self._undo_until_absent(receipt, len(admission.unproven), needs_proof=may_duplicate)
         extra_attempts = await self._count_extra_attempts() if may_duplicate else 0
         restoration = await self._call_compensation(receipt)
-        if extra_attempts and not (extra_attempts <= _MAX_BLIND_UNDOS and self._can_undo_blindly(receipt)):
+        if extra_attempts:
             raise PossibleDuplicate
-        for _ in range(extra_attempts):
-            await self._call_compensation(receipt)
         return restoration
 
     async def _undo_until_absent(
@@ -176,6 +170,8 @@ class _UndoAttempt:
                 raise PossibleDuplicate
             if not isinstance(lookup_result, Applied):
                 return restoration
+            if (adapter := get_adapter(self.tool)) and adapter.lookup and not adapter.lookup.is_keyed:
+                raise PossibleDuplicate  # the remaining effect may belong to another saga
             receipt = receipt.model_copy(update={"result": lookup_result.result})
             explicit_undo_call.set(None)  # the workflow's arguments name the first effect
         raise StillFound(
@@ -191,18 +187,6 @@ class _UndoAttempt:
         except LedgerUnavailable as error:
             raise TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
         return max(0, len(recorded.unproven) - recorded.found) if recorded else 0
-
-    def _can_undo_blindly(self, receipt: Receipt[Any, Any]) -> bool:
-        """Return whether the compensation also covers an attempt whose result is unknown."""
-        adapter = get_adapter(self.tool)
-        if adapter is None or not self.tool.undo_if_unsure:
-            return self.tool.undo_if_unsure
-        fields = get_set_fields(receipt.call.request)
-        with suppress(Exception):  # `undo_args` needs the result
-            return adapter.derive_undo_arguments(fields, None) == adapter.derive_undo_arguments(
-                fields, receipt.result.value
-            )
-        return False
 
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
@@ -224,7 +208,7 @@ class _UndoAttempt:
         try:
             return isinstance(await self._run_lookup(call), Absent)
         except Exception as error:  # noqa: BLE001  (any lookup error is inconclusive)
-            activity.logger.warning("%s: the lookup failed: %s", self.params.step, error)
+            activity.logger.warning(f"{self.params.step}: the lookup failed: {error}")
             return False
 
     async def _run_lookup(self, call: Call[Any]) -> _runtime.LookupResult:
