@@ -243,7 +243,12 @@ class RemoteDeclaration:
             return AdaptedLookup(observe, self._signature).interpret(await observe(params))
 
         async def undo(params: Receipt[Any, Any]) -> Restoration:
-            await invoke(self, self.undo, params.call, self._build_undo_arguments(params))
+            await invoke(
+                self,
+                self.undo,
+                params.call,
+                self.build_undo_arguments(params.call.request, params.result.value),
+            )
             restoration = Restoration.unverified(
                 "the undo succeeded, but the resulting state was not checked"
             )
@@ -291,15 +296,16 @@ class RemoteDeclaration:
         """Return the encoded arguments of the call."""
         return [getattr(request, name) for name in self.parameters if name in request.model_fields_set]
 
-    def _build_undo_arguments(self, receipt: Receipt[Any, Any]) -> list[JsonValue]:
-        request, converter = receipt.call.request, get_payload_converter()
+    def build_undo_arguments(self, request: Request, returned: JsonValue) -> list[JsonValue]:
+        """Return the encoded arguments of the compensation."""
+        converter = get_payload_converter()
         if self.undo_args is None:
             return self.list_arguments(request)
         named = {
             name: decode_value(getattr(request, name), _strip_marks(hint), converter)
             for name, hint in self.parameters.items()
         }
-        result = decode_value(receipt.result.value, _strip_marks(self.result_type), converter)
+        result = decode_value(returned, _strip_marks(self.result_type), converter)
         return [encode_value(value, converter) for value in self.undo_args(CallArguments(**named), result)]
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from pydantic import BaseModel, ConfigDict, JsonValue
 
+from rescind.contract._request_reads import READS_BY_REQUEST
 from rescind.contract._stored_models import parse_stored_model
 
 
@@ -22,6 +23,13 @@ class Request(FrozenModel, extra="forbid", strict=True):
     Requests are stored in the workflow history and the ledger, in plain text unless encryption is on. Mark personal
     data with `Sensitive[...]`. Do not pass credentials: name a connection, and configure it on the worker.
     """
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
+
+        def __getattribute__(self, name: str) -> object:
+            if (reads := READS_BY_REQUEST.get(id(self))) is not None:
+                reads.add(name)
+            return object.__getattribute__(self, name)
 
 
 class Result(FrozenModel, extra="forbid", strict=True):

@@ -37,6 +37,7 @@ class Refusal(StrEnum):
     UNPROVEN = "unproven"
     UNSETTLED = "unsettled"
     KEYS_DIFFER = "keys_differ"
+    SHARED_EFFECT_UNDONE = "shared_effect_undone"
     NOT_FITTING = "not_fitting"
     NOT_COMMITTED = "not_committed"
     SIBLING_IN_DOUBT = "sibling_in_doubt"
@@ -63,6 +64,7 @@ _REFUSAL_MESSAGES = {
     Refusal.UNPROVEN: "an earlier attempt has not reported, and this tool is never called twice",
     Refusal.UNSETTLED: "an effect is not settled and may or may not be applied",
     Refusal.KEYS_DIFFER: "the applied effects in the ledger differ from those of this run",
+    Refusal.SHARED_EFFECT_UNDONE: "another saga got the same result as one of its steps, and has undone that effect",
     Refusal.NOT_FITTING: "the decision is not allowed in the effect's current state",
     Refusal.NOT_COMMITTED: "only a committed saga can be partially undone",
     Refusal.SIBLING_IN_DOUBT: (

@@ -4,7 +4,7 @@
 -- An effect reads and writes its resources between its `first_turn` and its `last_turn`. Storing a before-image renews
 -- the first turn, so an effect that read another's write always has the higher one.
 
--- An index of `effect.resources`. Here `last_turn` also covers the compensation, and is the largest possible value while
+-- An index of `used_paths`. Here `last_turn` also covers the compensation, and is the largest possible value while
 -- a call is running.
 create table if not exists resource_use (
     key       text collate "C" not null references effect on delete cascade,
@@ -13,6 +13,12 @@ create table if not exists resource_use (
     primary key (key, path)
 );
 create index if not exists resource_use_order on resource_use (path, last_turn);
+
+-- A step that declares no resources but returned an ID uses the resource that its request and that ID name.
+create or replace function used_paths(e effect) returns text[] language sql stable as $$
+    select coalesce(e.resources, case when starts_with(e.fingerprint, 'id:') then array[left(encode(sha256(
+        convert_to(split_part(e.saga, '/', 1) || e.digest || e.fingerprint, 'utf8')), 'hex'), 16) || '/'] end)
+$$;
 
 -- Called by `store`: return the effect with the turn at which its forward call had ended.
 create or replace function with_last_turn(was effect, become effect) returns effect language plpgsql as $$
@@ -31,13 +37,18 @@ declare
                          when e.state = 'undone' then nextval('turn') else e.last_turn end;
 begin
     delete from resource_use where key = e.key;
-    insert into resource_use select distinct e.key, path, ended from unnest(e.resources) as path;
+    insert into resource_use select distinct e.key, path, ended from unnest(used_paths(e)) as path;
 end $$;
 
 create or replace function may_be_applied(e effect) returns boolean language plpgsql immutable as $$
 begin
     return e.state in ('applied', 'undoing', 'stuck', 'in_doubt') or is_left(e)
         or (e.state = 'intended' and e.unproven <> '{}');
+end $$;
+
+create or replace function is_undo_due(e effect) returns boolean language plpgsql stable as $$
+begin
+    return e.undo_try > 0 or (select state in ('unwinding', 'closed') or e.key = any (part) from saga where id = e.saga);
 end $$;
 
 -- Other sagas' effects on overlapping resources that had not ended at the turn `after`. A no-op on a parent resource
@@ -65,24 +76,45 @@ begin
         limit 1);
 end $$;
 
+-- Whether another saga compensated an ID while a step of this saga that returned it was running. That undo saw no
+-- conflict, because the ID was not recorded yet.
+create or replace function has_lost_shared_effect(saga_id text) returns boolean language plpgsql as $$
+declare
+    paths text[] := array(
+        select unnest(used_paths(e)) from effect as e where saga = saga_id and state = 'applied' and resources is null);
+begin
+    if paths = '{}' then
+        return false;
+    end if;
+    -- Wait for undos that are starting. Latching only shared paths keeps a long saga within the lock table.
+    perform latch_paths(array(
+        select wanted from unnest(paths) as wanted
+        where (select count(*) from (select from resource_use where path = wanted limit 2) as uses) > 1), false);
+    return exists (
+        select from effect as e, uses_since(saga_id, used_paths(e), e.first_turn) as other
+        where e.saga = saga_id and e.state = 'applied' and e.resources is null
+          and other.undo_try > 0 and other.conflict_saga is null);
+end $$;
+
 -- Whether two calls yielded one external effect. A call has no fingerprint until it reports its result.
 create or replace function is_same_effect(a effect, b effect) returns boolean language sql immutable as $$
     select a.digest = b.digest and coalesce(a.fingerprint = b.fingerprint, coalesce(a.fingerprint, b.fingerprint) <> '')
 $$;
 
 -- Other sagas' effects that may be the same external effect: on the same resource, or in a restart of the workflow ID.
--- Of the earlier sagas on a resource only the last counts, because it may have replaced what those before it did.
+-- Of the earlier sagas on a resource only the last that is not being undone counts, because it may have replaced what
+-- those before it did.
 create or replace function shared_effects(e effect) returns setof effect language plpgsql stable as $$
 begin
     return query
-        select * from uses_since(e.saga, e.resources, e.first_turn) as other where is_same_effect(e, other)
+        select * from uses_since(e.saga, used_paths(e), e.first_turn) as other where is_same_effect(e, other)
         union all
         select other.*
-        from unnest(e.resources) as wanted cross join lateral (
+        from unnest(used_paths(e)) as wanted cross join lateral (
             select earlier.saga
             from resource_use as u join effect as earlier using (key)
             where u.path = wanted and u.last_turn < e.first_turn and earlier.saga <> e.saga
-              and may_be_applied(earlier)
+              and may_be_applied(earlier) and not is_undo_due(earlier)
             order by u.last_turn desc limit 1) as previous
         join effect as other on other.saga = previous.saga
         where is_same_effect(e, other)
@@ -132,8 +164,7 @@ begin
     ) as candidate
     cross join lateral (select (candidate.found).*) as other
     join saga as s on s.id = other.saga
-    cross join lateral (
-        select s.state in ('unwinding', 'closed') or other.key = any (s.part) or other.undo_try > 0 as is_due) as undo
+    cross join lateral (select is_undo_due(candidate.found) as is_due) as undo
     -- An earlier effect that is being undone waits for this one, and not the other way around. Of two concurrent
     -- calls, only the before-images show which was earlier.
     where may_be_applied(candidate.found) and (other.first_turn > e.first_turn or not (undo.is_due and is_ordered))

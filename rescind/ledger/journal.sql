@@ -171,11 +171,12 @@ declare
     line_body jsonb := jsonb_strip_nulls(detail);
 begin
     if become.key is not null then
-        if become.resources is not null then
+        if used_paths(become) is not null then
             become := with_last_turn(was, become);
         end if;
         perform write_effect(was, become);
-        if become.resources is distinct from was.resources or (was.resources is not null and become.state <> was.state)
+        if used_paths(become) is distinct from used_paths(was)
+            or (used_paths(was) is not null and become.state <> was.state)
         then
             perform index_resources(become);
         end if;

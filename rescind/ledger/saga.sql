@@ -23,6 +23,8 @@ begin
         return refused('unsettled', 'saga', this.state);
     elsif standing_keys_digest(saga_id) <> keys_digest then
         return refused('keys_differ', 'saga', this.state);
+    elsif this.state = 'open' and has_lost_shared_effect(saga_id) then
+        return refused('shared_effect_undone', 'saga', this.state);
     elsif this.state = 'open' then
         this.state := 'sealed';
         perform store('seal', entered, this, null, null);

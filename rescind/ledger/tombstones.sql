@@ -58,7 +58,7 @@ begin
         where not exists (
             select from resource_use as u join effect as later using (key)
             where u.path = wanted and u.last_turn > previous.last_turn and u.last_turn < e.first_turn
-              and later.saga <> e.saga and may_be_applied(later)));
+              and later.saga <> e.saga and may_be_applied(later) and not is_undo_due(later)));
 end $$;
 
 -- The purged saga that an undo of the effect conflicts with, by the rules of `find_conflict`, or null.
@@ -68,14 +68,14 @@ declare
 begin
     return (
         select other.saga
-        from unnest(e.resources) as wanted
+        from unnest(used_paths(e)) as wanted
         join purged_effect as other on paths_overlap(other.path, wanted) and other.last_turn > e.first_turn
         where (other.changed or length(other.path) >= length(wanted))
           and ((e.detects_conflicts and coalesce(other.fields && e.fields, true))
             or (may_share and is_same_purged_effect(e, other)))
         union all
         select other.saga
-        from unnest(e.resources) as wanted join purged_effect as other on other.saga = previous_purged_user(e, wanted)
+        from unnest(used_paths(e)) as wanted join purged_effect as other on other.saga = previous_purged_user(e, wanted)
         where may_share and other.digest is not null and is_same_purged_effect(e, other)
         union all
         select other.saga from purged_effect as other

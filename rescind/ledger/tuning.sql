@@ -10,7 +10,7 @@ begin
         where pronamespace = 'rescind'::regnamespace and proname in (
             'acquire', 'earlier_outcomes', 'find_conflict', 'find_holder', 'find_restorer', 'find_step_blocker',
             'index_resources', 'locks_to_retake', 'grant_locks', 'poll_request', 'queue_undo', 'sibling_in_doubt',
-            'update_locks')
+            'has_lost_shared_effect', 'update_locks')
     loop
         execute format(
             'alter function %s set plan_cache_mode = force_generic_plan set enable_seqscan = off'

@@ -81,9 +81,9 @@ begin
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
     else
         become.fenced := true;
-        if this.min_version is not null or was.resources is not null then
+        if this.min_version is not null or used_paths(was) is not null then
             locks := locks_to_retake(saga_id, was);
-            answer := queue_undo(saga_id, locks, was.resources);
+            answer := queue_undo(saga_id, locks, used_paths(was));
         end if;
         conflict := find_conflict(was);
         if answer is null and conflict.undecided then

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 
 from pydantic import JsonValue
 
 from rescind.contract._catalogue import AnyTool
+from rescind.contract._request_reads import ALL_FIELDS
 from rescind.ledger import EffectAddress, Ledger
 from rescind.ledger._client import StaleRead
 from rescind.ledger._report import strip_namespace
@@ -19,20 +21,45 @@ def format_conflict(saga: str) -> str:
     return (
         f"saga {strip_namespace(saga)} also wrote or relies on this step's resource, and the undo would remove its "
         "work. The undo is retried automatically if that saga is undone; otherwise waive the step or undo it manually"
+        ". If the tool's calls never affect each other, declare it with detect_conflicts=False"
     )
 
 
 async def store_before_image(
-    ledger: Ledger, at: EffectAddress, attempt: int, before: JsonValue, *, tool: AnyTool, request: JsonValue
+    ledger: Ledger,
+    at: EffectAddress,
+    attempt: int,
+    before: JsonValue,
+    *,
+    tool: AnyTool,
+    request: JsonValue,
+    reads: Collection[str],
 ) -> JsonValue:
-    """Store a before-image. One that is or contains `SetFields` turns conflict detection on."""
+    """Store a before-image. One that is or contains `SetFields` turns conflict detection on.
+
+    `reads` names the attributes of the request that the tool has read so far.
+    """
     fields = _find_set_fields(before)
     is_inferred = fields and not tool.acts_on and tool.detect_conflicts is not False
-    resources = [infer_record_name(tool.name, request, fields)] if is_inferred else []
+    # Equal requests must match even if the tool read different fields, for example because of a cache.
+    views = (request, _drop_unread_fields(tool, request, reads)) if is_inferred else ()
+    resources = [infer_record_name(tool.name, view, fields) for view in views]
     try:
         return await ledger.remember(at, attempt, before, fields=fields, resources=resources)
     except StaleRead as error:
         raise TooLate(str(error)) from None
+
+
+def _drop_unread_fields(tool: AnyTool, request: JsonValue, reads: Collection[str]) -> JsonValue:
+    if (
+        ALL_FIELDS in reads
+        or not reads
+        or not isinstance(request, dict)
+        or tool.request_type.__private_attributes__
+    ):
+        return request
+    fields = tool.request_type.model_fields
+    return {name: value for name, value in request.items() if name in reads or name not in fields}
 
 
 def _find_set_fields(image: JsonValue) -> dict[str, JsonValue]:
@@ -59,16 +86,3 @@ def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValu
         if sources:
             identity.pop(sources[-1], None)
     return hash_text(json.dumps([tool, identity], sort_keys=True))
-
-
-def fingerprint_result(
-    request: JsonValue, value: JsonValue, *, has_lookup: bool, undo_uses_result: bool
-) -> str | None:
-    """Hash the return value of an `undoable` call that used no idempotency key, if an equal call can share its effect.
-
-    That is so if a lookup finds the effect by the arguments alone, or the undo addresses it by a returned ID. Equal
-    calls to a counter have neither property.
-    """
-    is_echo = isinstance(request, dict) and value in request.values()
-    is_id = undo_uses_result and value is not None and not isinstance(value, bool) and not is_echo
-    return hash_text(json.dumps(value, sort_keys=True)) if has_lookup or is_id else None

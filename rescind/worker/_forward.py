@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import math
 import time
 from contextlib import suppress
@@ -21,6 +22,7 @@ from rescind.adapters._lookup import Baseline, dump_baseline, parse_baseline
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
 from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
+from rescind.contract._request_reads import record_reads
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import REFUSED, Evidence, NothingHappened, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
@@ -46,7 +48,7 @@ from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
 from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
 from rescind.worker._cancellation import CallCancelled, CancellationRelay
-from rescind.worker._conflicts import fingerprint_result, store_before_image
+from rescind.worker._conflicts import store_before_image
 from rescind.worker._heartbeats import (
     counted_attempt_number,
     discount_earlier_attempts,
@@ -57,6 +59,7 @@ from rescind.worker._ledger import WorkerLedger
 from rescind.worker._origin import build_origin, current_origin
 from rescind.worker._require_approval import approved_reason
 from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
+from rescind.worker._shared_effects import CompletedCall
 
 _FREE_LOOKUP_SECONDS = 1.0
 """A lookup before the call takes this much from the attempt's overhead, and the rest from the call's timeout."""
@@ -94,6 +97,7 @@ class ForwardAttempt:
         self._adapter, self._options = get_adapter(tool), CallOptions(params)
         self._is_intercepted = self._adapter is not None and params.tries is not None
         self._request, self._keys = params.request, collect_provided_keys()
+        self._request_reads: set[str] = set()
         self._warning: str | None = None
         self._step_version, self._call_ends_at = tool.version, math.inf
 
@@ -219,6 +223,7 @@ class ForwardAttempt:
             override_info(
                 self._options.get_info_overrides(self.counted_attempts) if self._is_intercepted else {}
             ),
+            record_reads(call.request, self._request_reads),
             watch_own_heartbeats(self.cancellation.on_heartbeat, manual=self.params.beats_itself),
         ):
             return await self.runtime.run_tool_function(
@@ -273,6 +278,7 @@ class ForwardAttempt:
             before,
             tool=self.tool,
             request=self._request,
+            reads=self._request_reads,
         )
 
     async def _handle_success(self, result: Any, *, recovered: bool) -> StepResult:
@@ -303,14 +309,18 @@ class ForwardAttempt:
 
     def _fingerprint(self, result: JsonValue) -> str | None:
         """Identify the effect of an activity that ignores the idempotency key, which other sagas may share."""
-        if self._adapter is None or not isinstance(result, dict) or any(key.was_read for key in self._keys):
+        adapter, request = self._adapter, self._request
+        is_independent = self.tool.detect_conflicts is False or any(key.was_read for key in self._keys)
+        if adapter is None or is_independent or not isinstance(result, dict) or not isinstance(request, dict):
             return None
-        return fingerprint_result(
-            self._request,
+        derive = functools.partial(adapter.derive_undo_arguments, request, result.get("value"))
+        return CompletedCall(
+            request,
             result.get("value"),
+            derive if adapter.declared.undo_args else None,
             has_lookup=self.tool.lookup is not None,
-            undo_uses_result=self._adapter.declared.undo_args is not None,
-        )
+            is_idempotent=bool(adapter.declared.idempotent),
+        ).compute_fingerprint()
 
     def _build_step_result(
         self, serialized: SerializedResult, *, changed: bool = True, recovered: bool = False

@@ -21,6 +21,7 @@ from rescind.ledger._values import JsonDocument
 from rescind.worker._attempt_memory import RememberingLedger
 from rescind.worker._failures import TooLate
 from rescind.worker._observed_ledger import ObservedLedger
+from rescind.worker._shared_effects import ID_PREFIX
 
 T = TypeVar("T")
 
@@ -137,6 +138,14 @@ class WorkerLedger(RememberingLedger, ObservedLedger):
         if isinstance(admission, Refused) and admission.why is Refusal.KEY_REUSED:
             self._require_digest_key((await self._read_digests(at.key))["request"])
         return admission
+
+    async def finish(self, *args: Any, fingerprint: str | None = None, **options: Any) -> Any:
+        """Record an attempt's outcome."""
+        if fingerprint and self._encryption.is_enabled:
+            fingerprint = (ID_PREFIX if fingerprint.startswith(ID_PREFIX) else "") + self._key_digest(
+                fingerprint
+            )
+        return await super().finish(*args, fingerprint=fingerprint, **options)
 
     async def ask(
         self, at: EffectAddress, *, digest: str, shown: JsonValue, **options: Any

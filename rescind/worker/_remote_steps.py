@@ -33,6 +33,7 @@ from rescind.worker._failures import taken_over_error
 from rescind.worker._foreign_calls import current_headers
 from rescind.worker._forward import ForwardAttempt
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
+from rescind.worker._shared_effects import CompletedCall
 
 _BASELINE_SECONDS = 10.0
 """The time for the lookup before a call. It must fit into a tool's default timeout."""
@@ -127,6 +128,24 @@ class _RemoteAttempt(ForwardAttempt):
         )
 
 
+async def _fingerprint_result(runtime: WorkerRuntime, params: FinishRemoteInput) -> str | None:
+    """Identify the effect of a service that ignores the step's key, which other sagas may share."""
+    declared = REMOTE_DECLARATIONS.get(params.step.tool)
+    if declared is None or declared.lookup_by_key or declared.tool.detect_conflicts is False:
+        return None
+    recorded = await runtime.ledger.fetch_step(runtime.effect_address(params.step))
+    if recorded is None or not isinstance(recorded.request, dict):
+        return None
+    request = declared.tool.request_type.model_construct(set(recorded.request), **recorded.request)
+    return CompletedCall(
+        declared.list_arguments(request),
+        params.result,
+        functools.partial(declared.build_undo_arguments, request, params.result),
+        has_lookup=declared.lookup is not None,
+        is_idempotent=bool(declared.idempotent),
+    ).compute_fingerprint()
+
+
 def create_remote_step_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that record what a workflow has learned about a call to another worker."""
 
@@ -141,7 +160,13 @@ def create_remote_step_activities(runtime: WorkerRuntime) -> list[Callable[..., 
         is_applied = params.outcome is AttemptOutcome.APPLIED
         result: JsonValue = {"changed": True, "value": params.result} if is_applied else None
         finished = await runtime.ledger.finish(
-            address, params.attempt, params.outcome, result=result, late=params.seconds, error=params.error
+            address,
+            params.attempt,
+            params.outcome,
+            result=result,
+            late=params.seconds,
+            error=params.error,
+            fingerprint=await _fingerprint_result(runtime, params) if is_applied else None,
         )
         return StepResult(state=finished.state, result=result)
 

@@ -1,5 +1,6 @@
 """Tools and activities on the in-memory records of club members."""
 
+import asyncio
 from collections import defaultdict
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -31,6 +32,8 @@ class Member:
     paid: bool = False
     points: int = 0
     is_down: bool = False
+    charges: int = 0
+    response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 MEMBERS: defaultdict[str, Member] = defaultdict(Member)
@@ -41,6 +44,7 @@ class Update(Request):
 
     member: str
     value: str
+    comment: str = ""
 
 
 def define_tool(
@@ -94,7 +98,9 @@ def define_charge(name: str, **options: Any) -> list[Any]:
     @activity.defn(name=f"club_{name}")
     async def charge(member: str) -> str:
         MEMBERS[member].paid = True
-        return f"payment-{member}"
+        MEMBERS[member].charges += 1
+        async with MEMBERS[member].response:
+            return f"payment-{member}"
 
     @activity.defn(name=f"club_undo_{name}")
     async def refund(payment: str) -> None:
@@ -120,6 +126,7 @@ ACTIVITIES = [
     club_reward,
     club_undo_reward,
     *define_charge("charge"),
+    *define_charge("independent_charge", detect_conflicts=False),
     *define_charge("declared_charge", acts_on=_MEMBER),
     *define_charge("locked_charge", acts_on=_MEMBER, lock=True),
 ]

@@ -108,7 +108,10 @@ class Scripted:
             case _ if name in club.TOOLS:
                 value, _, member = rest.partition(" ")
                 await saga.step(
-                    club.TOOLS[name], club.Update(member=member or self.script.member, value=value)
+                    club.TOOLS[name],
+                    club.Update(
+                        member=member or self.script.member, value=value, comment=workflow.info().workflow_id
+                    ),
                 )
             case _:
                 await workflow.execute_activity(

@@ -44,16 +44,36 @@ async def test_counter_is_compensated_in_any_order(club: Club) -> None:
     assert club.member.points == 1
 
 
-@pytest.mark.parametrize("committed", [0, 1])
-async def test_shared_payment_is_not_refunded(club: Club, committed: int) -> None:
-    sagas = [await club.hold("declared_charge") for _ in range(2)]
-    assert await club.end(sagas[committed], "commit") == "completed"
-    assert await club.end(sagas[1 - committed], "fail") == "UndoIncomplete"
+@pytest.mark.parametrize("charge", ["charge", "declared_charge"])
+@pytest.mark.parametrize("committed", [0, 2])
+async def test_shared_payment_is_not_refunded(club: Club, charge: str, committed: int) -> None:
+    sagas = [await club.hold(charge) for _ in range(3)]
+    assert await club.end(sagas.pop(committed), "commit") == "completed"
+    assert [await club.end(saga, "fail") for saga in sagas] == ["UndoIncomplete"] * 2
     assert club.member.paid
 
 
+@pytest.mark.parametrize("charge", ["charge", "declared_charge"])
 @pytest.mark.parametrize("direction", [1, -1])
-async def test_shared_payment_is_refunded_if_both_sagas_fail(club: Club, direction: int) -> None:
-    for saga in [await club.hold("declared_charge") for _ in range(2)][::direction]:
+async def test_shared_payment_is_refunded_if_both_sagas_fail(club: Club, charge: str, direction: int) -> None:
+    for saga in [await club.hold(charge) for _ in range(2)][::direction]:
         await club.end(saga, "fail")
     await eventually(lambda: not club.member.paid, within=50)
+
+
+async def test_payment_that_was_refunded_during_the_call_is_not_committed(club: Club) -> None:
+    first = await club.hold("charge")
+    async with club.member.response:
+        second = await club.launch("charge", "commit")
+        await eventually(lambda: club.member.charges == 2, within=50)
+        await club.end(first, "fail")
+        assert not club.member.paid
+    assert await club.end(second) == "SealRefused"
+    assert await club.run("charge", "commit") == "completed"
+    assert club.member.paid
+
+
+async def test_detection_can_be_turned_off(club: Club) -> None:
+    await club.run("independent_charge", "commit")
+    await club.run("independent_charge", "fail")
+    assert not club.member.paid
