@@ -15,12 +15,14 @@ from typing import Annotated, Any, NoReturn, TypeAlias
 import nexusrpc
 from pydantic import JsonValue
 from temporalio import activity
+from temporalio.common import RawValue
 from temporalio.converter import PayloadConverter
 from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
+from rescind.adapters._declaration import explicit_undo_call
 from rescind.adapters._lookup import AdaptedLookup, Observation, verify_undo
-from rescind.adapters._signature import AdaptedSignature, require_activity_name
+from rescind.adapters._signature import AdaptedSignature, get_set_fields, require_activity_name
 from rescind.adapters._undo_arguments import CallArguments, find_undo_args_problem
 from rescind.adapters._value_encoding import decode_value, encode_value, get_payload_converter
 from rescind.contract._errors import SagaRefused, ToolRefused
@@ -243,12 +245,12 @@ class RemoteDeclaration:
             return AdaptedLookup(observe, self._signature).interpret(await observe(params))
 
         async def undo(params: Receipt[Any, Any]) -> Restoration:
-            await invoke(
-                self,
-                self.undo,
-                params.call,
-                self.build_undo_arguments(params.call.request, params.result.value),
-            )
+            if explicit := explicit_undo_call.get():
+                value = await invoke(self, self.undo, params.call, list(explicit.arguments))
+                explicit.result = decode_value(value, RawValue, get_payload_converter())
+            else:
+                args = self.derive_undo_arguments(get_set_fields(params.call.request), params.result.value)
+                await invoke(self, self.undo, params.call, args)
             restoration = Restoration.unverified(
                 "the undo succeeded, but the resulting state was not checked"
             )
@@ -296,13 +298,13 @@ class RemoteDeclaration:
         """Return the encoded arguments of the call."""
         return [getattr(request, name) for name in self.parameters if name in request.model_fields_set]
 
-    def build_undo_arguments(self, request: Request, returned: JsonValue) -> list[JsonValue]:
-        """Return the encoded arguments of the compensation."""
-        converter = get_payload_converter()
+    def derive_undo_arguments(self, fields: Mapping[str, JsonValue], returned: JsonValue) -> list[JsonValue]:
+        """Return the compensation's encoded arguments for a step's request fields and encoded return value."""
         if self.undo_args is None:
-            return self.list_arguments(request)
+            return [fields[name] for name in self.parameters if name in fields]
+        converter = get_payload_converter()
         named = {
-            name: decode_value(getattr(request, name), _strip_marks(hint), converter)
+            name: decode_value(fields.get(name), _strip_marks(hint), converter)
             for name, hint in self.parameters.items()
         }
         result = decode_value(returned, _strip_marks(self.result_type), converter)

@@ -31,7 +31,7 @@ class SetFields(FrozenModel, extra="forbid"):
 
     Equal values do not prove that no other saga wrote the fields, so the ledger also reports a conflict if a later saga
     set or relied on one of them. It identifies the record by the tool's `acts_on` or, without that, by the request
-    fields that do not supply the new values.
+    fields that the tool reads before `remember`, except those that supply the new values.
 
     Attributes:
         was: The values before the call.

@@ -166,7 +166,8 @@ class Tool(
         lock: Lock the resources in `acts_on` before the call, until the saga commits or has been undone.
         detect_conflicts: Whether the undo is a conflict if a later saga wrote or relied on an `acts_on` resource. Set
             True if the compensation restores or deletes state, and False if it commutes, like a counter's. By default
-            it is on with `lock=True` or a `SetFields` before-image.
+            it is on with `lock=True` or a `SetFields` before-image, and for equal `undoable` calls that return the
+            same ID. False needs no `acts_on`.
         undo_if_unsure: If a call's outcome is unknown, run the compensation instead of alerting an operator. The
             compensation must be harmless if nothing happened, and accept a result with default field values.
         stands_if: A `(field, value)` pair that marks a request's effect as permanent. Such a request counts as approved

@@ -21,7 +21,18 @@ from rescind.contract._errors import RescindError
 from rescind.contract._models import Request, Restoration
 from rescind.contract._tool import ATTEMPT_OVERHEAD, Retries
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Busy, EffectAddress, EffectView, Finished, Go, Ledger, LedgerError, Refused, Replay
+from rescind.ledger import (
+    Blocked,
+    Busy,
+    EffectAddress,
+    EffectView,
+    Finished,
+    Go,
+    Ledger,
+    LedgerError,
+    Refused,
+    Replay,
+)
 from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
@@ -72,7 +83,7 @@ class CrashingLedger(Ledger):
         self.killed_at: CrashPoint | None = None
         self.pause: AttemptPause | None = None
 
-    async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Refused:
+    async def begin(self, at: EffectAddress, **kwargs: Any) -> Go | Replay | Busy | Blocked | Refused:
         """Record the attempt, then crash or pause if requested."""
         result = await super().begin(at, **kwargs)
         if isinstance(result, Go):
@@ -80,9 +91,9 @@ class CrashingLedger(Ledger):
             await self._pause_if_requested()
         return result
 
-    async def remember(self, at: EffectAddress, attempt: int, before: JsonValue) -> JsonValue:
+    async def remember(self, at: EffectAddress, attempt: int, before: JsonValue, **kwargs: Any) -> JsonValue:
         """Store the before-image, then crash if requested."""
-        stored = await super().remember(at, attempt, before)
+        stored = await super().remember(at, attempt, before, **kwargs)
         self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 

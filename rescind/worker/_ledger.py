@@ -124,10 +124,10 @@ class WorkerLedger(RememberingLedger, ObservedLedger):
 
     # Workflows compute plain digests, against which a reader of the ledger could test guessed requests.
 
-    async def begin(
-        self, at: EffectAddress, *, digest: str, approval: JsonValue = None, **options: Any
-    ) -> Any:
+    async def begin(self, at: EffectAddress, **options: Any) -> Any:
         """Record an attempt. A step that was begun with a plain digest still matches."""
+        digest: str = options.pop("digest")
+        approval: JsonValue = options.pop("approval", None)
         if isinstance(approval, dict):
             approval = {"digest": await self._match_approval_digest(at.key, str(approval["digest"]))}
         if self._encryption.digest_key:

@@ -136,11 +136,10 @@ async def _fingerprint_result(runtime: WorkerRuntime, params: FinishRemoteInput)
     recorded = await runtime.ledger.fetch_step(runtime.effect_address(params.step))
     if recorded is None or not isinstance(recorded.request, dict):
         return None
-    request = declared.tool.request_type.model_construct(set(recorded.request), **recorded.request)
     return CompletedCall(
-        declared.list_arguments(request),
+        [recorded.request.get(name) for name in declared.parameters],
         params.result,
-        functools.partial(declared.build_undo_arguments, request, params.result),
+        functools.partial(declared.derive_undo_arguments, recorded.request, params.result),
         has_lookup=declared.lookup is not None,
         is_idempotent=bool(declared.idempotent),
     ).compute_fingerprint()
