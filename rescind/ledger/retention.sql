@@ -90,6 +90,15 @@ begin
           and e.state = 'intended' and e.resources is null and e.first_turn < restored and e.landing > now());
 end $$;
 
+-- Whether a step's tool declared an `undo_within` that has not yet passed.
+create or replace function has_open_undo_window(saga_id text) returns boolean language plpgsql stable as $$
+declare
+    seconds float8 := (
+        select max((origin ->> 'undo_within')::float8) from effect where saga = saga_id and state = 'applied' and changed);
+begin
+    return seconds is not null and seconds > since_seal(saga_id);
+end $$;
+
 -- Why a saga must not be purged whatever its age, or null. `contested` has the sagas that stuck steps conflict with.
 create or replace function reason_to_keep(s saga, contested text[]) returns text language plpgsql stable as $$
 begin
@@ -101,6 +110,7 @@ begin
             then 'attempt in flight'
         when exists (select from gate where key = undo_question(s.id) and state in ('waiting', 'granted') and until > now())
             then 'undo requested'
+        when has_open_undo_window(s.id) then 'undo window open'
         when exists (select from locks where saga = s.id) then 'locked'
         when s.id = any (contested) or (last_change(s) > now() - interval '1 day' and has_concurrent_reader(s))
             then 'needed by another saga'

@@ -67,6 +67,22 @@ async def test_only_finished_sagas_are_purged(ledger: Ledger, admin: Ledger) -> 
     assert (await purge(admin, namespace)).purged == 0
 
 
+async def test_a_saga_is_kept_while_its_undo_window_is_open(ledger: Ledger, admin: Ledger) -> None:
+    sagas = promised, _expired, _unlimited, undone = create_contenders(ledger, 4)
+    call = {"tool": "test.set", "version": 1, "repeat": Repeat.DEDUPLICATED, "digest": "d", "request": {}}
+    for saga, seconds in zip(sagas, (3600, 1e-6, None, 3600), strict=True):
+        await ledger.begin(saga.at("a"), **call, ttl=600, owner="run", origin={"undo_within": seconds})
+        await saga.finish("a")
+        await saga.commit()
+    await undone.claim()
+    await undone.undo("a")
+
+    result = await purge(admin, namespace_of(promised))
+
+    assert (result.purged, result.kept) == (3, {"undo window open": 1})
+    assert await ledger.show(promised.id) is not None
+
+
 async def test_age_counts_from_the_last_change(ledger: Ledger, admin: Ledger) -> None:
     old, changed = create_contenders(ledger, 2)
     await commit(old, changed)
