@@ -173,6 +173,14 @@ class BeginChildUnwindInput(SagaRef):
     place: tuple[int, ...]
 
 
+class UsedResources(FrozenModel):
+    """A step's resources and how they are protected."""
+
+    resources: tuple[str, ...]
+    lock: bool
+    detects_conflicts: bool | None
+
+
 class StepResult(FrozenModel):
     """The result of a forward or settle activity.
 
@@ -184,6 +192,7 @@ class StepResult(FrozenModel):
         why: The reason, if the step did not succeed or may have taken effect twice.
         seconds: The duration, for a local activity.
         order: The step's identity, for a local activity, whose input is not in the history.
+        used: The step's declared resources, so that a failover repair can restore them without the tool.
     """
 
     state: RecordState
@@ -193,6 +202,7 @@ class StepResult(FrozenModel):
     why: str | None = None
     seconds: float = 0
     order: StepRef | None = None
+    used: UsedResources | None = None
 
 
 class FailedAttempt(FrozenModel):
