@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from datetime import timedelta
 
-from temporalio import activity
+from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, ClientConfig
 from temporalio.plugin import SimplePlugin
@@ -174,6 +174,8 @@ class RescindPlugin(SimplePlugin):
         if client is not None:
             self._validate_client(client)
         activity.logger.base_logger.addFilter(TOOL_TRACEBACK_FILTER)
+        # An undo logs from workflow code. In the sandbox, a handler such as Rich's would fail the workflow task.
+        workflow.logger.unsafe_disable_sandbox()
         config = super().configure_worker(config)
         tools = self._select_tools(config)
         WorkerSetup(self._runtime, tools, self._alerting).configure(config)

@@ -1,6 +1,7 @@
 """Sagas run in every worker layout, and the plugin takes no activity task that is not its own."""
 
 import asyncio
+import logging
 import warnings
 from collections.abc import Sequence
 
@@ -108,6 +109,24 @@ async def test_one_plugin_serves_workers_with_different_instances(connect, sagas
     assert [eu.log, us.log] == [[f"hold {queue}", f"free {queue}"] for queue in queues]
     registered = map(activity._Definition.from_callable, last.config(active_config=True)["activities"])
     assert not [definition.name for definition in registered if "crate" in definition.name]
+
+
+async def test_a_log_handler_that_the_sandbox_would_reject(connect, sagas, task_queue, monkeypatch):
+    """The warning that an undo logs does not fail the workflow task."""
+    logged_at = []
+
+    class ClockHandler(logging.Handler):
+        def emit(self, _record):
+            import time  # noqa: PLC0415  (the sandbox restricts only modules imported inside it)
+
+            logged_at.append(time.time())
+
+    monkeypatch.setattr(logging.getLogger("temporalio.workflow"), "handlers", [ClockHandler()])
+    async with Worker(
+        await connect(), task_queue=task_queue, workflows=WORKFLOWS, activities=Depot().activities
+    ):
+        assert (await sagas.failure(await sagas.start(HoldAndFail.run, [task_queue]))).type == "Declined"
+    assert logged_at
 
 
 async def test_a_custom_converter_causes_no_warnings(connect, task_queue):
