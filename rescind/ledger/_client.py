@@ -328,5 +328,5 @@ class Ledger(
 
 def _encode_options(**options: JsonValue) -> JsonDocument:
     """Encode the trailing `options` parameter of a SQL function, omitting the options that are None."""
-    given = {name: value for name, value in options.items() if value is not None}
+    given: dict[str, JsonValue] = {name: value for name, value in options.items() if value is not None}
     return JsonDocument(given, encrypt=["origin.headers", "isolation.locks.*"])

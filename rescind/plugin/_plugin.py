@@ -27,7 +27,7 @@ from rescind.plugin._log_filter import TOOL_TRACEBACK_FILTER
 from rescind.plugin._routing import ActivityRouter
 from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
 from rescind.plugin._system_worker import SystemWorker
-from rescind.plugin._worker_setup import WorkerSetup, get_worker_setup
+from rescind.plugin._worker_setup import WorkerSetup, get_activities, get_worker_setup
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind.reconciliation import AlertChannel, Pace
 from rescind.reconciliation._alerts import AlertConfig
@@ -261,7 +261,7 @@ class RescindPlugin(SimplePlugin):
 
     def _select_tools(self, config: WorkerConfig) -> list[AnyTool]:
         """Return the plugin's tools and the worker's own `undoable` activities, bound to its instances."""
-        queue, adapted = config.get("task_queue", ""), build_undoable_tools(config.get("activities") or ())
+        queue, adapted = config.get("task_queue", ""), build_undoable_tools(get_activities(config))
         self.catalogue = Catalogue(_merge_tools(self.catalogue, adapted))
         for tool in adapted:
             self._queues_by_tool.setdefault(tool.name, set()).add(queue)

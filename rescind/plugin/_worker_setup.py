@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from typing import Any
+from typing import Any, cast
 
 from temporalio.worker import Interceptor, Worker, WorkerConfig
 
@@ -58,7 +58,7 @@ class WorkerSetup(Interceptor):
 
     def configure(self, config: WorkerConfig) -> None:
         """Register the activities without making the worker poll for tasks that it would otherwise leave alone."""
-        own, has_workflows = config.get("activities") or (), bool(config.get("workflows"))
+        own, has_workflows = get_activities(config), bool(config.get("workflows"))
         has_other_work = has_workflows or bool(config.get("nexus_service_handlers"))
         self._declines_activities = bool(config.get("no_remote_activities"))
         self._needs_companion = self._declines_activities or (
@@ -82,7 +82,7 @@ class WorkerSetup(Interceptor):
     ) -> None:
         """Run the worker, with a companion if it needs one."""
         config, activities = worker.config(active_config=True), self._list_activities()
-        names, registered = _list_names(activities), config.get("activities", ())
+        names, registered = _list_names(activities), get_activities(config)
         # If a later plugin added activities, the worker would have polled its own queue.
         polls_own_queue = not self._needs_companion
         if (
@@ -116,6 +116,11 @@ def get_worker_setup(worker: Worker) -> WorkerSetup:
     """Return the setup that the plugin added to the worker's configuration."""
     interceptors = worker.config(active_config=True).get("interceptors", ())
     return next(item for item in reversed(interceptors) if isinstance(item, WorkerSetup))
+
+
+def get_activities(config: WorkerConfig) -> Activities:
+    """Return a worker's activities, whose type the SDK leaves incomplete."""
+    return cast("dict[str, Activities]", config).get("activities") or ()
 
 
 def _list_names(activities: Activities) -> set[str]:

@@ -407,8 +407,9 @@ async def test_a_worker_that_is_told_to_stop_in_mid_step(
 async def test_a_block_that_is_thrown_away_in_parts() -> None:
     """The garbage collector may end the block's generator before the workflow that is in the block."""
     saga = object.__new__(Saga)
-    block: Any = saga._scope()
-    saga._block = block
+    vars(saga).update(_block=None, _context=None, _locks=())
+    block: Any = saga._run_block(is_cleanup=False)
+    saga._scope = block
     assert await block.__aenter__() is saga
     await block.gen.aclose()
     assert await saga.__aexit__(GeneratorExit, GeneratorExit(), None) is None
