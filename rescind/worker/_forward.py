@@ -40,10 +40,17 @@ from rescind.ledger import (
 from rescind.ledger._results import Blocked, StepIsolation
 from rescind.protocol._approval_reason import add_approval_reason
 from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
-from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, ForwardInput, StepRef, StepResult, get_changed_flag
+from rescind.protocol._payloads import (
+    MAX_PAYLOAD_BYTES,
+    ForwardInput,
+    StepRef,
+    StepResult,
+    UsedResources,
+    get_changed_flag,
+)
 from rescind.protocol._states import RecordState
 from rescind.worker import _duplicates, _failures, _receipts, _runtime
-from rescind.worker._admission import admit_step
+from rescind.worker._admission import admit_step, build_step_isolation
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
 from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
@@ -336,6 +343,10 @@ class ForwardAttempt:
         step_result = StepResult(
             state=RecordState.APPLIED, result=serialized.value, changed=changed, recovered=recovered
         )
+        if self.tool.acts_on:
+            isolation = build_step_isolation(self.tool, self._request)
+            used = UsedResources.model_validate(isolation, from_attributes=True)
+            step_result = step_result.model_copy(update={"used": used})
         info = activity.info()
         if not info.is_local:
             return step_result
