@@ -68,7 +68,7 @@ async def test_payment_that_was_refunded_during_the_call_is_not_committed(club: 
         await eventually(lambda: club.member.charges == 2, within=50)
         await club.end(first, "fail")
         assert not club.member.paid
-    assert await club.end(second) == "SealRefused"
+    assert await club.end(second) == "SagaUndone"
     assert await club.run("charge", "commit") == "completed"
     assert club.member.paid
 
