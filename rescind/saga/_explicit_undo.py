@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from pydantic import JsonValue
-from temporalio import workflow
+from temporalio import worker, workflow
 from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 
 from rescind.adapters._declaration import ActivityAdapter
@@ -179,3 +179,7 @@ async def _run_compensation(block: SagaBlock, record: Record, call: ActivityCall
     record.restoration = Restoration(grade=result.grade, detail=result.detail)
     context.set_state(record, RecordState.UNDONE)
     return result.value
+
+
+class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
+    """Precedes the interceptors that make calls steps."""
