@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from types import TracebackType
 from typing import Any, LiteralString, Self, TypeVar
 
 from rescind.evidence._classification import AttemptOutcome
@@ -37,11 +38,13 @@ class ObservedLedger(Ledger):
             self._gauge_task = asyncio.create_task(self._poll_gauges(self._metrics))
         return self
 
-    async def __aexit__(self, *exc_info: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         if self._gauge_task:
             self._gauge_task.cancel()
             await asyncio.wait([self._gauge_task])
-        await super().__aexit__(*exc_info)
+        await super().__aexit__(kind, error, trace)
 
     async def finish(
         self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Any

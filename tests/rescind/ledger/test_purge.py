@@ -172,7 +172,7 @@ async def write(saga: Contender, resource: str, kind: str, replaces: str | None 
     if kind.isalpha():
         await saga.ledger.remember(at, 1, {}, fields=[kind])
     await saga.ledger.finish(
-        at, 1, AttemptOutcome.APPLIED, changed=kind != "no-op", fingerprint=kind if is_shared else None
+        at, 1, AttemptOutcome.APPLIED, changed=kind != "no-op", fingerprint=kind[1:] if is_shared else None
     )
     saga.applied.append("step")
     await saga.commit()
@@ -191,6 +191,8 @@ async def write(saga: Contender, resource: str, kind: str, replaces: str | None 
         ("w{}/run", ("a", "=1"), ("a", "=1"), [0, 1]),
         ("w{}/run", ("a", "=1"), ("a", "=2"), []),
         ("w{}/run", ("", "=1"), ("", "=1"), []),
+        ("w{}/run", ("", "=id:1"), ("", "=id:1"), [0, 1]),
+        ("w{}/run", ("", "=id:1"), ("", "=id:2"), []),
         ("w/run{}", ("", "=1"), ("", "=1"), [0, 1]),
         ("w/run@{}", ("", "=1"), ("", "=1"), []),
     ],
