@@ -29,6 +29,7 @@ from rescind.cli._find_saga import open_ledger
 from rescind.cli._tables import format_step_line, format_step_note, render_report, render_steps
 from rescind.cli._terminal import Text, format_command
 from rescind.contract._errors import get_cause_message
+from rescind.encryption._context import get_workflow_converter
 from rescind.encryption._failures import decode_failure_messages
 from rescind.ledger import Ledger
 from rescind.ledger._report import build_report_from_ledger
@@ -328,7 +329,7 @@ async def poll_progress(server: Server, handle: WorkflowHandle[Any, Any]) -> Sag
     """Query the saga's progress, falling back to its history. Polling adds no history events."""
     description = await handle.describe(rpc_timeout=RPC_TIMEOUT)
     for pending in description.raw_description.pending_activities:
-        await decode_failure_messages(pending.last_failure, server.client.data_converter)
+        await decode_failure_messages(pending.last_failure, get_workflow_converter(server.client, handle.id))
     picked_up = _has_worker_started(description)
     report, responded = await _query_report(handle) if picked_up else (None, False)
     stall_reason = None if responded else await _diagnose_stall(server, description)
@@ -359,7 +360,7 @@ async def build_report_from_history(
     """Build a saga report from the workflow history."""
     first_run = description.raw_description.workflow_execution_info.first_run_id
     saga = f"{description.id}/{first_run or description.run_id}"
-    steps = await read_steps_from_history(handle, server.client.data_converter)
+    steps = await read_steps_from_history(handle, get_workflow_converter(server.client, handle.id))
     return SagaReport(saga=saga, outcome=Outcome.RUNNING, steps=[step.report for step in steps])
 
 

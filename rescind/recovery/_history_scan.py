@@ -19,6 +19,7 @@ from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.contract._errors import RescindError
+from rescind.encryption._context import get_workflow_converter
 from rescind.encryption._failures import decode_failure_messages
 from rescind.protocol._keys import get_foreign_namespace_id
 from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW
@@ -183,7 +184,7 @@ class _RunReader:
     ) -> None:
         activity.closed_at, activity.has_succeeded = event.event_time.ToDatetime(UTC), result is not None
         if result is None:
-            await decode_failure_messages(failure, self._client.data_converter)
+            await decode_failure_messages(failure, get_workflow_converter(self._client, self._run.id))
             activity.failure, result = failure, failure.application_failure_info.details.payloads
         activity.result = await self._decode(activity, result)
 

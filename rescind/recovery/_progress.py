@@ -12,6 +12,7 @@ from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 
 from rescind.contract._errors import truncate_and_escape
+from rescind.encryption._context import get_workflow_converter
 from rescind.encryption._failures import decode_failure_messages
 from rescind.ledger import Unfinished
 from rescind.ledger._report import strip_namespace
@@ -43,8 +44,12 @@ class ProgressCheck:
     async def find_stall(self, run: WorkflowExecutionDescription | None) -> SweepFinding | None:
         """Return the most specific reason why the saga makes no progress, or None if it does or need not."""
         runs = await self._add_children(run) if run and run.status is WorkflowExecutionStatus.RUNNING else []
-        for pending in (pending for run in runs for pending in self._list_activities(run)):
-            await decode_failure_messages(pending.last_failure, self.client.data_converter)
+        for workflow_id, pending in (
+            (run.id, pending) for run in runs for pending in self._list_activities(run)
+        ):
+            await decode_failure_messages(
+                pending.last_failure, get_workflow_converter(self.client, workflow_id)
+            )
         if finding := next(filter(None, map(self._check_run, runs)), None):
             return finding
         return self._check_undo(runs) or self._check_locks()

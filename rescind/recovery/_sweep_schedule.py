@@ -22,6 +22,7 @@ from temporalio.client import (
 )
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind.encryption._context import get_workflow_converter
 from rescind.encryption._keys import make_missing_key_error
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW, Sweeping, SweepResult
@@ -122,8 +123,9 @@ async def _decode_sweep_count(client: Client, result_payloads: Payloads) -> int 
     payloads: Sequence[Payload] = result_payloads.payloads
     if not payloads:
         return None
+    converter = get_workflow_converter(client, SWEEP_ID)
     try:
-        result: SweepResult = (await client.data_converter.decode(payloads[:1], [SweepResult]))[0]
+        result: SweepResult = (await converter.decode(payloads[:1], [SweepResult]))[0]
     except KeyError as error:  # the payload's encoding is unknown
         raise make_missing_key_error(payloads[0]) from error
     return result.looks
