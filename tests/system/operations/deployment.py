@@ -33,7 +33,9 @@ class Deployment:
             self.environment["TEMPORAL_ADDRESS"],
             namespace=self.environment["TEMPORAL_NAMESPACE"],
             plugins=[
-                RescindPlugin([vault.DEPOSIT], ledger=self.environment["RESCIND_LEDGER_DSN"], sweeping=None)
+                RescindPlugin(
+                    [vault.DEPOSIT, vault.READ], ledger=self.environment["RESCIND_LEDGER_DSN"], sweeping=None
+                )
             ],
             **client_options,
         )

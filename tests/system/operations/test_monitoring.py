@@ -133,12 +133,12 @@ async def test_stuck_saga_fires_an_alert(
 
 @pytest.mark.slow
 async def test_spans(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ledger spans are children of activities and hold no data. In all spans, the errors of steps are masked."""
+    """Ledger spans are children of activities and hold no data. In all spans, errors are masked."""
     exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)  # the public setter cannot be reverted
     async with deployment.run_worker(vault.Deposits, interceptors=[TracingInterceptor()]) as client:
-        await run_sagas(client, "ok", "card conflict rejected", "unknown")
+        await run_sagas(client, "ok", "card conflict rejected", "unknown", "ok fail", "read fail")
 
     spans = {span.context.span_id: span for span in exporter.get_finished_spans()}
     calls = [span for span in spans.values() if span.name.startswith("rescind.ledger.")]
@@ -149,6 +149,7 @@ async def test_spans(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) ->
     }
     assert not [span.name for span in calls if "PLANTED" in span.to_json()]
     assert any("PLANTED-error" in span.to_json() for span in spans.values())
+    assert any("PLANTED-failure" in span.to_json() for span in spans.values())
     leaks = {
         (span.name, leak)
         for span in spans.values()
