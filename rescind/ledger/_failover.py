@@ -48,6 +48,7 @@ class RestoredStep(BaseModel):
         activity_attempts: How many attempts of the forward activity Temporal has started.
         in_flight: Seconds in which a lost attempt may still take effect.
         undo_outcome: Why the step is stuck.
+        only_start: Restore the start of the call, but not yet its outcome.
     """
 
     tool: str
@@ -65,6 +66,7 @@ class RestoredStep(BaseModel):
     error: str | None = None
     restoration: JsonValue = None
     undo_outcome: str | None = None
+    only_start: bool = False
 
 
 class ActivityAttempt(NamedTuple):

@@ -38,7 +38,8 @@ begin
             'is_paused', is_paused, 'is_repairer', is_paused and coalesce(repairer = worker, false),
             'timeline', current_timeline(), 'complete_at', coalesce(complete_at, now()),
             'paused_seconds', coalesce(extract(epoch from now() - paused_at), 0),
-            'has_incomplete', exists (select from incomplete_effect))
+            'has_incomplete', exists (
+                select from incomplete_effect join effect using (key) where starts_with(saga, namespace_id || '/')))
         from watermark where namespace = namespace_id);
 end $$;
 
@@ -194,6 +195,8 @@ begin
         e.state := 'applied';
         e.result := result_body;
         e.changed := step ->> 'changed';
+        e.last_turn := nextval('turn');  -- its resources may be added later, in any order
+        update gate set state = 'used' where key = e.key and state = 'granted';
     end if;
     return case when e is distinct from find_effect(e.saga, e.key) then store_repair(e) else e end;
 end $$;
@@ -240,7 +243,9 @@ begin
     then
         e := add_lost_attempt(saga_id, effect_key, place, step, request_body);
     end if;
-    if e.state = 'intended' then
+    if step ->> 'only_start' = 'true' then
+        return jsonb_build_object('changed', e.attempt <> was.attempt);
+    elsif e.state = 'intended' then
         e := restore_outcome(e, step, result_body);
     end if;
     if e.state in ('applied', 'undoing', 'stuck') and step ->> 'state' in ('undone', 'stuck') then

@@ -36,6 +36,8 @@ _REPORT_SECONDS = 3.0
 _RETRY_SECONDS = 12.0
 """Longer than the lease, so that another worker takes over after a failed repair."""
 
+_TOOL_SETTINGS_SECONDS = 30.0
+
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 
 
@@ -55,11 +57,18 @@ async def repair_ledger(
             )
             await asyncio.sleep(_REPORT_SECONDS)  # workers report the attempts that the scan has counted
             await rebuilder.apply(activities)
-            if (await ledger.watch_timeline(namespace_id)).has_incomplete:
-                await asyncio.sleep(_REPORT_SECONDS)
+            await _wait_for_tool_settings(ledger, namespace_id)
             await ledger.compare(namespace_id, await fetch_sweep_count(client), is_look=False)
             await ledger.finish_repair(namespace_id, status.timeline, who)
     return rebuilder.restored
+
+
+async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
+    """Wait for the workers that have the tools, since only they know the locks of unfinished steps."""
+    for _ in range(int(_TOOL_SETTINGS_SECONDS / _PAUSED_POLL_SECONDS)):
+        if not (await ledger.watch_timeline(namespace_id)).has_incomplete:
+            return
+        await asyncio.sleep(_PAUSED_POLL_SECONDS)
 
 
 async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 
@@ -23,7 +23,7 @@ from rescind.protocol import _saga_activities
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
 from rescind.protocol._origin import StepOrigin
-from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC
+from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, UNKNOWN_TOOL_UNDO_SPEC, UsedResources
 from rescind.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind.protocol._system_workflows import undo_id
@@ -41,6 +41,9 @@ _INTERNAL_STEP_ACTIVITIES = (
     _saga_activities.MARK_STUCK_ACTIVITY.name,
     FINISH_REMOTE_ACTIVITY.name,
 )
+
+_StepWrite = tuple[EffectAddress, RestoredStep, JsonValue]
+"""A step to restore, with the result of its forward activity."""
 
 
 class LedgerRebuilder:
@@ -94,11 +97,68 @@ class LedgerRebuilder:
     async def _restore_steps(self, activities: Sequence[SagaActivity]) -> None:
         steps = self.collect_steps(activities)
         recorded = await self._ledger.effect_states(address.key for address in steps)
+        lost = {
+            address: step
+            for address, step in steps.items()
+            if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key)
+        }
+        await self._restore_used_approvals(activities, lost)
+        for address, step, result in self._order_writes(activities, lost):
+            with suppress(IllegalTransition):
+                if await self._ledger.restore_step(address, step):
+                    self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
+                    if step.only_start and isinstance(result, dict) and result.get("used"):
+                        used = UsedResources.model_validate(result["used"])
+                        isolation = StepIsolation(used.resources, used.lock, used.detects_conflicts)
+                        await self._ledger.restore_locks(address, isolation)
+
+    def _order_writes(
+        self, activities: Sequence[SagaActivity], steps: Mapping[EffectAddress, RestoredStep]
+    ) -> list[_StepWrite]:
+        """Return the starts and ends of the calls by time, because conflict detection compares their order."""
+        calls: dict[EffectAddress, SagaActivity] = {}
+        for activity in filter(_is_step_activity, activities):
+            known = calls.get(address := self._address(activity))
+            if known is None or ("request" in activity.params and not known.has_succeeded):
+                calls[address] = activity
+        writes: list[tuple[datetime, _StepWrite]] = []
         for address, step in steps.items():
-            if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key):
+            call, has_ended = calls[address], step.state is not RecordState.INTENDED
+            start = step.model_copy(update={"only_start": has_ended})
+            writes.append((call.scheduled_at or call.last_active, (address, start, call.result)))
+            if has_ended:
+                writes.append((call.last_active, (address, step, call.result)))
+        return [write for _, write in sorted(writes, key=lambda item: item[0])]
+
+    async def _restore_used_approvals(
+        self, activities: Sequence[SagaActivity], steps: Mapping[EffectAddress, RestoredStep]
+    ) -> None:
+        """Restore who approved the steps that took effect. The ledger accepts no request once a step is applied."""
+        applied = (RecordState.APPLIED, RecordState.UNDONE, RecordState.STUCK)
+        keys = {address.key for address, step in steps.items() if step.state in applied}
+        for activity in activities:
+            if activity.has_succeeded and self._address(activity).key in keys:
                 with suppress(IllegalTransition):
-                    if await self._ledger.restore_step(address, step):
-                        self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
+                    await self._restore_approval(activity, elapsed_seconds=0)
+
+    async def _restore_approval(self, activity: SagaActivity, *, elapsed_seconds: float) -> None:
+        address, run = self._address(activity), activity.run
+        if activity.name == REQUEST_APPROVAL_ACTIVITY.name:
+            seconds = max(0, activity.params["seconds"] - elapsed_seconds)
+            request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
+            await record_approval_request(
+                self._ledger, address, request, workflow_id=run.id, run_id=run.run_id
+            )
+        elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:
+            vote = RecordDecisionInput.model_validate(activity.params)
+            await self._ledger.decide(
+                address,
+                digest=vote.digest,
+                verdict=vote.verdict.value,
+                who=vote.who,
+                note=vote.note,
+                word=vote.word,
+            )
 
     async def _restore_saga_state(self, activity: SagaActivity) -> bool:
         ledger, saga, params = self._ledger, self._address(activity).saga, activity.params
@@ -128,22 +188,8 @@ class LedgerRebuilder:
                 await self._ledger.restore_locks(
                     address, StepIsolation(tuple(activity.params["resources"]), lock=True)
                 )
-            case REQUEST_APPROVAL_ACTIVITY.name if run.close_time is None:
-                seconds = max(0, activity.params["seconds"] - _seconds_since(activity.last_active))
-                request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
-                await record_approval_request(
-                    self._ledger, address, request, workflow_id=run.id, run_id=run.run_id
-                )
-            case RECORD_DECISION_ACTIVITY.name if run.close_time is None and not activity.result["refused"]:
-                vote = RecordDecisionInput.model_validate(activity.params)
-                await self._ledger.decide(
-                    address,
-                    digest=vote.digest,
-                    verdict=vote.verdict.value,
-                    who=vote.who,
-                    note=vote.note,
-                    word=vote.word,
-                )
+            case REQUEST_APPROVAL_ACTIVITY.name | RECORD_DECISION_ACTIVITY.name if run.close_time is None:
+                await self._restore_approval(activity, elapsed_seconds=_seconds_since(activity.last_active))
             case OPERATOR_ACTION_ACTIVITY.name if activity.result["state"] in CLEARED_STATES:
                 action = OperatorActionInput.model_validate(activity.params)
                 result = OperatorActionResult.model_validate(activity.result)

@@ -81,6 +81,28 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
         await _verify_journal(pair.dsn)
 
 
+async def test_locks_order_and_approvers_are_restored(stack_environment: dict[str, str]) -> None:
+    """No worker remembers the quick steps, whose requests are not in the history."""
+    with run_replicated_ledger() as pair:
+        bank = await Deployment.create(stack_environment, pair.dsn)
+        async with bank.run_worker(quick_steps=True):
+            await bank.start_and_wait("wait", locks=["released"])
+            pair.primary.sql("select rescind.force_release(saga, path, 'anna', 'hung') from rescind.locks")
+            await asyncio.to_thread(pair.stop_replication)
+            overwritten = await bank.start_and_wait("hold", "wait", "fail")
+            await bank.start_and_wait("claim", key="k")
+            holder = await bank.start_and_wait("claim", "wait", record="own")
+            await wait_for_approval_request(approved := await bank.start("payout"))
+            await approved.execute_update("approve", {"step": "payout#1", "who": "ben"})
+            await approved.result()
+        await asyncio.to_thread(pair.fail_over)
+        async with bank.run_worker(quick_steps=True), Ledger(pair.dsn, connections=1) as ledger:
+            assert (await resume(overwritten), list_charges(overwritten)) == ("UndoIncomplete", ["us"])
+            assert [holder.id in lock.saga for lock in await ledger.locks()] == [True]
+        assert pair.standby.sql("select state, given #>> '{0,who}' from rescind.gate") == [("used", "ben")]
+        await _verify_journal(pair.dsn)
+
+
 @pytest.mark.parametrize("synchronous", [False, True])
 async def test_no_saga_of_a_surviving_worker_fails(
     stack_environment: dict[str, str], synchronous: bool
