@@ -27,6 +27,7 @@ from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaite
 from rescind.contract._catalogue import Catalogue
 from rescind.protocol._checkpoint import SAGA_HEADER
 from rescind.protocol._open_saga_query import OPEN_SAGA_HEADER_PREFIX, OPEN_SAGA_QUERY
+from rescind.saga._explicit_undo import ExplicitUndoInterceptor
 from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
 from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga
 from rescind.saga._registry import QUERY, find_registry, owns_saga
@@ -126,7 +127,7 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         self._run_task: asyncio.Task[Any] | None = None
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
         direct = SagaHeaderInterceptor(outbound)
-        super().init(RemoteCallInterceptor(UndoableCallInterceptor(direct), direct))
+        super().init(ExplicitUndoInterceptor(RemoteCallInterceptor(UndoableCallInterceptor(direct), direct)))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         current_live_details.set(self._details)
