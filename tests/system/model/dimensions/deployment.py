@@ -23,7 +23,7 @@ from tests.system.model.dimensions.provider import serve_providers
 from tests.system.model.dimensions.scenarios import Outage, Scenario
 from tests.system.model.dimensions.service import Service
 
-_CONCURRENT_SCENARIOS = 24
+_CONCURRENT_SCENARIOS = 20
 _IDLE_SWEEP_SECONDS = 30
 
 
@@ -108,13 +108,15 @@ class _Deployment:
 
     async def _sweep_during(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         """Sweep often only while a scenario waits for it, so that a restart can come before the sweeper."""
-        last = time.monotonic()
+        last, pause = time.monotonic(), 0.0
         while (await asyncio.wait(tasks, timeout=2))[1]:
             is_awaited = any(driver.is_awaiting_recovery for driver in self._running)
-            if is_awaited or time.monotonic() > last + _IDLE_SWEEP_SECONDS:
+            if time.monotonic() > last + (pause if is_awaited else _IDLE_SWEEP_SECONDS):
+                started = time.monotonic()
                 with suppress(WorkflowFailureError):  # a sweep fails during an outage
                     await look_once(self._client, "model", Sweeping())
                 last = time.monotonic()
+                pause = min(2 * (last - started), _IDLE_SWEEP_SECONDS)  # leaves a busy machine to the sagas
 
     async def _is_recovery_idle(self) -> bool:
         await asyncio.sleep(1)

@@ -57,8 +57,8 @@ class _Oracle:
             yield Violation(Rule.LOST_WORK, f"{step} was committed, but has no effect")
         for saga in self._scenario.sagas:
             yield from self._check_outcome(saga)
-            yield from self._check_leftovers(saga)
-        yield from self._check_record()
+        leftovers = [found for saga in self._scenario.sagas for found in self._check_leftovers(saga)]
+        yield from leftovers or self._check_record()  # a pending undo can still change the record
         yield from self._check_isolation()
 
     def _is_committed(self, saga: SagaProgram) -> bool:

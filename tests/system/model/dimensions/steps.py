@@ -187,5 +187,5 @@ undoable_remote(
     lookup_by_key=True,
     idempotent=True,
     refused=["rejected"],
-    **_OPTIONS,
+    **(_OPTIONS | {"undo_timeout": 5 * TIMEOUT}),  # includes the workflow that makes the call
 )

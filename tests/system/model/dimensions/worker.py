@@ -21,7 +21,12 @@ from tests.system.model.dimensions.scenarios import OTHER_REGION_QUEUE
 from tests.system.model.dimensions.workflows import RunChild, RunPart, RunSagas, RunSagasWithHandlers
 
 _SECOND = timedelta(seconds=1)
-_PACE = Pace(alerts=(10 * _SECOND,), alert_every=60 * _SECOND, retries=(_SECOND,), retry_every=3 * _SECOND)
+_PACE = Pace(
+    alerts=(15 * _SECOND,),
+    alert_every=100 * _SECOND,
+    retries=(_SECOND, 3 * _SECOND, 6 * _SECOND),
+    retry_every=15 * _SECOND,
+)
 
 
 class _AlertChannel:

@@ -1,0 +1,23 @@
+"""The smallest scenarios for faults that the model has found."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.system.model.dimensions.deployment import run_scenarios
+from tests.system.model.dimensions.scenarios import Group, Program, SagaProgram, Scenario, Step
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+async def test_failover_after_remote_step(stack_environment: dict[str, str], tmp_path: Path) -> None:
+    """The repair reads a remote step's history, so that sagas resume."""
+    steps = [Step(name="n1-a-0-0", kind="remote"), Step(name="n1-a-0-1", kind="tool")]
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", steps=steps)], ending="failure")
+    program = Program(shape="one saga", layout="single", sagas=[saga])
+    scenario = Scenario(
+        name="n1", first=program, outage="database failover", at_call=2, is_before_effect=False
+    )
+    [driver] = await run_scenarios([scenario], stack_environment, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert [effect.removed_at is not None for effect in driver.provider.effects] == [True, True]
