@@ -180,6 +180,7 @@ async def _call_activity(step: Step) -> None:
 
 
 async def _call_driver(name: str, saga: str) -> None:
+    """Wait for the test. The timeout only causes a retry, in case an overloaded server loses the task."""
     await workflow.execute_activity(
-        name, saga, task_queue=SERVICE_QUEUE, start_to_close_timeout=timedelta(hours=1)
+        name, saga, task_queue=SERVICE_QUEUE, start_to_close_timeout=timedelta(seconds=30)
     )
