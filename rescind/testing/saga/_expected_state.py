@@ -108,7 +108,13 @@ def _describe_numeric_changes(changes: Sequence[RemainingChange]) -> Iterator[Re
 
 def _find_most_similar(text: str, candidates: Sequence[str]) -> str:
     tokens = _TOKEN.findall(text)
-    return max(candidates, key=lambda other: SequenceMatcher(None, tokens, _TOKEN.findall(other)).ratio())
+    same_kind = [
+        other for other in candidates if other.endswith(REMOVED_SUFFIX) == text.endswith(REMOVED_SUFFIX)
+    ]
+    return max(
+        same_kind or candidates,
+        key=lambda other: SequenceMatcher(None, tokens, _TOKEN.findall(other)).ratio(),
+    )
 
 
 def _generalize(change: RemainingChange, other: str) -> _ExpectedChange:

@@ -17,6 +17,7 @@ CASES = {
         "b -50;b 50 is gone",
         "b 600;b 800 is gone",
     ],
+    "bare count": ["1;0 is gone", "2;1 is gone", "7;6 is gone", "8;6 is gone"],
     "one duplicated, one missing": ["pay 1;ship 2", "pay 3;ship 4", "pay 5;ship 6", "pay 5;pay 6"],
 }
 
