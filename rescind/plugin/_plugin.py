@@ -34,6 +34,7 @@ from rescind.reconciliation._alerts import AlertConfig
 from rescind.reconciliation._search_attributes import try_ensure_search_attributes
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
+from rescind.saga._forwarded_headers import ForwardedHeadersInterceptor
 from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._masking import MaskingInterceptor
@@ -156,8 +157,9 @@ class RescindPlugin(SimplePlugin):
         original, plugins = config.get("data_converter"), list(config.get("plugins", ()))
         later = plugins[plugins.index(self) + 1 :] if self in plugins else []
         config = super().configure_client(config)
-        others = (item for item in config.get("interceptors", ()) if not isinstance(item, OriginInterceptor))
-        config["interceptors"] = [self._origin, *others]  # restores the headers that the others read
+        first = OriginInterceptor | ForwardedHeadersInterceptor  # they restore the headers of a step
+        others = (item for item in config.get("interceptors", ()) if not isinstance(item, first))
+        config["interceptors"] = [self._origin, ForwardedHeadersInterceptor(), *others]
         if original and _payload_converter.any_plugin_sets_converter(original, later):
             config["data_converter"] = original
         converter = config["data_converter"] = self._encryption.configure_converter(
