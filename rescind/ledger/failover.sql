@@ -52,6 +52,28 @@ create or replace function force_repair(namespace_id text, seconds float8, who t
     returning '{"changed": true}'::jsonb
 $$;
 
+-- An attempt that no worker remembers may have been waiting for its lock. If another running saga holds that lock too,
+-- the step is resolved without another call.
+create or replace function stop_contested_retries(prefix text) returns void language plpgsql as $$
+declare
+    e effect;
+begin
+    for e in
+        select distinct on (step.key) step.*
+        from resource_lock as own
+        join effect as step on step.saga = own.saga and own.path = any (step.resources)
+        join resource_lock as other on paths_overlap(other.path, own.path) and other.saga <> own.saga
+        join saga as holder on holder.id = other.saga and holder.state in ('open', 'unwinding')
+        where own.state = 'held' and other.state <> 'released' and starts_with(own.saga, prefix)
+          and step.state = 'intended' and step.digest = '' and step.repeat <> 'never'
+    loop
+        perform enter(e.saga, -1);
+        e := find_effect(e.saga, e.key);
+        e.repeat := 'never';
+        perform store_repair(e);
+    end loop;
+end $$;
+
 -- Resume, unless the database failed over again. A sweep that is still running may hold the next count.
 create or replace function finish_repair(namespace_id text, checked_timeline text, who text) returns jsonb
 language plpgsql as $$
@@ -59,6 +81,7 @@ begin
     if checked_timeline is distinct from current_timeline() then
         return '{"changed": false}';
     end if;
+    perform stop_contested_retries(namespace_id || '/');
     update watermark
     set timeline = checked_timeline, n = greatest(n, behind) + 1, behind = null, said_by = who, said_at = now(),
         complete_at = now(), paused_at = null, repairer = null
@@ -310,6 +333,7 @@ begin
             e := may_land(e, e.attempt, seconds_until(e.landing) + (settings ->> 'late')::float8);
         end if;
         perform store_repair(e);
+        perform stop_contested_retries(saga_id) where not needs_repair(split_part(saga_id, '/', 1));
     end if;
     return '{"changed": true}';
 end $$;
