@@ -11,7 +11,7 @@ with workflow.unsafe.imports_passed_through():
     from demo.orders.shop import call_back, charge, find_parcel, find_payment, refund, release, reserve, ship
 
 # If an activity's outcome is unknown, `lookup` finds its result. `release` is safe to call either way.
-undoable(reserve, undo=release, undo_if_unsure=True)
+undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True)
 undoable(charge, undo=refund, undo_args=lambda _, payment: [payment], lookup=find_payment)
 undoable(ship, undo=call_back, undo_args=lambda _, parcel: [parcel], lookup=find_parcel)
 

@@ -125,7 +125,9 @@ class ActivityAdapter:
             description=declared.description,
             forward=forward,
             compensate=self._define_activity("undo", self._adapt_undo(), receipt, Restoration),
-            lookup=self.lookup and self._define_activity("lookup", _adapt_lookup(self.lookup), call, found),
+            lookup=self._define_activity("lookup", _adapt_lookup(self.lookup), call, found)
+            if self.lookup
+            else None,
             is_reversible=True,
             risk=declared.risk,
             undo_if_unsure=declared.undo_if_unsure,

@@ -230,4 +230,5 @@ def count_accepted_arguments(function: AnyFunction) -> range:
 
 def _get_call_target(function: Any) -> Any:
     is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
-    return function if is_function or type(function) is functools.partial else function.__call__
+    is_partial = type(cast("object", function)) is functools.partial
+    return cast("Any", function) if is_function or is_partial else function.__call__

@@ -138,3 +138,7 @@ class UnresolvedCalls(LedgerConnection):
         """Mark a step that no worker will process as stuck, or as in doubt if it is unsettled. Return its state."""
         args = (at.saga, at.epoch, at.key, list(at.seq), truncate_message(why))
         return await self._call_function(_DECODE_STATE, "escalate_step", *args)
+
+    async def record_explicit_undo(self, at: EffectAddress) -> RecordState:
+        """Record that the workflow compensated a step itself after the seal. Return the step's state."""
+        return await self._call_function(_DECODE_STATE, "record_explicit_undo", at.saga, at.key)

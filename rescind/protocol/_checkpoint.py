@@ -79,6 +79,22 @@ class SagaCheckpoint(FrozenModel):
         changing = {f"{step}/{name}" for step, child in self.parts.items() for name in child.changes()}
         return set(self.standing()) - idle - (inner - changing)
 
+    @property
+    def step_prefix(self) -> str:
+        """What precedes these steps' names in the root saga."""
+        return f"{self.under.step}/" if self.under else ""
+
+    def without(self, step: str) -> SagaCheckpoint:
+        """Return a checkpoint that no longer counts one of the applied steps."""
+        for name, child in self.parts.items():
+            if step.startswith(f"{name}/"):
+                parts = {**self.parts, name: child.without(step.removeprefix(f"{name}/"))}
+                return self.model_copy(update={"parts": parts})
+        name, _, number = step.rpartition("#")
+        gone = dict(self.gone)
+        _extend_ranges(gone, name, sorted({*_expand_ranges(gone.pop(name, ())), int(number)}))
+        return self.model_copy(update={"gone": gone, "steps": self.steps - 1})
+
     def and_then(
         self,
         numbers: Mapping[str, int],

@@ -21,6 +21,7 @@ class StepOrigin(FrozenModel):
         scheduled_at: When that activity was scheduled, or None for a local activity.
         headers: The headers in `RescindPlugin(stored_headers=...)`, each a serialized payload in base64.
         dropped_headers: The names of the other headers that the step received.
+        header_checksums: Checksums of the dropped headers of a local activity, whose history does not have them.
         undo: How to settle and undo the step. Its `queue` is set, and `compensate` is None if it is irreversible.
         risk: The tool's risk.
         undo_within: The undo window in seconds, or None for no limit.
@@ -36,6 +37,7 @@ class StepOrigin(FrozenModel):
     scheduled_at: datetime | None = None
     headers: dict[str, str] = Field(default={})
     dropped_headers: tuple[str, ...] = ()
+    header_checksums: dict[str, str] = Field(default={})
     undo: UndoSpec
     risk: Risk
     undo_within: float | None = None

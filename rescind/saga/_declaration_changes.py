@@ -43,6 +43,11 @@ def is_declared_step(name: str, *, is_retired: bool = False) -> bool:
     return True
 
 
+def is_declared_compensation(name: str) -> bool:
+    """Return False if this run called a compensation before it was declared as one."""
+    return workflow.patched(f"rescind-compensation-{shorten_id(name, _MAX_NAME_BYTES)}")
+
+
 def note_untracked_call(name: str) -> None:
     """Record that a call in a saga is not a step, so that it still replays once it is declared."""
     modes = _modes_by_run.setdefault(ensure_registry(), _CallModes())

@@ -1,7 +1,6 @@
 """The system workflow through which a worker calls a remote compensation or lookup."""
 
 from base64 import b64decode
-from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any
 
@@ -10,13 +9,13 @@ from temporalio.api.common.v1 import Payload
 from temporalio.common import RawValue, RetryPolicy
 
 from rescind.adapters._value_encoding import decode_value, encode_value
-from rescind.protocol._remote_calls import REMOTE_CALL_WORKFLOW, STEP_KEY_HEADER, RemoteCallInput, RemoteCallResult
-
-forwarded_headers: ContextVar[dict[str, Payload] | None] = ContextVar("rescind_forwarded_headers", default=None)
-"""Headers for the next activity. Only an interceptor can set them."""
-
-NEXUS_HEADER_ENCODING = b"rescind/nexus-header"
-"""Marks a payload that holds the text of a Nexus header, so that it is stored like an activity's header."""
+from rescind.protocol._remote_calls import (
+    REMOTE_CALL_WORKFLOW,
+    STEP_KEY_HEADER,
+    RemoteCallInput,
+    RemoteCallResult,
+)
+from rescind.saga._forwarded_headers import forwarded_headers
 
 
 @workflow.defn(name=REMOTE_CALL_WORKFLOW)
@@ -29,9 +28,9 @@ class RemoteCallWorkflow:
         converter, timeout = workflow.payload_converter(), timedelta(seconds=params.seconds)
         args = [decode_value(value, RawValue, converter) for value in params.args]
         headers = {name: Payload.FromString(b64decode(value)) for name, value in params.headers.items()}
+        forwarded_headers.set(headers)
         result: Any
         if params.service is None:
-            forwarded_headers.set(headers)
             result = await workflow.execute_activity(
                 params.name,
                 args=args,
@@ -42,12 +41,13 @@ class RemoteCallWorkflow:
                 retry_policy=RetryPolicy(maximum_attempts=1),
             )
         else:
-            texts = {name: value.data.decode() for name, value in headers.items() if value.metadata.get("encoding") == NEXUS_HEADER_ENCODING}
-            result = await workflow.create_nexus_client(service=params.service, endpoint=params.target).execute_operation(
+            result = await workflow.create_nexus_client(
+                service=params.service, endpoint=params.target
+            ).execute_operation(
                 params.name,
                 args[0] if args else None,
                 output_type=RawValue,
                 schedule_to_close_timeout=timeout,
-                headers={**texts, STEP_KEY_HEADER: params.key},
+                headers={STEP_KEY_HEADER: params.key},
             )
         return RemoteCallResult(value=encode_value(result, converter))

@@ -19,7 +19,6 @@ from rescind.protocol._payloads import ForwardInput
 from rescind.protocol._remote_calls import UNDECLARED_CALL_HEADER
 from rescind.saga._concurrency import raise_if_evicted
 from rescind.saga._declaration_changes import is_declared_step, note_untracked_call
-from rescind.saga._remote_call_workflow import forwarded_headers
 from rescind.saga._remote_step import RemoteStep, current_remote_step
 from rescind.saga._saga import Saga, get_current_saga
 from rescind.saga._undoable_interceptor import is_internal_call
@@ -39,8 +38,6 @@ class RemoteCallInterceptor(WorkflowOutboundInterceptor):
 
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        if headers := forwarded_headers.get():
-            return super().start_activity(dataclasses.replace(input, headers={**input.headers, **headers}))
         if (step := current_remote_step.get()) and input.args and isinstance(input.args[0], ForwardInput):
             return cast("ActivityHandle[Any]", asyncio.create_task(step.execute(input)))
         queue = input.task_queue or workflow.info().task_queue

@@ -40,7 +40,7 @@ from rescind.protocol._remote_calls import (
 )
 from rescind.protocol._states import RecordState
 from rescind.saga._concurrency import await_shielded, raise_if_evicted
-from rescind.saga._remote_call_workflow import NEXUS_HEADER_ENCODING
+from rescind.saga._forwarded_headers import NEXUS_HEADER_ENCODING
 from rescind.saga._saga import Saga
 from rescind.saga._start_activity import make_activity_error, start_internal_activity
 

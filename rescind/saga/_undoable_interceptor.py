@@ -21,19 +21,15 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.adapters._declaration import get_adapter
 from rescind.adapters._undoable import CHILD_SAGA_WORKFLOWS, UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind.adapters._value_encoding import decode_value
 from rescind.contract._errors import StepFailed
 from rescind.protocol._payloads import ForwardInput
-from rescind.saga._block import SagaBlock
 from rescind.saga._child import pending_child_header
 from rescind.saga._declaration_changes import is_declared_step, note_untracked_call
-from rescind.saga._explicit_undo import ExplicitUndos, UndoableStep
 from rescind.saga._intercepted_call import (
     ActivityCallInput,
     apply_call_options,
-    get_call_queue,
     to_plain_activity_error,
 )
 from rescind.saga._saga import Saga, get_current_saga
@@ -50,15 +46,12 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
     The caller gets the same result, or the same `ActivityError` and cause, as without a saga.
     """
 
-    def __init__(self, outbound: WorkflowOutboundInterceptor) -> None:
-        super().__init__(outbound)
-        self._explicit_undos = ExplicitUndos()
-
     def start_activity(self, input: StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
         call = _intercepted_call.get()
         if call is not None and input.args and isinstance(input.args[0], ForwardInput):
-            self._track_step(input.args[0].step, call)
+            if (saga := get_current_saga()) and (queue := getattr(call, "task_queue", None)):
+                saga.is_done_at(queue, input.args[0].step)
             return super().start_activity(apply_call_options(input, call))
         return self._start_as_step(input) or super().start_activity(input)
 
@@ -88,38 +81,18 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
         return handle
 
     def _start_as_step(self, call: ActivityCallInput) -> Any:
-        """Return a task that runs the call as a step or as its undo, or None if the call should proceed unchanged."""
+        """Return a task that runs the call as a step, or None if the call should proceed unchanged."""
         if is_internal_call(call):
             return None
         saga, activity = get_current_saga(), UNDOABLE_ACTIVITIES.get(call.activity)
-        if undo := self._explicit_undos.start(call, saga and _get_block(saga)):
-            return undo
         if saga and activity:
             request = activity.build_request(call.args, workflow.payload_converter())
             if request is not None and is_declared_step(call.activity, is_retired=activity.declared.retired):
                 return asyncio.create_task(_run_call_as_step(saga, activity, request, call))
-        if activity:
-            self._explicit_undos.forget_ended(activity.declared.undo_name)
         if saga:
             note_untracked_call(call.activity)
             saga.run_beside(call.activity)
         return None
-
-    def _track_step(self, step: str, call: ActivityCallInput) -> None:
-        saga, adapter = get_current_saga(), get_adapter(UNDOABLE_ACTIVITIES[call.activity].tool)
-        if saga is None or adapter is None:
-            return
-        if queue := getattr(call, "task_queue", None):
-            saga.is_done_at(queue, step)
-        block = _get_block(saga)
-        if record := next(
-            (record for record in reversed(block.context.records) if record.step == step), None
-        ):
-            self._explicit_undos.track(block, UndoableStep(record, adapter, get_call_queue(call)))
-
-
-def _get_block(saga: Saga) -> SagaBlock:
-    return saga._block  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (not part of the public class)
 
 
 async def _run_call_as_step(

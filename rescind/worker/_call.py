@@ -114,7 +114,7 @@ async def record_baseline(
 ) -> None:
     """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
     adapter = get_adapter(tool)
-    lookup = adapter and adapter.lookup
+    lookup = adapter.lookup if adapter else None
     if lookup is None or lookup.is_keyed:
         return
     observe = lookup.observe if lookup.is_async else lookup.observe_blocking

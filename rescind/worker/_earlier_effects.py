@@ -1,4 +1,4 @@
-"""Activities that find what the ledger holds from an earlier run or a discarded workflow task."""
+"""Activities that find what the ledger holds from an earlier run, a child saga or a discarded workflow task."""
 
 from __future__ import annotations
 
@@ -8,11 +8,26 @@ from typing import Any
 
 from temporalio import activity
 
+from rescind.adapters._compensation_calls import find_compensated_tools, is_compensation_of
 from rescind.contract._catalogue import Catalogue
 from rescind.ledger import EffectView
 from rescind.protocol._checkpoint import BeginUnwindInput
+from rescind.protocol._explicit_undo import (
+    COMPENSATED_STATES,
+    FIND_COMPENSATED_STEP_ACTIVITY,
+    RECORD_EXPLICIT_UNDO_ACTIVITY,
+    FindCompensatedStepInput,
+    RecordExplicitUndoInput,
+)
 from rescind.protocol._keys import make_effect_key, split_saga_id
-from rescind.protocol._payloads import BeginUnwindResult, OutstandingEffect, SagaRef, build_undo_spec
+from rescind.protocol._origin import parse_origin
+from rescind.protocol._payloads import (
+    BeginUnwindResult,
+    OutstandingEffect,
+    SagaRef,
+    StepResult,
+    build_undo_spec,
+)
 from rescind.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, IS_KEY_USED_ACTIVITY
 from rescind.protocol._states import OUTSTANDING_STATES, SagaState
 from rescind.worker._runtime import WorkerRuntime
@@ -29,7 +44,50 @@ def create_earlier_effect_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def find_unclaimed_steps(params: BeginUnwindInput) -> BeginUnwindResult:
         return BeginUnwindResult(standing=await _find_unclaimed_steps(runtime, params))
 
-    return (is_key_used, find_unclaimed_steps)
+    @activity.defn(name=FIND_COMPENSATED_STEP_ACTIVITY.name)
+    async def find_compensated_step(params: FindCompensatedStepInput) -> BeginUnwindResult:
+        effect = await _find_compensated_step(runtime, params)
+        return BeginUnwindResult(standing=[effect] if effect else [])
+
+    @activity.defn(name=RECORD_EXPLICIT_UNDO_ACTIVITY.name)
+    async def record_explicit_undo(params: RecordExplicitUndoInput) -> StepResult:
+        return StepResult(
+            state=await runtime.ledger.record_explicit_undo(runtime.effect_address(params.step))
+        )
+
+    return (is_key_used, find_unclaimed_steps, find_compensated_step, record_explicit_undo)
+
+
+async def _find_compensated_step(
+    runtime: WorkerRuntime, params: FindCompensatedStepInput
+) -> OutstandingEffect | None:
+    view, call = await runtime.ledger.show(runtime.ledger_saga_id(params.saga)), params.call
+    tools, claimed = find_compensated_tools(call.service, call.name), set(params.claimed)
+    inherited = {params.inherited.step_prefix + step for step in params.inherited.standing()}
+    children = tuple(f"{child}/" for child in params.children)
+    for effect in sorted(view.effects if view else (), key=lambda effect: effect.seq, reverse=True):
+        step = effect.key.removeprefix(make_effect_key(params.saga, ""))
+        is_eligible = step not in claimed and (step in inherited or step.startswith(children))
+        if not (is_eligible and effect.tool in tools and effect.state in COMPENSATED_STATES):
+            continue
+        declaration, origin = tools[effect.tool], parse_origin(effect.origin)
+        if is_compensation_of(
+            call, declaration, effect.request, effect.result, origin.task_queue if origin else None
+        ):
+            undo = (
+                origin.undo
+                if origin
+                else build_undo_spec(declaration.tool).model_copy(update={"queue": call.target})
+            )
+            return OutstandingEffect(
+                step=step,
+                seq=effect.seq,
+                tool=effect.tool,
+                state=effect.state,
+                changed=effect.changed,
+                reversal=undo,
+            )
+    return None
 
 
 async def _is_saga_from_earlier_run(runtime: WorkerRuntime, saga: str) -> bool:

@@ -81,6 +81,9 @@ async def _decode(event: _ScheduledActivity, origin: StepOrigin) -> dict[str, Pa
         is_local=False,
     )
     codec = client.data_converter.with_context(context).payload_codec
-    if codec is None or client.config()["header_codec_behavior"] is not HeaderCodecBehavior.CODEC:
+    if (
+        codec is None
+        or client.config(active_config=True)["header_codec_behavior"] is not HeaderCodecBehavior.CODEC
+    ):
         return headers
     return {name: (await codec.decode([value]))[0] for name, value in headers.items()}

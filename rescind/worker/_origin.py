@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
@@ -27,19 +28,23 @@ _TRACING_HEADERS = (
     "tracestate",
 )
 
+_MAX_LOCAL_STEPS = 10_000
+"""How many local activities' headers a process keeps in memory."""
+
 current_origin: ContextVar[StepOrigin | None] = ContextVar("rescind_origin", default=None)
 """The recorded origin of the step that this activity retries, settles or undoes."""
 
 _missing_headers: ContextVar[tuple[str, ...]] = ContextVar("rescind_missing_headers", default=())
-_received_headers: ContextVar[Mapping[str, Payload | None] | None] = ContextVar(
+_received_headers: ContextVar[Mapping[str, Payload | str] | None] = ContextVar(
     "rescind_headers", default=None
 )
-"""The headers of a forward activity. Those that must not be stored have no value."""
+"""The headers of a forward activity. Those that must not be stored are replaced by a checksum."""
 
 
 def build_origin(tool: AnyTool, *, may_duplicate: bool = False) -> StepOrigin:
     """Describe the current forward activity."""
     info, headers = activity.info(), _received_headers.get() or {}
+    dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
     return StepOrigin(
         task_queue=info.task_queue,
         workflow_id=info.workflow_id or "",
@@ -48,15 +53,23 @@ def build_origin(tool: AnyTool, *, may_duplicate: bool = False) -> StepOrigin:
         activity_id=info.activity_id,
         scheduled_at=None if info.is_local else info.scheduled_time,
         headers={
-            name: b64encode(value.SerializeToString()).decode() for name, value in headers.items() if value
+            name: b64encode(value.SerializeToString()).decode()
+            for name, value in headers.items()
+            if isinstance(value, Payload)
         },
-        dropped_headers=tuple(sorted(name for name, value in headers.items() if value is None)),
+        dropped_headers=tuple(sorted(dropped)),
+        header_checksums=dropped if info.is_local else {},
         undo=build_undo_spec(tool).model_copy(update={"queue": info.task_queue}),
         risk=tool.risk,
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
         parameters=tuple(tool.request_type.model_fields) if get_adapter(tool) else (),
         may_duplicate=may_duplicate,
     )
+
+
+def _compute_checksum(header: Payload) -> str:
+    """Return 16 bits: enough to notice another tenant, and too few to recover a credential."""
+    return hashlib.sha256(header.data).hexdigest()[:4]
 
 
 def get_original_identity() -> dict[str, str]:
@@ -106,6 +119,7 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
             raise ValueError(f"{sorted(both)} is in both stored_headers and ignored_headers; choose one")
         self._ignored = ignored.union(_TRACING_HEADERS) - self._stored
         self._fetch_origin, self._history = fetch_origin, HistoryHeaders()
+        self._local_headers: dict[tuple[str | None, str], dict[str, bytes]] = {}
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """Wrap the next activity interceptor."""
@@ -113,8 +127,18 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
 
     def capture(self, headers: Mapping[str, Payload]) -> None:
         """Keep a forward activity's headers for `build_origin`."""
-        names = filter(self._is_context, headers)
-        _received_headers.set({name: headers[name] if name in self._stored else None for name in names})
+        context = {name: value for name, value in headers.items() if self._is_context(name)}
+        _received_headers.set(
+            {
+                name: value if name in self._stored else _compute_checksum(value)
+                for name, value in context.items()
+            }
+        )
+        if context and (info := activity.info()).is_local:
+            serialized = {name: value.SerializeToString() for name, value in context.items()}
+            self._local_headers[info.workflow_run_id, info.activity_id] = serialized
+            if len(self._local_headers) > _MAX_LOCAL_STEPS:
+                del self._local_headers[next(iter(self._local_headers))]
 
     async def restore(self, step: StepRef, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
         """Load the step's origin into the current context, and return the headers to run with."""
@@ -129,10 +153,20 @@ class OriginInterceptor(client.Interceptor, worker.Interceptor):
         if needed := list(filter(self._is_context, origin.dropped_headers)):
             source = await self._history.fetch(origin)
             if not source and activity.info().workflow_id == origin.workflow_id:
-                source = received  # the step's own workflow still propagates its context
+                source = self._recall_headers(origin, received)
             headers |= {name: source[name] for name in needed if name in source}
             _missing_headers.set(tuple(name for name in needed if name not in source))
         return headers
+
+    def _recall_headers(self, origin: StepOrigin, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
+        """Return the step's headers from memory, or those that its workflow still propagates unchanged."""
+        if kept := self._local_headers.get((origin.run_id, origin.activity_id)):
+            return {name: Payload.FromString(value) for name, value in kept.items()}
+        return {
+            name: value
+            for name, value in received.items()
+            if origin.header_checksums.get(name) in (None, _compute_checksum(value))
+        }
 
     def _is_context(self, name: str) -> bool:
         return name not in self._ignored and not name.startswith("rescind-")

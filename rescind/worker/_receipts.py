@@ -5,12 +5,14 @@ from __future__ import annotations
 import copy
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, cast
 
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_jsonable_python
 
+from rescind.adapters._declaration import get_adapter
+from rescind.adapters._signature import get_set_fields
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import Call, Receipt
 from rescind.contract._serialization import strip_computed_fields
@@ -63,6 +65,8 @@ def read_receipt(tool: AnyTool, stored: StoredStep) -> Receipt[Any, Any]:
     call = read_call(tool, stored)
     with _explain_failure(tool, "result", UnreadableResultError):
         result = _parse(tool.result_type, strip_computed_fields(tool.result_type, stored.result))
+        if (adapter := get_adapter(tool)) and adapter.declared.undo_args:
+            _reject_renames(stored.result, {"value": adapter.signature.decode_result(result.value)})
     return make_receipt(tool, call, stored.before, result)
 
 
@@ -91,7 +95,10 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
     stored = upgrade_step(tool, stored)
     request = rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
     with _explain_failure(tool, "request"):
-        return make_call(tool, stored.key, _parse(tool.request_type, request))
+        parsed = _parse(tool.request_type, request)
+        if adapter := get_adapter(tool):  # its model keeps the arguments as JSON
+            _reject_renames(request, adapter.signature.decode_arguments(get_set_fields(parsed)))
+        return make_call(tool, stored.key, parsed)
 
 
 def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
@@ -114,7 +121,7 @@ def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
             upgraded["before"] = LOST_BEFORE_IMAGE
         if result_version == tool.version:
             upgraded["result"] = result
-        return StoredStep(key=stored.key, version=tool.version, **upgraded)
+        return StoredStep(key=stored.key, version=tool.version, origin=None, **upgraded)
 
 
 @contextmanager
@@ -133,11 +140,15 @@ def _explain_failure(
 
 def _parse(model: type[ModelT], stored: JsonValue) -> ModelT:
     parsed = parse_stored_model(model, stored)
+    _reject_renames(stored, parsed)
+    return parsed
+
+
+def _reject_renames(stored: JsonValue, parsed: object) -> None:
     for old, new in _find_possible_renames(stored, parsed):
         raise ValueError(
             f"{old!r} was removed and {new!r} was added, so a default may replace a stored value"
         )
-    return parsed
 
 
 def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[str, str]]:
@@ -145,16 +156,32 @@ def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[
     if isinstance(stored, list) and isinstance(parsed, list | tuple):
         for pair in zip(stored, cast("Sequence[object]", parsed), strict=False):
             yield from _find_possible_renames(*pair)
-    if not isinstance(stored, dict) or not isinstance(parsed, BaseModel | dict):
+    if not isinstance(stored, dict):
         return
-    members = dict(cast("dict[str, object]", parsed))
+    members, added, aliases = _list_members(cast("object", parsed), stored)
     for name in stored.keys() & members.keys():
         yield from _find_possible_renames(stored[name], members[name])
+    for old in sorted(stored.keys() - members.keys() - aliases):
+        yield from ((old, new) for new in sorted(added) if _can_replace(members[new], stored[old]))
+
+
+def _list_members(
+    parsed: object, stored: dict[str, JsonValue]
+) -> tuple[dict[str, object], set[str], set[str | None]]:
+    """Return a value's members, the names of those that got a default, and its fields' aliases."""
     if isinstance(parsed, BaseModel):
         aliases = {field.alias for field in type(parsed).model_fields.values()}
-        removed = sorted(stored.keys() - members.keys() - aliases)
-        added = sorted(members.keys() - parsed.model_fields_set)
-        yield from ((old, new) for old in removed for new in added if _can_replace(members[new], stored[old]))
+        return dict(parsed), dict(parsed).keys() - parsed.model_fields_set, aliases
+    if is_dataclass(parsed):
+        members = {field.name: getattr(parsed, field.name, None) for field in fields(parsed)}
+        defaulted = {field.name for field in fields(parsed) if members[field.name] is field.default}
+        # A custom converter may store a field under another name.
+        return (
+            members,
+            {name for name in defaulted - stored.keys() if members[name] not in stored.values()},
+            set(),
+        )
+    return cast("dict[str, object]", parsed) if isinstance(parsed, dict) else {}, set(), set()
 
 
 def _can_replace(default: object, stored: JsonValue) -> bool:

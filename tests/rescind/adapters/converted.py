@@ -22,11 +22,18 @@ with workflow.unsafe.imports_passed_through():
         send_welcome,
     )
 
-undoable(reserve_seat, undo="release_seat", undo_args=lambda args, _: [args.guest], undo_if_unsure=True)
+undoable(
+    reserve_seat,
+    undo="release_seat",
+    undo_args=lambda args, _: [args.guest],
+    undo_if_unsure=True,
+    idempotent=True,
+)
 undoable(
     charge,
     undo=refund,
     undo_if_unsure=True,
+    idempotent=True,
     refused=["Declined"],
     late_for=timedelta(seconds=15),
     undo_retries=Retries(tries=5),
@@ -34,7 +41,13 @@ undoable(
 undoable(
     Printer.print_badge, undo=Printer.shred_badge, undo_args=lambda _, badge: [badge], refused=["Declined"]
 )
-undoable(book_room, undo="cancel_room", undo_args=lambda args, _: [args.guest], undo_if_unsure=True)
+undoable(
+    book_room,
+    undo="cancel_room",
+    undo_args=lambda args, _: [args.guest],
+    undo_if_unsure=True,
+    idempotent=True,
+)
 
 saga_part(Lodge)
 

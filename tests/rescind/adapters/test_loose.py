@@ -99,18 +99,19 @@ async def test_a_failure_after_the_block(
 async def test_a_workflow_that_answers_where_it_was_undone_under_a_check(
     congress: Client, new_guest: Callable[[], str]
 ) -> None:
-    """It completes, and is still one whose saga was taken back: people are told what has no undo."""
+    """It completes, and is still one whose saga was undone: the test must list what has no undo."""
     check = await check_saga(
         Apologise,
         new_guest,
         providers.stands,
         activities=ACTIVITIES,
         temporal=congress,
+        leftovers=["send_card"],
         faults=[Fault.FAILS],
     )
     assert [(point.found, point.ended) for point in check.require().points] == [
         (RunVerdict.CLEAN, "COMPLETED"),
         (RunVerdict.CLEAN, "COMPLETED"),
-        (RunVerdict.TOLD, "COMPLETED"),
+        (RunVerdict.LISTED, "COMPLETED"),
     ]
     assert [str(each) for each in check.points[-1].left] == ["card (send_card)"]

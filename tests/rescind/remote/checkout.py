@@ -1,6 +1,6 @@
 """A saga with one remote payment. The task queue selects the declaration."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from temporalio import workflow
@@ -36,7 +36,7 @@ for operation in (Payments.pay, Payments.pay_later):
 
 @dataclass
 class Order:
-    """`via` is a task queue or `nexus.OPERATION`. After paying, the saga does `then`: fail, wait or commit."""
+    """`via` is a task queue or `nexus.OPERATION`. After paying, the saga does `then`: fail, repay, wait or commit."""
 
     payment: Payment
     via: str
@@ -56,7 +56,9 @@ class Checkout:
         async with Saga(undoable_only=order.undoable_only, key=order.key) as saga:
             receipt = await pay(order)
             await workflow.wait_condition(lambda: order.then != "wait")
-            if order.then == "fail":
+            if order.then == "repay":
+                await pay(replace(order, via="nexus.repay"))
+            if order.then in ("fail", "repay"):
                 raise ApplicationError(str(receipt), type="OutOfStock")
             await saga.commit()
         return receipt

@@ -141,6 +141,12 @@ async def test_the_sweeper_refunds_after_a_termination(shop, via, fault):
     assert (shop.payments, shop.count("repay")) == ([], 1)
 
 
+async def test_the_workflows_own_refund_runs_once(shop):
+    handle = await shop.order("nexus.pay", then="repay")
+    assert (await shop.failure(handle)).type == "OutOfStock"
+    assert (shop.payments, shop.count("repay"), await shop.states(handle)) == ([], 1, ["undone"])
+
+
 async def test_a_declined_payment_raises_the_usual_error(shop, via):
     handle = await shop.order(via, "decline")
     types = await get_failure_types(handle)

@@ -29,7 +29,7 @@ class RunBody:
     is_resumed = is_paused = False
 
     @workflow.run
-    async def run(self) -> Any:
+    async def run(self, _input: Any = None) -> Any:
         return await BODIES[workflow.info().workflow_id]()
 
     @workflow.update

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from rescind.adapters._remote import REMOTE_DECLARATIONS
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.steps.app import App
@@ -16,11 +17,13 @@ async def steps_namespace(stack_environment: dict[str, str]) -> str:
 
 @pytest.fixture(autouse=True)
 def isolated_declarations() -> Iterator[None]:
-    others = dict(UNDOABLE_ACTIVITIES)
+    others, remote = dict(UNDOABLE_ACTIVITIES), set(REMOTE_DECLARATIONS)
     UNDOABLE_ACTIVITIES.clear()
     yield
     UNDOABLE_ACTIVITIES.clear()
     UNDOABLE_ACTIVITIES.update(others)
+    for name in REMOTE_DECLARATIONS.keys() - remote:
+        del REMOTE_DECLARATIONS[name]
 
 
 @pytest.fixture

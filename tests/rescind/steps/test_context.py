@@ -5,15 +5,35 @@ from contextvars import ContextVar
 from typing import Any
 
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
 from temporalio import activity, client, worker
 from temporalio.api.common.v1 import Payload, WorkflowExecution
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
+from temporalio.common import HeaderCodecBehavior
+from temporalio.contrib.opentelemetry import TracingInterceptor
+from temporalio.converter import DataConverter, PayloadCodec
+from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind import Outcome, Saga, undoable
+from rescind import (
+    Call,
+    Outcome,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Saga,
+    Tool,
+    undoable,
+    undoable_remote,
+)
 from rescind.ledger import Ledger
-from tests.rescind.sagas import Handle, Sagas, until
-from tests.rescind.steps.app import App, call, in_saga
+from rescind.protocol._system_workflows import reconciliation_id
+from rescind.recovery import Sweeping
+from tests.rescind.namespaces import new_namespace
+from tests.rescind.recovery.conftest import look_once
+from tests.rescind.sagas import Handle, Sagas, eventually, until
+from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
 
 tenant = ContextVar("tenant", default="")
 
@@ -41,16 +61,22 @@ class _Inbound(worker.WorkflowInboundInterceptor):
 
 class _WriteTenant(worker.WorkflowOutboundInterceptor):
     def start_activity(self, task: Any) -> Any:
+        return super().start_activity(self.add_headers(task))
+
+    def start_local_activity(self, task: Any) -> Any:
+        return super().start_local_activity(self.add_headers(task))
+
+    def add_headers(self, task: Any) -> Any:
         values = {"tenant": tenant.get() or "operator", "token": "secret"}
         headers = {name: Payload(data=value.encode()) for name, value in values.items()}
-        return super().start_activity(dataclasses.replace(task, headers={**task.headers, **headers}))
+        return dataclasses.replace(task, headers={**task.headers, **headers})
 
 
 class Rows:
     """Keys its rows by the context alone."""
 
     def __init__(self) -> None:
-        self.rows, self.lookups = set(), set()
+        self.rows, self.lookups, self.is_down = set(), set(), False
         undoable(self.insert, undo=self.delete, lookup=self.find)
 
     def get_key(self) -> tuple[Any, ...]:
@@ -63,16 +89,18 @@ class Rows:
 
     @activity.defn
     def delete(self) -> None:
+        if self.is_down:
+            raise ApplicationError("down", non_retryable=True)
         self.rows.discard(self.get_key())
 
     def find(self) -> bool | None:
         self.lookups.add((*self.get_key(), activity.info().activity_id))
         return self.get_key() in self.rows or None
 
-    def serve(self, app: App, **options: Any) -> Any:
-        return app.serve(
-            self.insert, self.delete, client_options={"interceptors": [PropagateTenant()]}, **options
-        )
+    def serve(self, app: App, client_options: Any = None, **options: Any) -> Any:
+        interceptors = [PropagateTenant(), TracingInterceptor(TracerProvider().get_tracer(__name__))]
+        client_options = {"interceptors": interceptors, **(client_options or {})}
+        return app.serve(self.insert, self.delete, client_options=client_options, **options)
 
 
 async def insert_for_two_tenants() -> None:
@@ -131,3 +159,124 @@ async def test_undo_after_completion(
     assert len(table.lookups) == 2
     for effect in (await Sagas(app.client, ledger, app.queue).view(handle)).effects:
         assert list(effect.origin["headers"]) == options.get("stored_headers", [])
+
+
+class ReversingCodec(PayloadCodec):
+    """Makes a header unreadable until it is decoded."""
+
+    async def encode(self, payloads: Any) -> list[Payload]:
+        return [
+            Payload(metadata={"encoding": b"reversed"}, data=item.SerializeToString()[::-1])
+            for item in payloads
+        ]
+
+    async def decode(self, payloads: Any) -> list[Payload]:
+        return [
+            Payload.FromString(item.data[::-1]) if item.metadata.get("encoding") == b"reversed" else item
+            for item in payloads
+        ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stored", [[], ["tenant"]])
+async def test_the_sweeper_and_reconciliation_with_a_header_codec(app: App, stored: list[str]) -> None:
+    async def insert_and_pause() -> None:
+        await insert_for_two_tenants()
+        await pause()
+
+    table, app.namespace = Rows(), await new_namespace(app.address, "context")
+    codec = {
+        "data_converter": DataConverter(payload_codec=ReversingCodec()),
+        "header_codec_behavior": HeaderCodecBehavior.CODEC,
+    }
+    async with table.serve(app, codec, operations=True, cache=100, stored_headers=stored):
+        handle = await app.start(in_saga(insert_and_pause))
+        await handle.execute_update(RunBody.wait_until_paused)
+        await handle.terminate()
+        await look_once(app.client, handle.id, Sweeping())
+        await eventually(lambda: not table.rows, within=90)
+
+        table.is_down = True
+        handle = await app.start(in_saga(insert_for_two_tenants, fail=True))
+        assert (await get_outcome(handle), len(table.rows)) == ("UndoIncomplete", 2)
+        table.is_down = False
+        reconciliation = app.client.get_workflow_handle(
+            reconciliation_id(f"{handle.id}/{handle.result_run_id}")
+        )
+        for step in ("insert#2", "insert#1"):
+            await reconciliation.execute_update("retry", {"step": step, "who": "ada"})
+        await eventually(lambda: not table.rows, within=90)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("restart", "expected"), [(False, ("SagaUndone", set())), (True, ("UndoIncomplete", {"acme"}))]
+)
+async def test_a_quick_step_is_not_undone_for_another_tenant(app: App, restart: bool, expected: Any) -> None:
+    @activity.defn
+    async def add_row(_call: Call[Request]) -> Result:
+        assert activity.info().is_local
+        rows.add(tenant.get())
+        return Result()
+
+    @activity.defn
+    async def drop_row(_receipt: Receipt[Request, Result]) -> Restoration:
+        rows.discard(tenant.get())
+        return Restoration.exact()
+
+    async def body() -> None:
+        async with Saga() as saga:
+            for name in ("acme", "globex"):
+                tenant.set(name)
+                await saga.step(tool, Request())
+            if restart:
+                await pause()
+
+    rows = set()
+    tool = Tool(
+        name="rows.add",
+        description="Add a row.",
+        forward=add_row,
+        compensate=drop_row,
+        is_reversible=True,
+        quick=True,
+        timeout=2 * SECOND,
+        undo_timeout=2 * SECOND,
+    )
+    options = {
+        "tools": [tool],
+        "quick_steps": True,
+        "cache": 100,
+        "client_options": {"interceptors": [PropagateTenant()]},
+    }
+    async with app.serve(**options):
+        handle = await app.start(body)
+        await (handle.execute_update(RunBody.wait_until_paused) if restart else get_outcome(handle))
+    if restart:
+        async with app.serve(**options):
+            await handle.signal(RunBody.resume)
+            await get_outcome(handle)
+    assert (await get_outcome(handle), rows) == expected
+
+
+@pytest.mark.slow
+async def test_a_remote_step_is_undone_for_its_own_tenant(app: App) -> None:
+    @activity.defn
+    async def add_row() -> None:
+        rows.add(tenant.get())
+
+    @activity.defn
+    async def drop_row() -> None:
+        rows.discard(tenant.get())
+
+    async def body() -> None:
+        for name in ("acme", "globex"):
+            tenant.set(name)
+            await call(add_row, schedule_to_close_timeout=60 * SECOND)
+
+    rows = set()
+    undoable_remote(add_row, undo=drop_row, idempotent=True)
+    async with app.serve(
+        add_row, drop_row, operations=True, cache=100, client_options={"interceptors": [PropagateTenant()]}
+    ):
+        assert (await app.run(in_saga(body, fail=True)), rows) == ("Later", set())

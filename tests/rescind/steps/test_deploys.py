@@ -1,10 +1,13 @@
 """A later release undoes a step with the step's own arguments, or escalates."""
 
+from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
 from pydantic import create_model
 from temporalio import activity
+from temporalio.contrib.pydantic import pydantic_data_converter
+from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
@@ -132,3 +135,32 @@ def test_a_result_that_the_new_release_recovered_is_not_upgraded() -> None:
     result = tag_result_version(tool, {"price": 200}, 1)
     receipt = read_receipt(tool, StoredStep(key="k", version=1, request={"price": 2}, result=result))
     assert (receipt.call.request.price, receipt.result.price) == (200, 200)
+
+
+@pytest.mark.parametrize(
+    "disk_type",
+    [
+        make_dataclass("Disk", [("region", str, "eu")]),
+        create_model("Disk", **EU),
+        create_model("Disk", __base__=Request, **EU),
+    ],
+)
+@pytest.mark.parametrize("side", ["request", "result"])
+def test_a_field_changes_in_an_activitys_own_type(disk_type: Any, side: str) -> None:
+    @activity.defn
+    async def create(disk: disk_type) -> disk_type:
+        return disk
+
+    def read(changed: dict[str, str]) -> None:
+        values = {"request": {"region": "us"}, "result": {"region": "us"}, side: changed}
+        stored = StoredStep(
+            key="k", version=1, request={"disk": values["request"]}, result={"value": values["result"]}
+        )
+        environment.run(read_receipt, tool, stored)
+
+    environment = ActivityEnvironment()
+    environment.payload_converter = pydantic_data_converter.payload_converter
+    tool = undoable(create, undo=lambda _: None, undo_args=lambda _, disk: [disk])
+    read({"region": "us", "note": "removed"})
+    with pytest.raises(UnreadableStepError):
+        read({"zone": "us"})

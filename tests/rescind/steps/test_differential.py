@@ -48,7 +48,7 @@ async def observe(app: App, program: Body, *, saga: bool) -> Any:
 @pytest.mark.slow
 async def test_results_errors_and_attempts_match(app: App) -> None:
     for function in ACTIVITIES:
-        undoable(function, undo=lambda: None, undo_if_unsure=True)
+        undoable(function, undo=lambda: None, undo_if_unsure=True, idempotent=True)
     plain, slots = App(app.address, app.namespace, app.dsn), asyncio.Semaphore(6)
 
     async def compare(program: Body) -> Any:

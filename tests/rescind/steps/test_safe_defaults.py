@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from temporalio import activity
 
-from rescind import Saga, ToolRefused, undoable
+from rescind import Retries, Saga, ToolRefused, idempotency_key, undoable
 from rescind.evidence import NOTHING
-from tests.rescind.steps.app import App, call, in_saga, retries
+from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
 from tests.rescind.steps.bank import Bank
 
 
@@ -107,3 +107,35 @@ async def test_undo_args_can_index_the_arguments(app: App) -> None:
     undoable(hold, undo=held.remove, undo_args=lambda args, _: [args[0]])
     async with app.serve(hold):
         assert (await app.run(in_saga(lambda: call(hold, "chair"), fail=True)), held) == ("Later", set())
+
+
+async def test_undo_if_unsure_does_not_verify_a_retry(app: App) -> None:
+    """The refund is idempotent, so running it again would not remove the second payment."""
+    bank, refunded = Bank("response lost"), set()
+
+    def refund(customer: str) -> None:
+        if (customer, idempotency_key()) not in refunded:
+            refunded.add((customer, idempotency_key()))
+            bank.payments.popitem()
+
+    undoable(Bank.charge, undo=refund, undo_if_unsure=True)
+    async with app.serve(bank.charge):
+        assert (await app.run(in_saga(charge, fail=True)), len(bank.payments)) == ("UndoIncomplete", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["", "response lost"])
+async def test_a_later_payment_is_not_refunded_as_a_duplicate(app: App, fault: str) -> None:
+    async def body() -> None:
+        await call("charge", "ada", heartbeat_timeout=60 * SECOND)
+        await pause()
+
+    bank = Bank(fault)
+    bank.declare(lookup=bank.find_latest, undo_retries=Retries(maximum_attempts=2))
+    async with app.serve(*bank.activities):
+        first = await app.start(in_saga(body, fail=True))
+        await first.execute_update(RunBody.wait_until_paused)
+        payment = await app.run(in_saga(charge))
+        await first.signal(RunBody.resume)
+        await get_outcome(first)
+    assert list(bank.payments) == [payment]
