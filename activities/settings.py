@@ -12,7 +12,7 @@ from rescind.tools.smtp import encode_address
 _EmailAddress: TypeAlias = Annotated[str, AfterValidator(encode_address)]
 
 
-class Settings(BaseSettings, ToolSettings):
+class Settings(BaseSettings, ToolSettings):  # pyright: ignore[reportIncompatibleVariableOverride]  (model_config)
     """Each field is read from the environment variable `RESCIND_<FIELD>`.
 
     Attributes:
