@@ -102,7 +102,9 @@ class _LockWaiter:
         """Make the request. A blocker whose workflow has completed is committed first, so even fail-fast succeeds."""
         blocked = await self._acquire()
         recovered: set[str] = set()
-        while blocked and blocked.saga not in recovered and (not blocked.ahead or self.has_timed_out):
+        # Recovery is left to the first waiter for one attempt only, because its workflow may have ended too.
+        is_overdue = activity.info().attempt > 1 or self.has_timed_out
+        while blocked and blocked.saga not in recovered and (not blocked.ahead or is_overdue):
             recovered.add(blocked.saga)
             await recover_blocker(self._runtime, blocked)
             blocked = await self._acquire()

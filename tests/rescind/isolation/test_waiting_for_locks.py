@@ -10,7 +10,8 @@ from rescind import RescindPlugin
 from tests import forked
 from tests.rescind.isolation.conftest import Club
 from tests.rescind.isolation.scripted import Scripted
-from tests.rescind.sagas import until
+from tests.rescind.ledger.contenders import Contender
+from tests.rescind.sagas import eventually, until
 
 pytestmark = pytest.mark.slow
 
@@ -151,3 +152,14 @@ async def test_operator_lists_locks_and_ends_a_quarantine(
     (entry,) = [entry for entry in (await club.view(holder)).journal if entry.event == "force_release"]
     assert entry.body == {"forced": club.resource, "who": "anna", "why": "checked"}
     assert await club.run("locked silver", "commit") == "completed"
+
+
+async def test_holder_is_recovered_although_the_first_waiter_is_gone(club: Club) -> None:
+    holder = await club.hold("set gold", lock=True)
+    gone = Contender(club.ledger, f"{(await club.saga_id(holder)).partition('/')[0]}/{club.name}/run")
+    await club.ledger.acquire(gone.at("locks"), [club.resource])
+    waiter = await club.queue("set silver", "commit", lock=True)
+    await holder.terminate()
+    await eventually(lambda: "undo gold" in club.member.writes, within=50)  # before the request expires
+    await club.ledger.withdraw_request(gone.at("locks"))
+    assert await club.end(waiter) == "completed"
