@@ -69,7 +69,6 @@ class MigrationUndo:
         self._require_unaltered(
             [name for name, change in undone.changes.items() if change.before != expected.get(name)]
         )
-        self._require_originals_kept(undone)
         effect = await asyncio.to_thread(_compute_effect, current, undone)
         unscanned = [
             diff for diff in effect.removed if not diff.is_compared and diff.source.name not in unedited
@@ -78,6 +77,7 @@ class MigrationUndo:
             self.request, [diff.source.name for diff in unscanned if not self._is_allowed(diff)]
         )
         require_no_later_writes(self.request, await self._find_destroyed_data(observer, effect))
+        self._require_originals_kept(undone)
         return await asyncio.to_thread(self._grade, effect)
 
     def _require_unaltered(self, objects: list[str]) -> None:
