@@ -8,12 +8,13 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from datetime import timedelta
 
-from temporalio import activity, workflow
+from temporalio import activity
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, ClientConfig
 from temporalio.plugin import SimplePlugin
 from temporalio.worker import ReplayerConfig, Worker, WorkerConfig, WorkflowRunner
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
+from temporalio.workflow import logger as workflow_logger
 
 from rescind._temporal_compat import mark_worker_stopped, require_sdk_hooks
 from rescind.adapters._undoable import build_undoable_tools
@@ -177,7 +178,7 @@ class RescindPlugin(SimplePlugin):
             self._validate_client(client)
         activity.logger.base_logger.addFilter(TOOL_TRACEBACK_FILTER)
         # An undo logs from workflow code. In the sandbox, a handler such as Rich's would fail the workflow task.
-        workflow.logger.unsafe_disable_sandbox()
+        workflow_logger.unsafe_disable_sandbox()
         config = super().configure_worker(config)
         tools = self._select_tools(config)
         WorkerSetup(self._runtime, tools, self._alerting).configure(config)
