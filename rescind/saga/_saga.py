@@ -14,6 +14,7 @@ from temporalio.exceptions import is_cancelled_exception
 
 from rescind.contract._errors import SagaRefused, truncate_and_escape
 from rescind.contract._models import RequestT, ToolResultT
+from rescind.contract._sensitive import find_secrets, find_sensitive_names
 from rescind.contract._stored_models import parse_stored_model
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
@@ -230,6 +231,9 @@ class Saga:
                 step_result = await _step_activities.start_read_only_activity(
                     tool, ForwardInput(**ref.model_dump(), request=request_json), summary
                 )
+            if names := find_sensitive_names(tool.request_type, tool.result_type):
+                values = [request_json, step_result.result]
+                self._context.read_only_secrets.update(find_secrets(values, names))
             return parse_stored_model(tool.result_type, step_result.result)
         needs_approval = ask or (approvers > 0 and tool.name not in self._approved)
         if needs_approval:

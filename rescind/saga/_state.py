@@ -151,6 +151,7 @@ class SagaContext:
         self._abandoned: list[Record] = []
         self.committed = self.final = self.closed = False
         self.has_recorded_seal = self.has_approval_handlers = self.has_read_only_step = False
+        self.read_only_secrets = set[str]()  # read-only steps have no records
         self.task: asyncio.Task[Any] | None = None
         self.rollbacks: list[asyncio.Task[None]] = []
         self.abort_cause: BaseException | None = None

@@ -38,6 +38,7 @@ from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts, has_no_outstanding_effect
 from rescind.saga import _step_activities
+from rescind.saga._error_masking import mask_error
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._step import settle_step
@@ -305,23 +306,22 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
 
 
 def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaReport:
+    secrets = _collect_secrets(context)
+    mask_error(error, secrets)
     message = "cancelled" if is_cancelled_exception(error) else get_cause_message(error)
     outcome = _determine_outcome(context, error)
     failed_at = _find_failed_step(context, error)
-    return context.build_report(
-        outcome, failed_at=failed_at, error=_mask_secrets(context, message), unwound=True
-    )
+    return context.build_report(outcome, failed_at=failed_at, error=mask_text(message, secrets), unwound=True)
 
 
-def _mask_secrets(context: SagaContext, message: str) -> str:
-    """Mask the steps' sensitive values, which the workflow's own error may quote."""
-    secrets = {
+def _collect_secrets(context: SagaContext) -> set[str]:
+    """Return the steps' sensitive values, which the workflow's own error may quote."""
+    return context.read_only_secrets | {
         secret
         for record in context.records
         if record.reversal and record.reversal.sensitive
         for secret in find_secrets([record.request, record.result], record.reversal.sensitive)
     }
-    return mask_text(message, secrets)
 
 
 def _find_failed_step(context: SagaContext, error: BaseException) -> str | None:
