@@ -59,12 +59,14 @@ declare
     this saga := entered;
     was effect := find_effect(saga_id, request_id);
     become effect := was;
-    names jsonb := grant_locks(saga_id, request_id, options -> 'locks');
+    forced text[] := array(  -- declared locks are restored even if nothing was lost
+        select body ->> 'path' from journal where saga = saga_id and event = 'force_release' and was.key is null);
+    names jsonb := grant_locks(saga_id, request_id, (options -> 'locks') - forced);
 begin
     if was.key is not null and was.resources is null and options ? 'resources' then
         become.resources := json_texts(options -> 'resources');
         become.detects_conflicts := options ->> 'detects_conflicts';
-        become.first_turn := nextval('turn');
+        become.first_turn := coalesce(was.first_turn, nextval('turn'));
     end if;
     if names is not null or become is distinct from was then
         this.min_version := greatest(this.min_version, case when names is not null then 5 end);
@@ -84,7 +86,7 @@ begin
     returning name into released;
     if released is not null then
         perform store('force_release', entered, entered, null, null,
-            jsonb_build_object('forced', released, 'who', who, 'why', why));
+            jsonb_build_object('forced', released, 'path', lock_path, 'who', who, 'why', why));
     end if;
     return jsonb_build_object('released', released is not null);
 end $$;

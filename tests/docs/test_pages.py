@@ -112,4 +112,7 @@ def test_long_sagas_and_plan(project: Path, stack_environment: dict[str, str]) -
     """The plan takes room 1, so the sagas that also want it release rooms 6 to 8."""
     for page in ("tutorial", "long-sagas", "plans"):
         write_files(f"docs/{page}.md", project)
-    assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
+    assert (
+        run_python(project, stack_environment, "-c", RUN_LONG_SAGAS_AND_PLAN)
+        == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
+    )

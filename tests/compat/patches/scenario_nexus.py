@@ -12,7 +12,9 @@ class CallUndeclaredOperation:
     @workflow.run
     async def run(self, patch: str) -> None:
         async with Saga(undoable_only=True):
-            await workflow.create_nexus_client(service="Billing", endpoint="billing").execute_operation("charge", patch)
+            await workflow.create_nexus_client(service="Billing", endpoint="billing").execute_operation(
+                "charge", patch
+            )
 
 
 SCENARIOS = {"rescind-reject-nexus": CallUndeclaredOperation}
