@@ -77,7 +77,7 @@ FROM pg_namespace n WHERE n.nspname = 'rescind_marks'
 _SET_TIMEOUTS_QUERY: LiteralString = """
 SELECT set_config(name, value, true) FROM (VALUES
     ('statement_timeout', %(ms)s), ('idle_in_transaction_session_timeout', %(ms)s), ('lock_timeout', %(lock)s),
-    ('transaction_timeout', %(ms)s), ('standard_conforming_strings', 'on')
+    ('transaction_timeout', %(total)s), ('standard_conforming_strings', 'on')
 ) AS limits (name, value)
 WHERE name IN (SELECT name FROM pg_settings)
 """
@@ -226,7 +226,9 @@ async def _set_timeouts(cursor: Cursor, seconds: float, lock_seconds: float | No
     Before PostgreSQL 17 there is no transaction timeout, so the limit applies to each statement and idle period.
     """
     timeout_ms, lock_ms = int(seconds * 1000), int((lock_seconds or seconds * 0.8) * 1000)
-    await cursor.execute(_SET_TIMEOUTS_QUERY, {"ms": f"{timeout_ms}ms", "lock": f"{lock_ms}ms"})
+    # An error in a savepoint stops the transaction timer, and the other two timers run only if they are shorter.
+    limits = {"ms": f"{timeout_ms}ms", "total": f"{timeout_ms + 1}ms", "lock": f"{lock_ms}ms"}
+    await cursor.execute(_SET_TIMEOUTS_QUERY, limits)
 
 
 def _classify_uncommitted_error(database: str, error: psycopg.Error) -> Exception:
