@@ -26,7 +26,7 @@ from rescind.protocol._payloads import (
 )
 from rescind.protocol._states import RecordState
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._failures import TooLate, attempt_in_flight_error, lookup_failed_error, truncated_message
+from rescind.worker._failures import attempt_in_flight_error, lookup_failed_error, truncated_message
 from rescind.worker._receipts import UnreadableStepError, read_call, to_stored_step, upgrade_step
 from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
@@ -182,18 +182,22 @@ async def _lookup_with_retries(
         return Unknown(why=f"{tool.name} has no lookup; {_format_operator_hint(tool, params, call)}")
     attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
     limit, lookup_count = tool.undo_timeout, 0
+
+    def has_time() -> bool:
+        return time.monotonic() + limit.total_seconds() <= ends_at
+
     try:
         async for retry in stamina.retry_context(
-            on=Exception, attempts=MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
+            on=lambda _: has_time(), attempts=MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
         ):
             with retry:
-                lookup_count += time.monotonic() + limit.total_seconds() <= ends_at
+                lookup_count += has_time()
                 lookup_result = await runtime.run_lookup(tool, call, attempt, limit=limit)
                 return _add_operator_hint(lookup_result, tool, params, call)
     except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
         hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
         retry_seconds = _LOOKUP_RETRY_SECONDS if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
-        if isinstance(error, TooLate) or _lookup_elapsed_seconds(fenced) < retry_seconds:
+        if not lookup_count or _lookup_elapsed_seconds(fenced) < retry_seconds:
             raise lookup_failed_error(error) from error_if_serializable(error)
         hint = _format_operator_hint(tool, params, call)
         reason = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}; {hint}"
