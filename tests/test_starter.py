@@ -78,10 +78,9 @@ def test_undone(application: Application, name: str) -> None:
 def test_not_clean(application: Application, name: str) -> None:
     """When a step can't be taken back, it is left, named as what is left, and the code is 3."""
     table = f"{name}_settings"
-    up = f'CREATE TABLE "{table}" (name text PRIMARY KEY, value text); CREATE SEQUENCE "{table}_tries"'
-    # It works when it is tried, and not a second time: what a sequence has given stays given.
-    only_once = f"""SELECT 1 / (1 - least(nextval('"{table}_tries"') - 1, 1))"""
-    down = f'{only_once}; DROP TABLE "{table}"; DROP SEQUENCE "{table}_tries"'
+    up = f'CREATE TABLE "{table}" AS SELECT now() AS created'
+    # Succeeds only in the trial, which shares the transaction of `up`.
+    down = f'SELECT 1 / count(*) FROM "{table}" WHERE created = now(); DROP TABLE "{table}"'
     ran = application.provision("--name", name, "--up", up, "--down", down, "--webhook", "revoked")
     assert ran.code == 3, ran
     assert "NOT FULLY UNDONE" in ran.out

@@ -44,7 +44,7 @@ def options(
         "plugins": [plugin],
         "temporal": stack_environment["TEMPORAL_ADDRESS"],
         "say": print,
-        "leftovers": ["send", "mail"],  # an email is corrected, not removed
+        "leftovers": ["send_email", "mail"],  # an email is corrected, not removed
     }
 
 

@@ -147,7 +147,9 @@ async def test_a_migration_that_loses_data(client: Client, application: Applicat
     await until(approved)
     report = SagaReport.model_validate((await ended).details[0])
     assert report.failed_at == "notify#1"
-    assert "the rows of public.logbook are permanently lost" in str(report)
+    (restoration,) = (step.restoration for step in report.steps if step.step == "migrate#1")
+    assert restoration.grade == "residue"
+    assert "public.logbook" in restoration.detail
 
 
 @pytest.mark.slow

@@ -93,7 +93,7 @@ def test_the_wheels_metadata(wheel: Path) -> None:
     requires = list(metadata.get_all("Requires-Dist", []))
     needed = {_name(each) for each in requires if "extra ==" not in each}
     optional = {_name(each) for each in requires if "extra ==" in each}
-    assert needed == {"temporalio", "pydantic", "psycopg", "stamina", "typer", "rich"}
+    assert needed == {"temporalio", "pydantic", "psycopg", "psycopg-pool", "stamina", "typer", "rich"}
     assert {"aws", "docker", "http"} <= set(metadata.get_all("Provides-Extra", []))
     assert {"boto3", "docker", "httpx"} <= optional
     assert metadata["License-Expression"] == "Apache-2.0"

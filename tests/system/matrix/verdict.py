@@ -29,6 +29,7 @@ ONE_REQUEST = frozenset({Step.BRANCH, Step.SCHEMA, Step.NOTIFICATION})
 CLEAN = frozenset({RecordState.ABSENT, RecordState.UNDONE})
 # What differs between two runs that did the same: keys, objects that are made of keys, oids, times.
 _VARYING = (
+    (r'"trial":.*', "CHECKSUMS SEEDED BY THE KEY"),
     (r"rsc-[0-9a-f]{32}", "KEY"),
     (r"(?<![0-9a-f])[0-9a-f]{40}(?![0-9a-f])", "OBJECT"),
     (r'"\d+":', '"OID":'),

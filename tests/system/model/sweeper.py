@@ -8,9 +8,9 @@ from unittest.mock import patch
 
 from temporalio.client import Client
 
-from rescind.recovery import _sweep_activity
 from rescind.recovery._sweep_workflow import Sweeping
-from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
+from rescind.worker import _workflow_status
+from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_saga_owner
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas
 
@@ -22,11 +22,11 @@ SLOW = 0.3
 def slow_to_ask() -> Generator[None]:
     """The sweeper of this process takes its time between its page and what Temporal says of each saga of it."""
 
-    async def slow(client: Client, saga: str) -> OwnerWorkflowStatus:
+    async def slow(client: Client, *args, **options) -> OwnerWorkflowStatus:
         await asyncio.sleep(random.uniform(0, SLOW))
-        return await describe_owner_workflow(client, saga)
+        return await describe_saga_owner(client, *args, **options)
 
-    with patch.object(_sweep_activity, "describe_owner_workflow", slow):
+    with patch.object(_workflow_status, "describe_saga_owner", slow):
         yield
 
 
