@@ -256,8 +256,15 @@ class SagaBlock:
         is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
         made_no_step = not (tools or self.context.has_read_only_step)
         return are_all_undoable_activities(tools) or (
-            made_no_step and is_call_error and bool(UNDOABLE_ACTIVITIES)
+            made_no_step and is_call_error and _had_undoable_activities()
         )
+
+
+def _had_undoable_activities() -> bool:
+    """Return whether any activity is declared. A marker records "no", so that a first declaration still replays."""
+    may_have_had_none = not UNDOABLE_ACTIVITIES or workflow.unsafe.is_replaying()
+    had_none = may_have_had_none and workflow.patched("rescind-no-declarations")
+    return bool(UNDOABLE_ACTIVITIES) and not had_none
 
 
 async def wait_for_blocks(blocks: Sequence[SagaBlock]) -> None:
