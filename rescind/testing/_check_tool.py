@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from dataclasses import replace
 
 from temporalio.exceptions import ApplicationError
 
+from rescind.adapters._declaration import get_adapter
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._grade import CertifiedGrade
 from rescind.contract._models import Request, RequestT, ToolResultT
@@ -69,6 +71,7 @@ async def check_tool(
         NoTestLedger: PostgreSQL did not start, or the role cannot administer the ledger.
         rescind.ledger.LedgerError: The ledger database is unreachable.
     """
+    tool = _assume_idempotent(tool)
     with ExitStack() as stack:
         dsn = ledger if ledger else await asyncio.to_thread(stack.enter_context, own_database())
         await asyncio.to_thread(install, dsn)
@@ -77,6 +80,14 @@ async def check_tool(
             trial = ToolCheckContext(tool, runtime, world, _to_request_factory(request))
             laws = [await _run_check(law, trial) for law in _CHECKS]
     return _build_certificate(trial, laws, case, made_on)
+
+
+def _assume_idempotent(tool: AnyTool) -> AnyTool:
+    """Let the snapshots decide what the author left open. A worker would escalate each retry instead."""
+    adapter = get_adapter(tool)
+    if adapter is None or tool.lookup or not adapter.declared.is_idempotence_unknown:
+        return tool
+    return replace(adapter.declared, idempotent=True).build_tool({})
 
 
 async def _run_check(law: Law, trial: ToolCheckContext) -> LawOutcome:

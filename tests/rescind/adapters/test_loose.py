@@ -108,7 +108,6 @@ async def test_a_workflow_that_answers_where_it_was_undone_under_a_check(
         temporal=congress,
         leftovers=["send_card"],
         faults=[Fault.FAILS],
-        leftovers=["send_card"],
     )
     assert [(point.found, point.ended) for point in check.require().points] == [
         (RunVerdict.CLEAN, "COMPLETED"),

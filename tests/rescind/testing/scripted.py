@@ -67,6 +67,13 @@ def refund_by_credit(table):
     append("credit")(table) if "payment" not in table else table.pop("payment")
 
 
+async def fail_slowly(order):
+    """Fail within the timeout, but leave no time for a retry in the same attempt."""
+    if idempotency_key() and ROWS[order]:
+        await asyncio.sleep(3.5)
+        raise ConnectionError("the search is down")
+
+
 for row in ("stock", "payment", "parcel", "flight", "transfer", "train", "bus"):
     declare(row, put(row), drop(row), undo_if_unsure=True)
 declare("receipt", write_receipt, drop("receipt"), undo_if_unsure=True)
@@ -83,6 +90,7 @@ declare("double_refund", put("payment"), refund_by_credit)
 declare("unsafe_if_unsure", put("payment"), refund_by_credit, refused=(), undo_if_unsure=True)
 declare("label", lambda table: put(f"label paid={'payment' in table}")(table), drop("label"))
 declare("greedy_undo", put("payment"), drop("payment", "stock"))
+declare("slow_lookup", put("payment"), drop("payment"), lookup=fail_slowly, undo_timeout=timedelta(seconds=6))
 define("untracked", put("payment"))
 define("mail", put("mail"))
 define("keyed", append("payment", idempotency_key))

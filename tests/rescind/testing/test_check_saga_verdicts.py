@@ -98,6 +98,12 @@ async def test_leftover_with_an_alert(check):
     assert [point.found for point in report.require().points] == [RunVerdict.CLEAN, RunVerdict.TOLD]
 
 
+async def test_lookup_that_fails_slowly(check):
+    """The step is escalated instead of being looked up forever."""
+    report = await check("[slow_lookup]", faults=[Fault.LOST], patience=timedelta(minutes=3))
+    assert [point.found for point in report.points] == [RunVerdict.TOLD]
+
+
 async def test_other_task_queue(check):
     """Steps on a queue in `workers` get faults, and are compensated there."""
     workers = {"shipping": {"activities": ACTIVITIES}}
