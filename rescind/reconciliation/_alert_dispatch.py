@@ -69,6 +69,8 @@ class AlertDispatcher:
         if self._delivery_task is not None and not self._delivery_task.done():
             self._delivery_task.cancel()
             await workflow.wait([self._delivery_task])
+            # A task that had not started has no activity to report the cancellation.
+            self.was_interrupted |= self._delivery_task.cancelled()
 
     async def send_all_clear(self, status: ReconciliationStatus) -> None:
         """Notify the channels that received an alert that all steps are resolved."""

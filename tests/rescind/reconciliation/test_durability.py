@@ -144,7 +144,7 @@ async def test_its_history_grows(hasty: ReconciliationDriver, world: World) -> N
     assert described.run_id != again.first_execution_run_id
     await hasty.alerts(handle, 3)
     numbers = [alert.number for alert in hasty.posts.of(hasty.saga(handle))]
-    assert numbers in ([1, 1, 0], [1, 1, 2, 0])
+    assert numbers in ([1, 1, 0], [1, 2, 0], [1, 1, 2, 0])  # an interrupted alert is sent again
 
 
 async def test_somebody_takes_the_saga_over(desk: ReconciliationDriver, ledger: Ledger, world: World) -> None:
