@@ -23,7 +23,8 @@ def _import_public_modules() -> Iterator[ModuleType]:
     package = Path(rescind.__file__).parent
     for path in sorted(package.rglob("*.py")):
         name = ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__")
-        if "._" not in name:
+        is_tool_implementation = name.startswith("rescind.tools.") and name.count(".") > 2
+        if "._" not in name and not is_tool_implementation:
             yield importlib.import_module(name)
 
 
@@ -78,6 +79,8 @@ def _format_members(
     """Yield a directive for each public name. `documented` maps objects to their entry, so that each has only one."""
     for name in sorted(_list_public_names(module), key=lambda name: (name.isupper(), name)):
         value = getattr(module, name)
+        if inspect.isroutine(value) and module.__name__.startswith("rescind.tools."):
+            continue  # Applications use the `Tool`, not its activities.
         if not inspect.isclass(value) and not inspect.isroutine(value):
             yield _format_constant(module, name)
         elif value.__name__ != name and (value.__name__, id(value)) in exports:

@@ -156,9 +156,10 @@ def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[
     if isinstance(stored, list) and isinstance(parsed, list | tuple):
         for pair in zip(stored, cast("Sequence[object]", parsed), strict=False):
             yield from _find_possible_renames(*pair)
+        return
     if not isinstance(stored, dict):
         return
-    members, added, aliases = _list_members(cast("object", parsed), stored)
+    members, added, aliases = _list_members(parsed, stored)
     for name in stored.keys() & members.keys():
         yield from _find_possible_renames(stored[name], members[name])
     for old in sorted(stored.keys() - members.keys() - aliases):
@@ -173,7 +174,7 @@ def _list_members(
         aliases = {field.alias for field in type(parsed).model_fields.values()}
         return dict(parsed), dict(parsed).keys() - parsed.model_fields_set, aliases
     if is_dataclass(parsed):
-        members = {field.name: getattr(parsed, field.name, None) for field in fields(parsed)}
+        members: dict[str, object] = {field.name: getattr(parsed, field.name, None) for field in fields(parsed)}
         defaulted = {field.name for field in fields(parsed) if members[field.name] is field.default}
         # A custom converter may store a field under another name.
         return (
