@@ -25,6 +25,13 @@ __all__ = [
 read_once()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def isolate_from_earlier_files(request: pytest.FixtureRequest) -> None:
+    """A reconciliation whose worker has stopped moves to any later worker, and alerts through its channels."""
+    if any(item.path == request.path and "stack" in item.fixturenames for item in request.session.items):
+        request.getfixturevalue("empty_operations_queue")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Ignore the SDK's deadlock interrupt if it lands in a finalizer.
 

@@ -11,6 +11,7 @@ LONGEST = (
     "docs/test_quick_start_page.py",
     "system/matrix/tools/test_tools_matrix.py",
     "system/matrix/test_matrix.py",
+    "rescind/saga/test_limits.py",
     "test_demo.py",
     "workflows/test_provision_environment.py",
     "test_plans.py",
@@ -26,6 +27,8 @@ LONGEST = (
     "test_web_ui.py",
     "install/",
     "workflows/",
+    "rescind/testing/",
+    "rescind/remote/",
 )
 """In this order, under tests/; the others come as they are. The demo and the certificates want the same engine."""
 

@@ -174,7 +174,9 @@ def _list_members(
         aliases = {field.alias for field in type(parsed).model_fields.values()}
         return dict(parsed), dict(parsed).keys() - parsed.model_fields_set, aliases
     if is_dataclass(parsed):
-        members: dict[str, object] = {field.name: getattr(parsed, field.name, None) for field in fields(parsed)}
+        members: dict[str, object] = {
+            field.name: getattr(parsed, field.name, None) for field in fields(parsed)
+        }
         defaulted = {field.name for field in fields(parsed) if members[field.name] is field.default}
         # A custom converter may store a field under another name.
         return (

@@ -14,7 +14,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from embedded.environment import SOCKET_VARIABLE
 from embedded.world import World, snapshot
 from rescind.ledger import install
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from tests.forked import CommandResult, kill_on_exit, read_until, run, start
 
 LEDGER_LOGIN = "rescind_ledger_worker"
@@ -63,13 +63,13 @@ def add_revoked_webhook(environment: dict[str, str]) -> str:
 
 @pytest.fixture(scope="module")
 async def empty_operations_queue(stack_environment: dict[str, str]) -> None:
-    """Terminate what earlier test files left on the operations queue.
+    """Terminate what earlier test files left on the operations queues.
 
     A new worker would have to replay them, and their alerts and reminders would change the state that tests compare.
     """
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
     async for execution in client.list_workflows(
-        f"TaskQueue = '{OPERATIONS_QUEUE}' AND ExecutionStatus = 'Running'"
+        f"TaskQueue IN {tuple(OPERATIONS_QUEUES)} AND ExecutionStatus = 'Running'"
     ):
         try:
             await client.get_workflow_handle(execution.id).terminate(reason="left by an earlier test")
