@@ -15,6 +15,7 @@ from temporalio.worker import ActivityInboundInterceptor
 
 from rescind.adapters._activity_info import InfoOverrideInterceptor, forward_activity_id, override_info
 from rescind.adapters._declaration import get_adapter
+from rescind.approvals._payloads import RecordDecisionInput, RequestApprovalInput
 from rescind.contract._catalogue import AnyTool
 from rescind.protocol._origin import StepOrigin
 from rescind.protocol._payloads import ForwardInput, StepRef, build_undo_spec
@@ -94,6 +95,10 @@ def explain_missing_context() -> str | None:
         "nothing was called. If the undo does not need them, add them to RescindPlugin(ignored_headers=...) and retry. "
         "Otherwise undo the step manually, and add them to stored_headers for future steps"
     )
+
+
+_APPROVAL_INPUTS = (RequestApprovalInput, RecordDecisionInput)
+"""An approval belongs to the current run, even if a run before a reset recorded the step."""
 
 
 class OriginInterceptor(client.Interceptor, worker.Interceptor):
@@ -184,7 +189,7 @@ class _OriginInboundInterceptor(ActivityInboundInterceptor):
         params = input.args[0] if input.args else None
         if isinstance(params, ForwardInput):
             self._root.capture(input.headers)
-        elif isinstance(params, StepRef) and params.saga:
+        elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
             headers = await self._root.restore(params, input.headers)
             if _missing_headers.get():  # an interceptor that requires a header would prevent the escalation
                 return await input.fn(*input.args)

@@ -36,8 +36,8 @@ class People:
         async with asyncio.timeout(30):
             while True:
                 try:
-                    report = await asyncio.wait_for(self.handle.query(QUERY), 5)
-                except (WorkflowQueryFailedError, TimeoutError):  # no saga yet, or a query lost in a reset
+                    report = await self.handle.query(QUERY)
+                except WorkflowQueryFailedError:  # it has not come to its saga yet
                     report = {"saga": "", "outcome": "running"}
                 waits = {each.step: each.waits for each in SagaReport.model_validate(report).steps}
                 if found := waits.get(step):
