@@ -112,8 +112,8 @@ async def describe_saga_owner(
     """Like `describe_owner_workflow`, but CLOSED whenever the workflow will neither commit nor undo this saga.
 
     A keyed saga is committed only by its own block, and a running workflow can have left or forgotten a saga. After a
-    reset, the workflow may enter the block again, so the saga must have been inactive for `grace`. Read the ledger
-    again before acting on the result.
+    reset, the workflow may enter the block again, so a saga that is not unwinding must have been inactive for `grace`.
+    Read the ledger again before acting on the result.
     """
     owner, is_keyed = await describe_owner_workflow(client, saga), bool(parse_saga_id(saga).key)
     if is_keyed and owner.state is SagaWorkflowState.COMPLETED:
@@ -124,7 +124,8 @@ async def describe_saga_owner(
     if row.state not in (SagaState.COMMITTED, SagaState.CLOSED):
         if not await is_saga_forgotten(client, saga):
             return owner
-        if row.quiet < grace.total_seconds() and await _was_reset(client, owner.run):
+        can_resume = row.state is not SagaState.UNWINDING and row.quiet < grace.total_seconds()
+        if can_resume and await _was_reset(client, owner.run):
             return owner
     return replace(owner, state=SagaWorkflowState.CLOSED, status_text="running without this saga")
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.model.dimensions.deployment import run_scenarios
+from tests.system.model.dimensions.generator import draw_run
 from tests.system.model.dimensions.scenarios import Group, Program, SagaProgram, Scenario, Step
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -21,3 +22,11 @@ async def test_failover_after_remote_step(stack_environment: dict[str, str], tmp
     [driver] = await run_scenarios([scenario], stack_environment, tmp_path)
     assert driver.judge() == [], driver.describe()
     assert [effect.removed_at is not None for effect in driver.provider.effects] == [True, True]
+
+
+@pytest.mark.slow
+async def test_reset_while_a_keyed_saga_unwinds(stack_environment, tmp_path):
+    """The saga is undone promptly, so that the next one gets its lock."""
+    (driver,) = await run_scenarios(draw_run(1039, 1), stack_environment, tmp_path)
+    assert (driver.scenario.interruption, driver.scenario.locking) == ("reset", "declared")
+    assert not driver.judge(), driver.describe()
