@@ -67,5 +67,8 @@ def test_sample(framework: str, python: Path, project: Path, stack_environment: 
             check=False,
         )
     assert process.returncode == 0, process.stderr
-    assert process.stdout.splitlines() == ["Room 101 is yours.", "SagaUndone", "[(101,)]"], process.stderr
+    printed = [
+        line for line in process.stdout.splitlines() if not line.startswith("\x1b")
+    ]  # not SDK Core's log
+    assert printed == ["Room 101 is yours.", "SagaUndone", "[(101,)]"], process.stderr
     assert model.heard() == ['{"room":102}']

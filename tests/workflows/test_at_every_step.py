@@ -1,6 +1,7 @@
 """This application's own sagas, with something going wrong at each of their steps."""
 
 import json
+from datetime import timedelta
 from typing import Any
 
 import psycopg
@@ -44,6 +45,7 @@ def options(
         "plugins": [plugin],
         "temporal": stack_environment["TEMPORAL_ADDRESS"],
         "say": print,
+        "patience": timedelta(minutes=3),
         "leftovers": ["send_email", "mail"],  # an email is corrected, not removed
     }
 
@@ -153,6 +155,6 @@ async def test_an_environment(stack_environment: dict[str, str], options: dict[s
 
     told(
         await check_saga(
-            ProvisionEnvironment, lambda: Environment.model_validate(wanted()), stands, **options
+            ProvisionEnvironment, lambda: Environment.model_validate(wanted()), stands, at_a_time=5, **options
         )
     )
