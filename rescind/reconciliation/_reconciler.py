@@ -260,7 +260,13 @@ class Reconciler:
         progress.seen = sorted({*(step.step for step in status.steps), *busy})
         if new:
             progress.alerts, progress.next_alert = 0, now
-        if any(step.is_retried_automatically for step in new):
+        # A known step becomes retryable if its conflict is cleared and its undo then fails.
+        needs_schedule = progress.next_retry is None and any(
+            step.is_retried_automatically for step in status.steps
+        )
+        if any(step.is_retried_automatically for step in new) or (
+            needs_schedule and workflow.patched(STEP_ORIGINS_PATCH)
+        ):
             progress.retries, progress.next_retry = 0, now + status.pace.before_retry(1)
 
     def _is_step_locked(self, step: str) -> bool:

@@ -147,6 +147,17 @@ async def test_its_history_grows(hasty: ReconciliationDriver, world: World) -> N
     assert numbers in ([1, 1, 0], [1, 2, 0], [1, 1, 2, 0])  # an interrupted alert is sent again
 
 
+@pytest.mark.slow
+async def test_conflict_that_turns_into_a_failure(hasty: ReconciliationDriver, world: World) -> None:
+    """Automatic retries start, although the step was not retryable when the reconciliation began."""
+    handle = await hasty.conflict(world)
+    world.plan["unmake b"] = ["fail"] * 999
+    assert (await hasty.send_action(handle, "retry", B)).state is RecordState.STUCK
+    world.plan["unmake b"] = []
+    await hasty.wait_until_closed(handle)
+    assert not world.things
+
+
 async def test_somebody_takes_the_saga_over(desk: ReconciliationDriver, ledger: Ledger, world: World) -> None:
     """Its epoch is read anew, so that a person's word is taken all the same."""
     world.plan["unmake b"] = ["fail"] * 3

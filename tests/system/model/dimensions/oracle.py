@@ -114,16 +114,8 @@ class _Oracle:
     def _needs_operator(self, effect: Effect) -> bool:
         steps = self._scenario.steps
         if steps[effect.call.step].kind in ("set", "set_locked"):
-            has_other_writer = OUTSIDE_WRITER in self._live or any(steps[step].value for step in self._kept)
-            return has_other_writer or self._is_write_order_unknown()
+            return OUTSIDE_WRITER in self._live or any(steps[step].value for step in self._kept)
         return steps[effect.call.step].undo_fault == "error"
-
-    def _is_write_order_unknown(self) -> bool:
-        """Without locks, another saga's write can fall between two attempts of a step."""
-        writes = [effect.call.step for effect in self._provider.live_effects if effect.call.value]
-        sagas = {step.rpartition("-")[0] for step in writes}
-        was_retried = any(self._provider.calls["apply", step] > 1 for step in writes)
-        return not self._scenario.locking and len(sagas) > 1 and was_retried
 
     def _check_record(self) -> Iterator[Violation]:
         """The record has the value of the last write that was not undone. A committed no-op counts as a write."""

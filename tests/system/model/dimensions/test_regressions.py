@@ -24,7 +24,6 @@ async def test_failover_after_remote_step(stack_environment: dict[str, str], tmp
     assert [effect.removed_at is not None for effect in driver.provider.effects] == [True, True]
 
 
-@pytest.mark.slow
 async def test_reset_while_a_keyed_saga_unwinds(stack_environment, tmp_path):
     """The saga is undone promptly, so that the next one gets its lock."""
     (driver,) = await run_scenarios(draw_run(1039, 1), stack_environment, tmp_path)
