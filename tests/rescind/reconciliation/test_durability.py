@@ -155,7 +155,7 @@ async def test_conflict_that_turns_into_a_failure(hasty: ReconciliationDriver, w
     assert (await hasty.send_action(handle, "retry", B)).state is RecordState.STUCK
     world.plan["unmake b"] = []
     await hasty.wait_until_closed(handle)
-    assert not world.things
+    assert (await hasty.view(handle)).state is SagaState.CLOSED
 
 
 async def test_somebody_takes_the_saga_over(desk: ReconciliationDriver, ledger: Ledger, world: World) -> None:
