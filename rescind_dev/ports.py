@@ -1,6 +1,8 @@
 """Chooses loopback ports and saves them, so that a restart reuses every port that is still free."""
 
 import contextlib
+import errno
+import itertools
 import json
 import random
 import socket
@@ -42,19 +44,40 @@ def holder(port: int) -> str:
     return "another program"
 
 
-def choose(names: Iterable[str], memory: Path, wanted: dict[str, int]) -> dict[str, int]:
+def choose(
+    names: Iterable[str],
+    memory: Path,
+    wanted: dict[str, int],
+    reservations: contextlib.ExitStack | None = None,
+) -> dict[str, int]:
     """Assign each name a free port: the `wanted` one, else its previous one, else a random one.
 
-    The result is saved in the file `memory`. A wanted port of 0 means no preference.
+    The result is saved in the file `memory`. A wanted port of 0 means no preference. Until `reservations` is closed,
+    no other caller on this machine is given these ports, even while nothing listens on them.
     """
     previous = remembered(memory)
     chosen: dict[str, int] = {}
-    for name in names:
-        candidates = (wanted.get(name, 0), previous.get(name, 0))
-        port = next((p for p in candidates if p and p not in chosen.values() and is_free(p)), None)
-        chosen[name] = port or any_free(chosen.values())
+    with contextlib.ExitStack() as temporary:
+        for name in names:
+            candidates = itertools.chain((wanted.get(name), previous.get(name)), iter(any_free, None))
+            unused = (port for port in candidates if port and port not in chosen.values())
+            chosen[name] = next(port for port in unused if _reserve(port, reservations or temporary))
     memory.write_text(json.dumps(chosen, indent=2) + "\n")
     return chosen
+
+
+def _reserve(port: int, reservations: contextlib.ExitStack) -> bool:
+    """Reserve a free TCP port by binding the UDP port of the same number, a lock that ends with this process."""
+    with contextlib.ExitStack() as attempt:
+        try:
+            attempt.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)).bind((LOOPBACK, port))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:  # where UDP is forbidden, go on without a reservation
+                return False
+        if not is_free(port):
+            return False
+        reservations.push(attempt.pop_all())
+    return True
 
 
 def any_free(given: Collection[int] = ()) -> int:

@@ -6,6 +6,7 @@ import secrets
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType, TracebackType
@@ -74,7 +75,8 @@ class Servers(Generic[Found]):
         try:
             previous = recorded(self.directory, Description)
             notes = left_over_note(end_all(previous.services.values())) if previous else []
-            self._start_all(notes)
+            with ExitStack() as port_reservations:
+                self._start_all(notes, port_reservations)
         except BaseException:
             self.stop()
             raise
@@ -112,13 +114,13 @@ class Servers(Generic[Found]):
         lock.flush()
         self._lock = lock
 
-    def _start_all(self, notes: list[str]) -> None:
+    def _start_all(self, notes: list[str], port_reservations: ExitStack) -> None:
         environment = isolated(os.environ, self.directory)
         (self.directory / "log").mkdir(parents=True, exist_ok=True)
         server = temporal.find_program(environment)
         # Download now, while Ctrl-C can interrupt it and no server's start timeout is running.
         postgres.binaries(self.directory / "postgres")
-        chosen = self._choose_ports(notes)
+        chosen = self._choose_ports(notes, port_reservations)
         if server.note:
             notes.append(server.note)
         self._description = self._build_description(
@@ -170,14 +172,14 @@ class Servers(Generic[Found]):
         del environment
         return []
 
-    def _choose_ports(self, notes: list[str]) -> dict[str, int]:
-        if self.ui_port and not ports.is_free(self.ui_port):
+    def _choose_ports(self, notes: list[str], reservations: ExitStack) -> dict[str, int]:
+        wanted = {"ui": UI_PORT if self.ui_port is None else self.ui_port, **self.wanted}
+        chosen = ports.choose(self.ports, self.directory / "ports.json", wanted, reservations)
+        if self.ui_port and chosen["ui"] != self.ui_port:
             raise StandInError(
                 f"Port {self.ui_port}, requested for the Web UI, is taken by {ports.holder(self.ui_port)}. Nothing "
                 "was started. Stop that program or choose another port; 0 selects any free port."
             )
-        wanted = {"ui": UI_PORT if self.ui_port is None else self.ui_port, **self.wanted}
-        chosen = ports.choose(self.ports, self.directory / "ports.json", wanted)
         notes += [
             f"Port {port} is taken by {ports.holder(port)}, so {NAMES[name]} is on {chosen[name]}."
             for name, port in wanted.items()

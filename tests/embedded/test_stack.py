@@ -5,7 +5,6 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Iterable
 from pathlib import Path
 
 import httpx
@@ -120,8 +119,8 @@ def test_a_port_that_is_taken_meanwhile(tmp_path: Path, monkeypatch: pytest.Monk
             time.sleep(0.01)
         holder.close()
 
-    def taken(names: Iterable[str], memory: Path, wanted: dict[str, int]) -> dict[str, int]:
-        chosen = choose(names, memory, wanted)
+    def taken(*arguments) -> dict[str, int]:
+        chosen = choose(*arguments)
         holder = socket.create_server((LOOPBACK, chosen["temporal"]))
         threading.Thread(target=release, args=(holder,)).start()
         return chosen

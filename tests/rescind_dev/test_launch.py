@@ -3,6 +3,8 @@
 import os
 import shlex
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import psutil
@@ -10,7 +12,7 @@ import psycopg
 import pytest
 
 from rescind.testing import NoTestLedger, own_database, own_temporal
-from rescind_dev import postgres
+from rescind_dev import DevServers, postgres
 from rescind_dev.ports import any_free
 from rescind_dev.processes import launch
 
@@ -54,6 +56,26 @@ def test_persistent_postgres_with_the_calls_of_0_1(tmp_path) -> None:
     finally:
         server.let_go()
         server.wait_until_gone()
+
+
+@pytest.mark.slow
+def test_concurrent_starts_that_prefer_the_same_port(tmp_path, monkeypatch) -> None:
+    """Both choose before either listens. One gets the preferred port, and the other says where it went."""
+    port, both_have_chosen = any_free(), threading.Barrier(2, timeout=60)
+    monkeypatch.setattr(DevServers, "wanted", {"temporal": port})
+
+    class SynchronizedServers(DevServers):
+        def _build_description(self, found, _environment):
+            both_have_chosen.wait()
+            return found
+
+    servers = [SynchronizedServers(tmp_path / name, ui_port=0) for name in "ab"]
+    with ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+        started = pool.map(cleanup.enter_context, servers)
+        by_port = {each.description.services["temporal"].port: each.description for each in started}
+    del by_port[port]
+    ((other_port, other),) = by_port.items()
+    assert any(str(other_port) in note for note in other.notes)
 
 
 def test_directory_without_programs(tmp_path) -> None:

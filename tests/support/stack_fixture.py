@@ -17,7 +17,7 @@ from tests.support.machine_lock import alone
 def stack() -> Iterator[Description]:
     """All servers, with empty data and on free ports."""
     with tempfile.TemporaryDirectory(prefix="rescind-") as directory, ExitStack() as cleanup:
-        with alone("start"):  # two that start together may choose the same port
+        with alone("start"):  # the other test servers choose their ports without a reservation
             started = cleanup.enter_context(Stack(directory, ui_port=0))
         yield started.description
 
