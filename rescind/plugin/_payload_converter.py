@@ -92,15 +92,21 @@ class MixedPayloadConverter(CompositePayloadConverter):
 
 
 class _MixedJsonConverter(EncodingPayloadConverter):
-    def __init__(self) -> None:
-        self._pydantic = PydanticJSONPlainPayloadConverter()
-        self._temporal = JSONPlainPayloadConverter(
+    """Builds its parts lazily: with a codec, the SDK creates two converters per activation that it rarely uses."""
+
+    @functools.cached_property
+    def _pydantic(self) -> PydanticJSONPlainPayloadConverter:
+        return PydanticJSONPlainPayloadConverter()
+
+    @functools.cached_property
+    def _temporal(self) -> JSONPlainPayloadConverter:
+        return JSONPlainPayloadConverter(
             encoder=_ModelRejectingEncoder, custom_type_converters=[_PydanticTypeConverter(self._pydantic)]
         )
 
     @property
     def encoding(self) -> str:
-        return self._temporal.encoding
+        return "json/plain"
 
     def to_payload(self, value: Any) -> Payload | None:
         if isinstance(value, BaseModel):
