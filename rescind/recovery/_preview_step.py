@@ -79,7 +79,9 @@ async def _run_lookup(runtime: WorkerRuntime, tool: AnyTool, stored: _receipts.S
     limit = min(tool.undo_timeout, _LOOKUP_TIMEOUT)
     try:
         before, loop = _receipts.upgrade_step(tool, stored).before, asyncio.get_running_loop()
-        attempt = AttemptContext(before, forbid_before_image, compute_attempt_deadline(limit), loop)
+        attempt = AttemptContext(
+            before, forbid_before_image, compute_attempt_deadline(limit), loop, is_preview=True
+        )
         async with asyncio.timeout(limit.total_seconds()):
             return await runtime.run_lookup(tool, _receipts.read_call(tool, stored), attempt, limit=limit)
     except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)

@@ -32,12 +32,14 @@ class AttemptContext:
         store_before_image: Writes a before-image to the ledger and returns the authoritative one.
         deadline: The `time.monotonic()` value by which the provider must respond.
         loop: The worker's event loop, for activities that run in a thread.
+        is_preview: Whether a lookup runs for the preview of an undo.
     """
 
     before: JsonValue
     store_before_image: Callable[[JsonValue], Awaitable[JsonValue]]
     deadline: float
     loop: asyncio.AbstractEventLoop
+    is_preview: bool = False
 
 
 _current_attempt: contextvars.ContextVar[AttemptContext | None] = contextvars.ContextVar(
@@ -103,6 +105,12 @@ def time_left(default: float = 10.0) -> float:
     """
     attempt = _current_attempt.get()
     return default if attempt is None else max(0.1, attempt.deadline - time.monotonic())
+
+
+def is_preview() -> bool:
+    """Return True in the preview of an undo, during which a lookup must not roll back partial work."""
+    attempt = _current_attempt.get()
+    return attempt is not None and attempt.is_preview
 
 
 async def _store_before_image(attempt: AttemptContext, image: JsonValue) -> JsonValue:

@@ -14,6 +14,7 @@ from rescind import Tool
 from rescind.cli._main import app
 from rescind.evidence import NothingHappened, Refused
 from rescind.tools._aws import get_consistency_delay, s3_client
+from rescind.tools._http import get_httpx_verify_option
 from rescind.tools._settings import settings
 from rescind.tools.docker._engine import connect_to_docker
 from rescind.tools.git._config import resolve_remote
@@ -34,13 +35,18 @@ def test_aws_endpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.docker
-def test_docker_host(docker_host: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("DOCKER_HOST", docker_host)
+@pytest.mark.parametrize("prefix", ["unix:///", "unix://"])
+def test_docker_host(docker_host: str, prefix: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DOCKER_HOST", docker_host.replace("unix:///", prefix))
     with connect_to_docker() as client:
         assert Path(client.info()["DockerRootDir"]).parent.name in docker_host
     monkeypatch.setenv("RESCIND_DOCKER_HOST", f"{docker_host}-missing")
     with pytest.raises(NothingHappened), connect_to_docker():
         pass
+
+
+def test_uppercase_scheme_verifies_certificates() -> None:
+    assert get_httpx_verify_option("HTTPS://127.0.0.1/hook") is not False
 
 
 def test_no_database_is_assumed() -> None:

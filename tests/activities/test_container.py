@@ -142,9 +142,19 @@ async def test_somebody_deployed_since(client: docker.DockerClient) -> None:
     result = await attempts.run(deploy_container, call, seconds=60)
     await AttemptRunner().run(deploy_container, wanted("3", "rsc-3"), seconds=60)
     after = snapshot(client)
+    assert isinstance(await attempts.run(find_container, call, seconds=60), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_container, receipt(call, result), seconds=60)
     assert snapshot(client) == after
+
+
+async def test_preview_keeps_a_stopped_container(client: docker.DockerClient) -> None:
+    attempts = AttemptRunner()
+    result = await attempts.run(deploy_container, wanted(), seconds=60)
+    client.containers.get(result.id).stop(timeout=2)
+    after, attempts.is_preview = snapshot(client), True
+    assert isinstance(await attempts.run(find_container, wanted(), seconds=60), Unknown)
+    assert snapshot(client).keys() == after.keys()
 
 
 async def test_the_previous_container_was_removed_since(client: docker.DockerClient) -> None:

@@ -354,8 +354,44 @@ async def test_a_service_that_somebody_deployed_since(ecs: "ECSClient", service:
     result = await attempts.run(deploy_service, call, seconds=30)
     await AttemptRunner().run(deploy_service, wanted(service, "3"), seconds=30)
     after = snapshot(ecs, service)
+    assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
     with pytest.raises(Conflict, match="has been redeployed"):
         await attempts.run(restore_service, receipt(call, result), seconds=30)
+    assert snapshot(ecs, service) == after
+
+
+async def test_simultaneous_deployment_is_not_rolled_back(ecs: "ECSClient", service: str) -> None:
+    other = await AttemptRunner().run(deploy_service, wanted(service), seconds=30)
+    await AttemptRunner().run(deploy_service, wanted(service, "2"), seconds=30)
+    attempts, call, events = AttemptRunner(), wanted(service, "3"), ecs_client().meta.events
+
+    def redeploy(**_: Any) -> None:
+        ecs.update_service(cluster="test", service=service, taskDefinition=other.task_definition)
+
+    events.register("after-call.ecs.UpdateService", redeploy)
+    try:
+        with pytest.raises(StillRollingOut):
+            await attempts.run(deploy_service, call, seconds=30)
+    finally:
+        events.unregister("after-call.ecs.UpdateService", redeploy)
+    assert isinstance(await attempts.run(find_service, call, seconds=30), Unknown)
+    assert len(snapshot(ecs, service)["definitions"]) == 3
+
+
+async def test_preview_keeps_an_unhealthy_service(ecs: "ECSClient", service: str) -> None:
+    attempts, events = AttemptRunner(), ecs_client().meta.events
+    await attempts.run(deploy_service, wanted(service), seconds=30)
+    after, attempts.is_preview = snapshot(ecs, service), True
+
+    def stop_tasks(parsed: dict[str, Any], **_: Any) -> None:
+        parsed["services"][0]["runningCount"] = 0
+
+    events.register("after-call.ecs.DescribeServices", stop_tasks)
+    try:
+        found = await attempts.run(find_service, wanted(service, healthy_within=0.1), seconds=30)
+    finally:
+        events.unregister("after-call.ecs.DescribeServices", stop_tasks)
+    assert isinstance(found, Unknown)
     assert snapshot(ecs, service) == after
 
 

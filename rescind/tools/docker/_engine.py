@@ -64,8 +64,9 @@ def _require_socket_reachable(host: str, variable: str) -> None:
     """Fail early with a clear message, because the SDK client leaks a socket if it cannot connect."""
     if not host.startswith("unix://"):
         return
+    path = "/" + host.removeprefix("unix://").lstrip("/")  # the SDK also accepts two slashes
     with socket.socket(socket.AF_UNIX) as probe:
-        if error := probe.connect_ex(host.removeprefix("unix://")):
+        if error := probe.connect_ex(path):
             raise NothingHappened(
                 f"cannot connect to a Docker engine at {host}: {os.strerror(error)}. Nothing was changed. Start Docker "
                 f"or set {variable}"

@@ -25,6 +25,7 @@ from rescind import (
     remembered,
     time_left,
 )
+from rescind.evidence import Unproven
 from rescind.evidence.docker import proves
 from rescind.tools._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
 from rescind.tools.docker._engine import (
@@ -43,6 +44,7 @@ from rescind.tools.docker._engine import (
     require_deployment_unchanged,
     wait_until_healthy,
 )
+from rescind.worker._attempt import is_preview
 
 RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
 _STOP_TIMEOUT_SECONDS = 5
@@ -123,7 +125,7 @@ def restore_container(receipt: Receipt[DeployContainer, DeployedContainer]) -> R
 def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | Absent | Unknown:
     """Look up the deployment by the call key in the container name.
 
-    A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
+    A partial deployment is rolled back, except in a preview or if the service has been redeployed.
     """
     before = remembered(DeploymentBeforeImage)
     with connect_to_docker() as client:
@@ -131,7 +133,10 @@ def find_container(call: Call[DeployContainer]) -> Applied[DeployedContainer] | 
             previous = get_container(client, before.previous)
             if previous is None or previous.status != "running":
                 return Unknown(why="neither the new container nor the previous one is running")
-        completed = _reuse_or_roll_back_deployment(client, call, before)
+        try:
+            completed = _reuse_or_roll_back_deployment(client, call, before)
+        except Unproven as error:
+            return Unknown(why=str(error))
     return Absent() if completed is None else Applied[DeployedContainer](result=completed)
 
 
@@ -192,7 +197,11 @@ def _replace_container(
 def _reuse_or_roll_back_deployment(
     client: docker.DockerClient, call: Call[DeployContainer], before: DeploymentBeforeImage | None
 ) -> DeployedContainer | None:
-    """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None."""
+    """Return the call's deployment if it is complete. Otherwise roll back any partial work and return None.
+
+    Raises:
+        Unproven: The deployment is not complete and must not be rolled back.
+    """
     deployed = get_container(client, _build_container_name(call))
     if deployed is None:
         return None
@@ -205,6 +214,12 @@ def _reuse_or_roll_back_deployment(
             return DeployedContainer(
                 id=get_container_id(deployed), name=_build_container_name(call), previous=previous
             )
+    service = call.request.service
+    for other in list_active_containers(client, service):
+        if get_container_id(other) not in (get_container_id(deployed), previous):
+            raise Unproven(f"{service!r} has been redeployed and now runs {get_container_name(other)}")
+    if is_preview():
+        raise Unproven(f"the container of {service!r} is unhealthy or has not replaced the previous one")
     _roll_back_container(client, call, previous)
     return None
 

@@ -172,7 +172,7 @@ def wait_until_deployed(
 
     Raises:
         Unhealthy: The deployment failed, was rolled back by ECS or timed out.
-        StillRollingOut: The attempt ran out of time first, or ECS could not be read.
+        StillRollingOut: The attempt ran out of time first, ECS could not be read, or another deployment appeared.
     """
     subject, timeout = f"the service {request.service!r}", request.healthy_within
     while True:
@@ -189,6 +189,9 @@ def wait_until_deployed(
                 return
             if (age := queried_at - get_deployment_start_time(service)) > timeout:
                 raise Unhealthy(f"{subject} was not healthy after {age:.0f} s; the limit is {timeout:g} s")
+        elif running_arn and running_arn not in stale_arns:
+            # A rollback could remove that deployment, so the next attempt's lookup decides.
+            raise StillRollingOut(f"{subject} is also being deployed with {running_arn}")
         elif running_arn not in stale_arns or queried_at > since + get_consistency_delay("ecs"):
             raise Unhealthy(f"{subject} no longer runs {definition}")
         if time_left() < _REQUEST_RESERVE_SECONDS:

@@ -40,6 +40,7 @@ from rescind.tools.ecs._read import (
     wait_until_service_deleted,
 )
 from rescind.tools.ecs._write import create_service, register_task_definition, update_service
+from rescind.worker._attempt import is_preview
 
 if TYPE_CHECKING:
     from mypy_boto3_ecs.client import ECSClient
@@ -114,7 +115,7 @@ def restore_service(receipt: Receipt[DeployService, DeployedService]) -> Restora
 def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent | Unknown:
     """Look up the task definition tagged with the call key, waiting for a deployment in progress.
 
-    A partial deployment is rolled back. This is safe because a lookup runs only when no attempt is in flight.
+    A partial deployment is rolled back, except in a preview or if the service has been redeployed.
 
     Raises:
         StillRollingOut: The deployment is still in progress. Retryable.
@@ -129,18 +130,23 @@ def find_service(call: Call[DeployService]) -> Applied[DeployedService] | Absent
     own_arns = list_definitions_by_key(client, request.service, call.key)
     if service and running_arn not in own_arns and get_definition_call_key(client, running_arn) == call.key:
         own_arns = [running_arn, *own_arns]
-    if service and running_arn not in own_arns and get_service_call_key(service) == call.key:
-        return Unknown(
-            why=f"the service {request.service!r} was created by this step but has been redeployed"
-        )
+    if service and running_arn not in (*own_arns, before.previous):
+        # The later deployment may have inherited from this step's revision, and needs it for its own undo.
+        may_have_updated = bool(own_arns and before.previous)
+        if may_have_updated or get_service_call_key(service) == call.key:
+            return Unknown(
+                why=f"the service {request.service!r} has been redeployed and now runs {running_arn}"
+            )
     if running_arn not in own_arns:
-        if own_arns:
+        if own_arns and not is_preview():
             _roll_back_service(client, call, service, before.previous)
         return Absent()
     try:
         since = get_deployment_start_time(service) if service else time.time()
         wait_until_deployed(client, request, running_arn, stale_arns=[before.previous], since=since)
     except Unhealthy as error:
+        if is_preview():
+            return Unknown(why=str(error))
         raise _roll_back_and_build_error(client, call, before, error, running_arn) from error
     return Applied(
         result=DeployedService(service=request.service, task_definition=running_arn, previous=before.previous)
