@@ -171,6 +171,8 @@ async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> Child
     await await_shielded(asyncio.ensure_future(first), child.cancel)
     if not child.done():
         raise _make_lost_close_event_error(child)
+    # A cancelled poll activity raises `ActivityError`, which asyncio logs unless it is retrieved.
+    poller.add_done_callback(lambda task: task.cancelled() or task.exception())
     poller.cancel()
     return await child
 
