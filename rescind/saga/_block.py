@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
+from weakref import WeakSet
 
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError
@@ -23,6 +24,9 @@ from rescind.saga._step import raise_if_cancelled
 from rescind.saga._unwind import unwind_child_saga, unwind_saga
 
 _TAKEN_OVER = "taken over by another workflow"
+
+_runs_without_declarations = WeakSet[asyncio.AbstractEventLoop]()
+"""The event loops of the runs that have the marker. It applies to the rest of a run, as it does on replay."""
 
 
 class SagaBlock:
@@ -263,8 +267,10 @@ class SagaBlock:
 def _had_undoable_activities() -> bool:
     """Return whether any activity is declared. A marker records "no", so that a first declaration still replays."""
     may_have_had_none = not UNDOABLE_ACTIVITIES or workflow.unsafe.is_replaying()
-    had_none = may_have_had_none and workflow.patched("rescind-no-declarations")
-    return bool(UNDOABLE_ACTIVITIES) and not had_none
+    run = asyncio.get_running_loop()
+    if may_have_had_none and workflow.patched("rescind-no-declarations"):
+        _runs_without_declarations.add(run)
+    return bool(UNDOABLE_ACTIVITIES) and run not in _runs_without_declarations
 
 
 async def wait_for_blocks(blocks: Sequence[SagaBlock]) -> None:
