@@ -213,10 +213,14 @@ def _find_record(
     block: SagaBlock, claims: _Claims, call: CompensationCall, tools: Mapping[str, Declaration]
 ) -> Record | None:
     states = (RecordState.APPLIED,) if block.is_sealed else COMPENSATED_STATES
+    is_unwinding = block.context.closed and not block.is_sealed
     for record in reversed(block.context.records):
         if record.tool in tools and record.state in states and record.step not in claims.steps:
             queue = (record.reversal.queue if record.reversal else None) or workflow.info().task_queue
-            if is_compensation_of(call, tools[record.tool], record.request, record.result, queue):
+            must_be_whole = record.state is RecordState.APPLIED and not is_unwinding
+            if is_compensation_of(
+                call, tools[record.tool], record.request, record.result, queue, must_be_whole=must_be_whole
+            ):
                 return record
     return None
 

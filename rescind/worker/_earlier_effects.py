@@ -29,7 +29,7 @@ from rescind.protocol._payloads import (
     build_undo_spec,
 )
 from rescind.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, IS_KEY_USED_ACTIVITY
-from rescind.protocol._states import OUTSTANDING_STATES, SagaState
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.worker._runtime import WorkerRuntime
 
 
@@ -72,7 +72,12 @@ async def _find_compensated_step(
             continue
         declaration, origin = tools[effect.tool], parse_origin(effect.origin)
         if is_compensation_of(
-            call, declaration, effect.request, effect.result, origin.task_queue if origin else None
+            call,
+            declaration,
+            effect.request,
+            effect.result,
+            origin.task_queue if origin else None,
+            must_be_whole=effect.state is RecordState.APPLIED,
         ):
             undo = (
                 origin.undo
