@@ -8,7 +8,7 @@ import httpx
 
 def get_httpx_verify_option(url: str) -> ssl.SSLContext | bool:
     """Return httpx's `verify` argument. The context is cached because loading it takes longer than a request."""
-    return _get_ssl_context() if url.lower().startswith("https:") else False
+    return False if url.startswith("http:") else _get_ssl_context()
 
 
 @cache

@@ -34,7 +34,7 @@ async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
     seconds = min(config.http_seconds, time_left())
     async with httpx.AsyncClient(
         timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_TIMEOUT_SECONDS)),
-        verify=_get_ssl_context() if base.lower().startswith("https:") else False,
+        verify=False if base.startswith("http:") else _get_ssl_context(),
         trust_env=not is_loopback(base),
         follow_redirects=False,
     ) as http_client:
