@@ -283,9 +283,9 @@ class RescindPlugin(SimplePlugin):
         self._encryption.validate_converter(client.data_converter)
         if not _payload_converter.supports_pydantic(client.data_converter.payload_converter):
             raise PluginConfigurationError(
-                f"A later plugin set the payload converter {client.data_converter.payload_converter_class.__name__}, "
-                "which cannot serialize Rescind's Pydantic models. No worker was started. "
-                "Put RescindPlugin last among the client's plugins."
+                f"The payload converter {client.data_converter.payload_converter_class.__name__} cannot convert "
+                "Rescind's Pydantic models: a later plugin set it, or it does not decode json/plain. No worker was "
+                "started. Put RescindPlugin last among the client's plugins, or add a JSON converter to it."
             )
 
     def _with_passthrough(self, runner: WorkflowRunner | None, workflows: Sequence[type]) -> WorkflowRunner:
