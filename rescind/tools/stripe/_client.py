@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import functools
 import os
-import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from itertools import count
@@ -14,6 +12,7 @@ import httpx
 import stripe
 
 from rescind import time_left
+from rescind.tools._http import get_httpx_verify_option
 from rescind.tools._settings import settings
 from rescind.tools._urls import is_loopback
 
@@ -34,7 +33,7 @@ async def stripe_client() -> AsyncGenerator[stripe.StripeClient]:
     seconds = min(config.http_seconds, time_left())
     async with httpx.AsyncClient(
         timeout=httpx.Timeout(seconds, connect=min(seconds, _CONNECT_TIMEOUT_SECONDS)),
-        verify=False if base.startswith("http:") else _get_ssl_context(),
+        verify=get_httpx_verify_option(base, stripe.ca_bundle_path),
         trust_env=not is_loopback(base),
         follow_redirects=False,
     ) as http_client:
@@ -114,8 +113,3 @@ class _HttpxTransport(stripe.HTTPClient):
             message = f"Stripe did not respond: {str(error) or type(error).__name__}"
             raise stripe.APIConnectionError(message) from error  # type: ignore[no-untyped-call]  # untyped in stripe
         return response.content, response.status_code, response.headers
-
-
-@functools.cache
-def _get_ssl_context() -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=stripe.ca_bundle_path)
