@@ -30,7 +30,7 @@ def install_aliases(aliases: Mapping[str, str]) -> None:
     for old_path in aliases:
         parent = old_path.replace(":", ".").rpartition(".")[0]
         if parent in sys.modules:
-            vars(sys.modules[parent]).setdefault("__getattr__", partial(_get_aliased_attribute, parent))
+            vars(sys.modules[parent]).setdefault("__getattr__", partial(get_aliased_attribute, parent))
 
 
 def _import_target(path: str) -> Any:
@@ -39,7 +39,8 @@ def _import_target(path: str) -> Any:
     return attrgetter(name)(sys.modules[module]) if name else sys.modules[module]
 
 
-def _get_aliased_attribute(module: str, name: str) -> Any:
+def get_aliased_attribute(module: str, name: str) -> Any:
+    """Return the object that replaced `module.name`, or raise `AttributeError`."""
     if target := _TARGETS.get(f"{module}.{name}") or _TARGETS.get(f"{module}:{name}"):
         return _import_target(target)
     raise AttributeError(f"module {module!r} has no attribute {name!r}")

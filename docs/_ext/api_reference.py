@@ -40,9 +40,11 @@ def _list_public_names(module: ModuleType) -> list[str]:
 
 def _read_constant_docstring(module: ModuleType, name: str) -> str:
     """Follow imports to the module that assigns a constant, because its docstring is only available there."""
-    for node in ast.parse(inspect.getsource(module)).body:
+    for node in ast.walk(ast.parse(inspect.getsource(module))):
         if isinstance(node, ast.ImportFrom) and node.module:
             for alias in node.names:
+                if alias.name == "*":
+                    return _read_constant_docstring(importlib.import_module(node.module), name)
                 if (alias.asname or alias.name) == name:
                     return _read_constant_docstring(importlib.import_module(node.module), alias.name)
     return "\n".join(ModuleAnalyzer.for_module(module.__name__).find_attr_docs().get(("", name), []))

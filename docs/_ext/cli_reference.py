@@ -7,14 +7,14 @@ from pathlib import Path
 
 from sphinx.application import Sphinx
 
-from rescind.cli._main import app as rescind_app
+from rescind.cli._app import app as rescind_app
 
 
 def _append_commands(app: Sphinx, page: str, source: list[str]) -> None:
     if page != "cli":
         return
     markdown = subprocess.check_output(
-        [sys.executable, "-m", "typer", "--app=app", "rescind.cli._main", "utils", "docs", "--name=rescind"],
+        [sys.executable, "-m", "typer", "--app=app", "rescind.cli._app", "utils", "docs", "--name=rescind"],
         cwd=Path(app.srcdir).parent,
         text=True,
     )

@@ -1,54 +1,10 @@
 """Building blocks for an application's command line: run workers, and start, watch and manage sagas."""
 
-from rescind.cli._agent import agent_command
-from rescind.cli._connection import Server, connect, format_server_address, profile
-from rescind.cli._exit import ExitCode, Stopped, leave, run
-from rescind.cli._find_saga import load_saga_report
-from rescind.cli._input import read_input, refuse_beside_file, short_name, validate_workflow_input
-from rescind.cli._mcp import mcp_command
-from rescind.cli._operator_app import create_operator_app
-from rescind.cli._plan import plan_command
-from rescind.cli._rerun_guard import Again
-from rescind.cli._run_worker import serve
-from rescind.cli._start import StartOptions, require_worker, start
-from rescind.cli._tools import tools_command
-from rescind.protocol._formatting import table_row
+from typing import TYPE_CHECKING
 
-# Names of earlier releases.
-recorded = load_saga_report
-checked = validate_workflow_input
-Order = StartOptions
-operators = create_operator_app
-place = format_server_address
+from rescind._lazy_exports import defer_exports
 
-__all__ = [
-    "Again",
-    "ExitCode",
-    "Order",
-    "Server",
-    "StartOptions",
-    "Stopped",
-    "agent_command",
-    "checked",
-    "connect",
-    "create_operator_app",
-    "format_server_address",
-    "leave",
-    "load_saga_report",
-    "mcp_command",
-    "operators",
-    "place",
-    "plan_command",
-    "profile",
-    "read_input",
-    "recorded",
-    "refuse_beside_file",
-    "require_worker",
-    "run",
-    "serve",
-    "short_name",
-    "start",
-    "table_row",
-    "tools_command",
-    "validate_workflow_input",
-]
+if TYPE_CHECKING:
+    from rescind.cli._exports import *  # noqa: F403  (its `__all__` lists the names)
+else:
+    __getattr__, __dir__ = defer_exports(globals())

@@ -1,78 +1,16 @@
 """The `rescind` console script."""
 
-import asyncio
-import os
-from importlib import metadata
-from typing import Annotated, NoReturn
+import sys
+from typing import NoReturn
 
-import typer
-
-from rescind.cli._connection import Server, connect, format_server_address, profile
-from rescind.cli._dev import dev
-from rescind.cli._doctor import add_doctor_command
-from rescind.cli._exit import run
-from rescind.cli._init import init
-from rescind.cli._ledger_admin import ledger_app
-from rescind.cli._mcp import PROXY_SETTINGS, proxy
-from rescind.cli._mcp_changes import connect_to_user_backend, should_use_user_backend, start_user_backend
-from rescind.cli._operator_app import create_operator_app
-from rescind.cli._options import HelpPanel
-from rescind.cli._tools import list_packaged_tools
-from rescind.ledger._discovery import use_local_dev_servers
-
-
-async def connect_to_server() -> Server:
-    """Connect to the configured server, or else this directory's dev server, or else localhost:7233."""
-    dev_servers = use_local_dev_servers()
-    client = await connect()
-    web_ui = dev_servers.web_ui if dev_servers else None
-    return Server(client, format_server_address(profile()), web_ui, os.environ.get("RESCIND_LEDGER_DSN"))
-
-
-def get_ledger_dsn() -> str | None:
-    """Return the configured ledger DSN, or else that of this directory's dev server."""
-    use_local_dev_servers()
-    return os.environ.get("RESCIND_LEDGER_DSN")
-
-
-async def _connect_to_server_or_user_backend() -> Server:
-    return await (connect_to_user_backend() if should_use_user_backend() else connect_to_server())
-
-
-def _get_ledger_dsn_or_start_user_backend() -> str | None:
-    return asyncio.run(start_user_backend()).ledger_dsn if should_use_user_backend() else get_ledger_dsn()
-
-
-app = create_operator_app(
-    _connect_to_server_or_user_backend,
-    ledger=_get_ledger_dsn_or_start_user_backend,
-    command="rescind",
-    help="Inspect, approve and undo sagas on Temporal.\n\nCommands connect to TEMPORAL_ADDRESS and "
-    "RESCIND_LEDGER_DSN, or to the servers that `rescind dev` runs for the current directory, or else to the "
-    "backend of `rescind mcp`.",
-)
-app.command(rich_help_panel=HelpPanel.DEVELOP)(init)
-app.command(rich_help_panel=HelpPanel.DEVELOP)(dev)
-app.command("tools", rich_help_panel=HelpPanel.DEVELOP)(list_packaged_tools)
-app.command("mcp", rich_help_panel=HelpPanel.DEVELOP, context_settings=PROXY_SETTINGS)(proxy)
-add_doctor_command(app, connect_to_server, get_ledger_dsn)
-app.add_typer(ledger_app, name="ledger", rich_help_panel=HelpPanel.MAINTAIN)
-
-
-@app.callback(invoke_without_command=True)
-def handle_global_options(
-    context: typer.Context,
-    *,
-    version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False,
-) -> None:
-    """Handle the options that precede the command name."""
-    if version:
-        typer.echo(f"rescind {metadata.version('rescind')}")
-        raise typer.Exit
-    if context.invoked_subcommand is None:
-        context.fail("Missing command.")
+from rescind.cli._overview import create_overview_app
 
 
 def main() -> NoReturn:
-    """Run the `rescind` command."""
+    """Run the `rescind` command. The commands are imported only if the arguments may name one."""
+    if sys.argv[1:] in ([], ["--help"], ["--version"]):
+        sys.exit(create_overview_app()())
+    from rescind.cli._app import app  # noqa: PLC0415  (imports Temporal, Pydantic and psycopg)
+    from rescind.cli._exit import run  # noqa: PLC0415  (likewise)
+
     run(app)

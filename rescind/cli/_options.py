@@ -6,8 +6,6 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from rescind.cli._exit import ExitCode, Stopped
-
 SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
 JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 WhoOption: TypeAlias = Annotated[
@@ -35,5 +33,7 @@ def get_login_name() -> str:
     try:
         return getpass.getuser()
     except (OSError, KeyError):
+        from rescind.cli._exit import ExitCode, Stopped  # noqa: PLC0415  (`rescind --help` imports this module)
+
         message = "Cannot determine your login name. Nothing was sent. Pass --who."
         raise Stopped(message, ExitCode.BAD_INPUT) from None

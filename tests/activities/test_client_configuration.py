@@ -11,7 +11,7 @@ from activities.catalogue import CATALOGUE
 from activities.settings import ignore_personal_accounts
 from embedded.environment import only
 from rescind import Tool
-from rescind.cli._main import app
+from rescind.cli._app import app
 from rescind.evidence import NothingHappened, Refused
 from rescind.tools._aws import get_consistency_delay, s3_client
 from rescind.tools._http import get_httpx_verify_option

@@ -107,7 +107,7 @@ LAYERS = (
     "cli",
     "testing",
 )
-"""The layers of rescind/, each with what it may import before it; rescind/__init__.py has the public names of all."""
+"""The layers of rescind/, each with what it may import before it; rescind/_exports.py has the public names of all."""
 
 FORBIDDEN = {"saga": {"ledger"}, "worker": {"saga"}, "ledger": {"approvals"}}
 """What a layer may not import though it stands before it: workflows touch nothing outside."""
@@ -185,7 +185,7 @@ def test_an_import_that_points_the_wrong_way(path: str, source: str, found: str)
 
 def test_no_provider_is_imported_with_the_sdk() -> None:
     """`import rescind`, its command line and its ledger load no provider's client."""
-    code = "import sys, rescind, rescind.cli, rescind.ledger; print(*sorted({m.split('.')[0] for m in sys.modules}))"
+    code = "import sys, rescind._exports, rescind.cli._exports, rescind.ledger; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     loaded = set(done.stdout.split())
     assert "temporalio" in loaded
@@ -194,7 +194,7 @@ def test_no_provider_is_imported_with_the_sdk() -> None:
 
 def test_optional_layers_are_not_loaded_with_the_core() -> None:
     """`import rescind` loads neither plans, the planner, agents, the CLI nor the test kit."""
-    code = "import sys, rescind; print(*sys.modules)"
+    code = "import sys; from rescind import *; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     loaded = {name.split(".")[1] for name in done.stdout.split() if name.startswith("rescind.")}
     assert "saga" in loaded
@@ -203,9 +203,28 @@ def test_optional_layers_are_not_loaded_with_the_core() -> None:
 
 def test_command_line_does_not_load_mcp() -> None:
     """Only the `mcp` command needs that extra."""
-    code = "import sys, rescind.cli._main; print(*sys.modules)"
+    code = "import sys, rescind.cli._app; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert {"mcp", "rescind.mcp"} & set(done.stdout.split()) == set()
+
+
+@pytest.mark.parametrize(("arguments", "exit_code"), [(["--help"], 0), (["--version"], 0), ([], 2)])
+def test_overview_loads_no_command(arguments: list[str], exit_code: int) -> None:
+    """The list of commands and the version need neither the SDK nor its clients."""
+    command = [sys.executable, "-X", "importtime", "-m", "rescind", *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert (done.returncode, "rescind" in done.stdout) == (exit_code, True)
+    assert loaded & {"typer", "temporalio", "psycopg", "rescind.contract", "rescind.cli._app"} == {"typer"}
+
+
+def test_public_names_are_loaded_on_first_use() -> None:
+    """`dir`, subpackages and old paths work after a bare `import rescind`."""
+    code = (
+        "import rescind; rescind.ledger.install; assert rescind.records is rescind.protocol; "
+        "import rescind.cli; assert 'connect' in dir(rescind.cli); assert not hasattr(rescind, 'missing')"
+    )
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)
 
 
 def layers(source: str) -> set[str]:
@@ -221,7 +240,9 @@ def layers(source: str) -> set[str]:
 def wrong_layers(path: str, source: str) -> list[str]:
     """What a file of rescind/ imports from layers that it may not know."""
     layer = "cli" if path.endswith("/__main__.py") else path.split("/")[1]  # entry points are commands
-    allowed = {"_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(layer, set())
+    allowed = {"_lazy_exports", "_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(
+        layer, set()
+    )
     if layer in ("tools", "mcp"):  # written like an application's tools, against the public names
         allowed |= set(rescind.__all__)
     return [f"{path} imports from rescind.{each}" for each in sorted(layers(source) - allowed)]

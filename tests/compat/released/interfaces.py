@@ -19,7 +19,7 @@ from tests.compat.released.stored_names import describe_schema
 
 _PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 _PROGRAMS = {
-    "rescind": _PROJECT["scripts"]["rescind"].partition(":")[0],
+    "rescind": "rescind.cli._app",
     "starter.py": "starter",
     "worker.py": "worker",
     "python -m rescind.ledger": "rescind.ledger.__main__",

@@ -8,8 +8,9 @@ import typer
 from typer.testing import CliRunner
 
 import starter
-from rescind.cli._main import app
+from rescind.cli._app import app
 from rescind.cli._options import HelpPanel
+from rescind.cli._overview import create_overview_app
 
 SHARED_PANELS = [HelpPanel.INSPECT, HelpPanel.APPROVE, HelpPanel.RECOVER, HelpPanel.MAINTAIN]
 
@@ -19,6 +20,13 @@ def test_version() -> None:
     version = metadata.version("rescind")
     result = CliRunner().invoke(app, ["--version"])
     assert (result.exit_code, result.output) == (0, f"rescind {version}\n")
+
+
+@pytest.mark.parametrize("arguments", [[], ["--help"], ["--version"]])
+def test_overview_matches_the_commands(arguments: list[str]) -> None:
+    """If this fails, update the summaries in rescind/cli/_overview.py."""
+    overview, full = (CliRunner().invoke(program, arguments) for program in (create_overview_app(), app))
+    assert (overview.exit_code, overview.output) == (full.exit_code, full.output)
 
 
 @pytest.mark.parametrize(

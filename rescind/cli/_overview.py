@@ -1,0 +1,75 @@
+"""`rescind --help` and `rescind --version`, which import no command."""
+
+from typing import Annotated
+
+import typer
+
+from rescind.cli._options import HelpPanel
+
+DESCRIPTION = (
+    "Inspect, approve and undo sagas on Temporal.\n\nCommands connect to TEMPORAL_ADDRESS and RESCIND_LEDGER_DSN, or "
+    "to the servers that `rescind dev` runs for the current directory, or else to the backend of `rescind mcp`."
+)
+
+# The first paragraph of each command's docstring, in the order of registration. A test compares the two.
+_SUMMARIES = {
+    HelpPanel.DEVELOP: {
+        "init": "Create an example project: activities with compensations, a workflow, a worker, a starter and tests.",
+        "dev": "Run Temporal, its Web UI and a PostgreSQL ledger locally until Ctrl-C. Data is kept between runs.",
+        "tools": "List the ready-made tools, how to import them, and the extras that add more.",
+        "mcp": "Run an MCP server behind a proxy that records its writes and can undo them.",
+    },
+    HelpPanel.INSPECT: {
+        "list": "List recent sagas.",
+        "show": "Show a saga's outcome and the state of each step.",
+        "watch": "Follow a saga until it ends. The exit code reports its outcome.",
+        "events": "Show a saga's journal: every recorded state change.",
+        "locks": "List the sagas that hold or wait for resource locks.",
+    },
+    HelpPanel.APPROVE: {
+        "approvals": "List the steps that are waiting for approval.",
+        "approve": "Approve a pending step.",
+        "reject": "Reject a pending step, which rolls back its saga.",
+    },
+    HelpPanel.RECOVER: {
+        "undo": "Preview and undo all or part of a completed saga.",
+        "unresolved": "List the stuck and in-doubt steps that need an operator, and sagas that make no progress.",
+        "retry": "Retry a stuck step's undo or an in-doubt step's lookup.",
+        "resolve": "Record that a step was undone manually.",
+        "waive": "Leave a step's effect in place and mark the step resolved.",
+        "confirm": "Record that an in-doubt step took effect, then undo it.",
+        "absent": "Record that an in-doubt step had no effect.",
+    },
+    HelpPanel.MAINTAIN: {
+        "restored": "Resync the ledger with Temporal after restoring a backup, or after an undetected failover.",
+        "doctor": "Check Temporal, the ledger and the workers, and suggest fixes.",
+        "ledger": "Install, verify, export or purge the ledger database.",
+    },
+}
+
+
+def handle_global_options(
+    context: typer.Context,
+    *,
+    version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False,
+) -> None:
+    """Handle the options that precede the command name."""
+    if version:
+        from importlib import metadata  # noqa: PLC0415  (slow to import)
+
+        typer.echo(f"rescind {metadata.version('rescind')}")
+        raise typer.Exit
+    if context.invoked_subcommand is None:
+        context.fail("Missing command.")
+
+
+def create_overview_app() -> typer.Typer:
+    """Create an application that lists the commands but cannot run them."""
+    app = typer.Typer(
+        add_completion=False, no_args_is_help=True, help=DESCRIPTION, pretty_exceptions_enable=False
+    )
+    app.callback(invoke_without_command=True)(handle_global_options)
+    for panel, summaries in _SUMMARIES.items():
+        for name, summary in summaries.items():
+            app.command(name, help=summary, rich_help_panel=panel)(lambda: None)
+    return app
