@@ -12,6 +12,7 @@ from rescind.contract._errors import StepFailed
 from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
 from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
+from rescind.protocol._proof import Proof
 from rescind.protocol._step_record import PendingApproval
 
 NOT_APPROVED = "NotApproved"
@@ -33,14 +34,16 @@ class ApprovalDecision(FrozenModel, extra="forbid", strict=True):
     Attributes:
         step: The step name and number, such as `notify#1`.
         digest: The digest of the reviewed request. The decision is not accepted if the pending request differs.
-        who: The approver's name. It is recorded in the journal but not authenticated.
+        who: The approver's name for the journal. A name that a worker verifies from `proof` replaces it.
         note: The reason. Required for a rejection.
+        proof: The approver's proof of identity. Workers with an operator policy need it.
     """
 
     step: StepName | None = None
     digest: str | None = Field(default=None, min_length=8, max_length=64)
     who: OperatorName
     note: OperatorNote | None = None
+    proof: Proof | None = None
 
 
 def approvals_for(tool: AnyTool, request: object = None) -> int:

@@ -9,7 +9,9 @@ from rescind.approvals._decisions import Verdict
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._payloads import StepRef
+from rescind.protocol._proof import Identity, Proof
 from rescind.protocol._states import GateState
+from rescind.protocol._system_workflows import UndoSagaInput
 
 WAITS_FOR_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindWaitsFor")
 """Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
@@ -27,13 +29,19 @@ class RequestApprovalInput(StepRef):
 
 
 class RecordDecisionInput(StepRef):
-    """An approver's decision. `word` is its deduplication ID."""
+    """An approver's decision. `word` is its deduplication ID.
+
+    `undo` is the undo that waits for the approval. With `is_requester`, the request for that undo is the approval.
+    """
 
     digest: str
     verdict: Verdict
     who: str
     note: str | None
     word: str
+    proof: Proof | None = None
+    undo: UndoSagaInput | None = None
+    is_requester: bool = False
 
 
 class ApprovalStatus(FrozenModel):
@@ -45,6 +53,7 @@ class ApprovalStatus(FrozenModel):
         why: The reason why the step must not start.
         left: Seconds until the request expires.
         refused: The reason why a decision was not accepted.
+        author: Who made the decision that was just recorded.
         searchable: Whether the namespace has the `RescindWaitsFor` search attribute.
         shown: Whether the namespace has the `RescindState` search attribute.
     """
@@ -54,6 +63,7 @@ class ApprovalStatus(FrozenModel):
     why: str | None = None
     left: float = 0
     refused: str | None = None
+    author: Identity | None = None
     searchable: bool = True
     shown: bool = False
 

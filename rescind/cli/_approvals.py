@@ -4,15 +4,15 @@ import asyncio
 import json
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Any, cast
+from pathlib import Path
+from typing import Annotated, Any
 
 import typer
 from pydantic import JsonValue
 from pydantic_core import to_json
 from rich.console import Console
-from temporalio.client import WorkflowUpdateFailedError, WorkflowUpdateRPCTimeoutOrCancelledError
 from temporalio.exceptions import ApplicationError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCError
 
 from rescind.approvals import Verdict
 from rescind.approvals._decisions import parse_approval_decision
@@ -20,10 +20,25 @@ from rescind.cli._connection import Server, ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import get_short_name, is_named, open_ledger
 from rescind.cli._mcp_changes import is_mcp_change, list_change_workflow_ids, run_upstream_worker
-from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
+from rescind.cli._options import (
+    HelpPanel,
+    JsonOption,
+    KeyOption,
+    NoteOption,
+    SagaArgument,
+    WhoOption,
+    get_login_name,
+)
 from rescind.cli._reconciliation import require_valid_utf8
+from rescind.cli._signing import sign_if_required
+from rescind.cli._submit import (
+    get_approval_details,
+    get_approval_workflow_id,
+    get_pending_step_name,
+    send_approval,
+)
 from rescind.cli._terminal import Text, format_command
-from rescind.contract._errors import get_cause_message
+from rescind.identity import Statement
 from rescind.ledger import OpenGate
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._formatting import (
@@ -38,7 +53,6 @@ StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`
 ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
 
 _STEP_POLL_SECONDS = 0.1
-_UPDATE_TIMEOUT_SECONDS = 20.0
 _MAX_APPROVALS_SEARCHED = 10_000
 
 
@@ -47,9 +61,11 @@ def add_approval_commands(
 ) -> None:
     """Add the `approvals`, `approve` and `reject` commands to `app`."""
 
-    def submit(verdict: Verdict, saga: str, step: str | None, who: str | None, note: str | None) -> None:
+    def submit(
+        verdict: Verdict, saga: str, step: str | None, who: str | None, note: str | None, *, key: Path | None
+    ) -> None:
         decision: dict[str, JsonValue] = {"who": who or get_login_name(), "note": note}
-        asyncio.run(_submit_approval_decision(connect, ledger(), verdict, (saga, step), decision))
+        asyncio.run(_submit_approval_decision(connect, ledger(), verdict, (saga, step), decision, key=key))
 
     def approvals(
         *,
@@ -60,19 +76,29 @@ def add_approval_commands(
         asyncio.run(_print_pending_approvals(ledger(), limit, command, as_json=as_json))
 
     def approve(
-        saga: SagaArgument, *, step: StepOption = None, note: NoteOption = None, who: WhoOption = None
+        saga: SagaArgument,
+        *,
+        step: StepOption = None,
+        note: NoteOption = None,
+        who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Approve a pending step.
 
         Exits with 2 if the approval is not accepted.
         """
-        submit(Verdict.APPROVE, saga, step, who, note)
+        submit(Verdict.APPROVE, saga, step, who, note, key=key)
 
     def reject(
-        saga: SagaArgument, *, note: ReasonOption, step: StepOption = None, who: WhoOption = None
+        saga: SagaArgument,
+        *,
+        note: ReasonOption,
+        step: StepOption = None,
+        who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Reject a pending step, which rolls back its saga."""
-        submit(Verdict.REJECT, saga, step, who, note)
+        submit(Verdict.REJECT, saga, step, who, note, key=key)
 
     for handler in (approvals, approve, reject):
         app.command(rich_help_panel=HelpPanel.APPROVE)(handler)
@@ -89,7 +115,7 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
         return
     console = Console()
     for approval in pending:
-        heading = f"{_get_approval_target(approval)} {_get_pending_step_name(approval)}"
+        heading = f"{_get_approval_target(approval)} {get_pending_step_name(approval)}"
         console.print(Text(heading, "bold"), soft_wrap=True)
         console.print(Text(_format_approval_details(approval, command)), soft_wrap=True)
 
@@ -97,16 +123,16 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
 def format_pending_approval(approval: OpenGate, command: str) -> str:
     """Format a pending approval with its deadline and the commands that approve or reject it."""
     details = _format_approval_details(approval, command)
-    return f"{_get_pending_step_name(approval)} waits for approval:\n{details}"
+    return f"{get_pending_step_name(approval)} waits for approval:\n{details}"
 
 
 def _format_approval_details(approval: OpenGate, command: str) -> str:
     since, until = (f"{time.astimezone():%Y-%m-%d %H:%M}" for time in (approval.asked, approval.until))
     approvers = ", ".join(f"{vote.who} ({vote.note})" if vote.note else vote.who for vote in approval.given)
-    target = (_get_approval_target(approval), "--step", _get_pending_step_name(approval))
+    target = (_get_approval_target(approval), "--step", get_pending_step_name(approval))
     lines = [
         _summarize_pending_step(approval),
-        *_format_unsummarized_fields(_get_approval_details(approval)["request"]),
+        *_format_unsummarized_fields(get_approval_details(approval)["request"]),
         f"requested {since}, expires {until}; requires {format_approver_count(approval.people)}; approvals: "
         f"{approvers or 'none'}",
         *_format_blocked_sagas(approval),
@@ -138,10 +164,13 @@ def _format_full_field(name: str, text: str) -> list[str]:
 
 
 def _approval_to_json(approval: OpenGate) -> dict[str, Any]:
-    votes = [{"who": vote.who, "note": vote.note, "at": vote.at.isoformat()} for vote in approval.given]
+    votes = [
+        {"who": vote.who, "identity": vote.identity.value, "note": vote.note, "at": vote.at.isoformat()}
+        for vote in approval.given
+    ]
     return {
         "saga": strip_namespace(approval.saga),
-        **_get_approval_details(approval),
+        **get_approval_details(approval),
         "digest": approval.digest,
         "people": approval.people,
         "approved_by": votes,
@@ -157,29 +186,34 @@ async def _submit_approval_decision(
     verdict: Verdict,
     saga: tuple[str, str | None],
     fields: dict[str, JsonValue],
+    *,
+    key: Path | None,
 ) -> None:
     require_valid_utf8(fields)
     async with open_ledger(dsn) as ledger:
         approval = _select_approval(await ledger.gates(limit=_MAX_APPROVALS_SEARCHED), *saga)
-    step = _get_pending_step_name(approval)
+    step = get_pending_step_name(approval)
     decision: dict[str, JsonValue] = {"step": step, "digest": approval.digest, **fields}
     try:
-        parse_approval_decision(verdict, decision)
+        note = parse_approval_decision(verdict, decision).note
     except ApplicationError as error:
         raise Stopped(f"{error}.", ExitCode.BAD_INPUT) from None
     server = await connect()
     console = Console()
     for line in (_summarize_pending_step(approval), *_format_blocked_sagas(approval)):
         console.print(Text(line, "dim"), soft_wrap=True)
+    statement = Statement.for_approval(verdict, approval.saga, step, digest=approval.digest, note=note)
+    if proof := await sign_if_required(dsn, statement, key):
+        decision["proof"] = proof.model_dump()
     async with run_upstream_worker(approval.saga, lock=False):
-        console.print(Text(await _send_approval_update(server, verdict, approval, decision)), soft_wrap=True)
+        console.print(Text(await send_approval(server, verdict, approval, decision)), soft_wrap=True)
         if is_mcp_change(approval.saga):
             await _wait_for_decided_step(server, dsn, approval)
 
 
 async def _wait_for_decided_step(server: Server, dsn: str | None, approval: OpenGate) -> None:
     """Wait until the workflow has closed or needs another decision, because its worker stops with this command."""
-    handle = server.client.get_workflow_handle(_get_approval_workflow_id(approval))
+    handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
     with suppress(RPCError):  # the decision stands, and the next worker acts on it
         async with open_ledger(dsn) as ledger:
             while (await handle.describe()).close_time is None and not await ledger.gates(approval.saga, 1):  # noqa: ASYNC110  (another process runs it)
@@ -189,66 +223,28 @@ async def _wait_for_decided_step(server: Server, dsn: str | None, approval: Open
 def _select_approval(pending: list[OpenGate], saga: str, step: str | None) -> OpenGate:
     """Return the only pending approval that matches `saga` and `step`, or raise `Stopped`."""
     in_saga = [candidate for candidate in pending if _belongs_to_saga(candidate, saga)]
-    matches = [candidate for candidate in in_saga if step in (None, _get_pending_step_name(candidate))]
+    matches = [candidate for candidate in in_saga if step in (None, get_pending_step_name(candidate))]
     if len(matches) == 1:
         return matches[0]
     if len({parse_saga_id(match.saga).key for match in matches}) > 1:
         sagas = ", ".join(dict.fromkeys(map(_get_approval_target, matches)))
         raise Stopped(f"Several sagas match. Nothing was sent. Name one of: {sagas}", ExitCode.BAD_INPUT)
-    names = ", ".join(_get_pending_step_name(candidate) for candidate in in_saga) or "none"
+    names = ", ".join(get_pending_step_name(candidate) for candidate in in_saga) or "none"
     problem = "Several steps match; choose with --step" if matches else f"{saga} has no such pending approval"
     raise Stopped(f"{problem}. Nothing was sent. Waiting: {names}.", ExitCode.BAD_INPUT)
 
 
-async def _send_approval_update(
-    server: Server, verdict: Verdict, approval: OpenGate, decision: dict[str, JsonValue]
-) -> str:
-    handle = server.client.get_workflow_handle(_get_approval_workflow_id(approval))
-    try:
-        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
-            return str(await handle.execute_update(verdict.value, decision, result_type=str))
-    except WorkflowUpdateFailedError as error:
-        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
-    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
-        raise Stopped(
-            f"No worker of {handle.id} responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have "
-            "been applied: check with `approvals`.",
-            ExitCode.UNREACHABLE,
-        ) from None
-    except RPCError as error:
-        if error.status is RPCStatusCode.NOT_FOUND:
-            message = f"{handle.id} is no longer running. Nothing was changed."
-            raise Stopped(message, ExitCode.BAD_INPUT) from None
-        raise Stopped(
-            f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been "
-            "applied: check with `approvals`.",
-            ExitCode.UNREACHABLE,
-        ) from None
-
-
-def _get_approval_details(approval: OpenGate) -> dict[str, Any]:
-    return cast("dict[str, Any]", approval.shown)
-
-
-def _get_pending_step_name(approval: OpenGate) -> str:
-    return str(_get_approval_details(approval)["step"])
-
-
 def _belongs_to_saga(approval: OpenGate, identifier: str) -> bool:
     workflow_ids = (identifier, *list_change_workflow_ids(identifier))
-    return is_named(approval.saga, identifier) or _get_approval_workflow_id(approval) in workflow_ids
+    return is_named(approval.saga, identifier) or get_approval_workflow_id(approval) in workflow_ids
 
 
 def _get_approval_target(approval: OpenGate) -> str:
     """Return the argument that selects this approval's saga in `approve` and `reject`."""
     has_key = parse_saga_id(approval.saga).key
-    return get_short_name(approval.saga) if has_key else _get_approval_workflow_id(approval)
+    return get_short_name(approval.saga) if has_key else get_approval_workflow_id(approval)
 
 
 def _summarize_pending_step(approval: OpenGate) -> str:
-    details = _get_approval_details(approval)
+    details = get_approval_details(approval)
     return format_step_summary(str(details["tool"]), details["request"])
-
-
-def _get_approval_workflow_id(approval: OpenGate) -> str:
-    return str(_get_approval_details(approval)["workflow"])

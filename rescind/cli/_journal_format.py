@@ -14,7 +14,7 @@ from rescind.protocol._formatting import escape_control_characters
 
 _DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),
-    *("error", "epoch", "owner", "who", "verdict", "note", "why", "outcome"),
+    *("error", "epoch", "owner", "who", "identity", "verdict", "note", "why", "outcome"),
     *("locked", "blocked_by", "released", "quarantined", "draining", "forced"),
 )
 """Journal fields shown in the table. `--json` prints all fields."""

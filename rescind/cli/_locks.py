@@ -7,16 +7,22 @@ from datetime import UTC
 from typing import Annotated
 
 import typer
+from pydantic import ValidationError
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
 from temporalio.service import RPCError
 
-from rescind.cli._connection import ServerConnector, fetch_namespace_id
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
-from rescind.cli._options import HelpPanel, JsonOption, NoteOption, WhoOption, get_login_name
+from rescind.cli._options import HelpPanel, JsonOption, KeyOption, NoteOption, WhoOption, get_login_name
+from rescind.cli._signing import sign_if_required
+from rescind.cli._submit import (
+    send_lock_release,
+)
 from rescind.cli._terminal import Text
+from rescind.contract._errors import format_validation_errors
 from rescind.ledger import Ledger
 from rescind.ledger._locks import LockEntry
 from rescind.ledger._report import strip_namespace
@@ -24,6 +30,7 @@ from rescind.protocol._formatting import escape_control_characters
 from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._locks import normalize_resource_names
 from rescind.protocol._states import SagaState
+from rescind.recovery._release_locks import ReleaseLocksInput
 
 
 def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:
@@ -41,6 +48,7 @@ def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callab
         ] = None,
         note: NoteOption = None,
         who: WhoOption = None,
+        key: KeyOption = None,
         limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of rows.")] = 1000,
         as_json: JsonOption = False,
     ) -> None:
@@ -54,13 +62,16 @@ def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callab
             raise Stopped("--release needs a RESOURCE and --note. Nothing was released.", ExitCode.BAD_INPUT)
 
         async def run(dsn: str | None) -> None:
-            namespace_id = await _fetch_namespace(connect)
+            server = await connect()
+            namespace_id = await _fetch_namespace(server)
             async with open_ledger(dsn) as opened:
                 if release is not None:
                     entries = await opened.locks(namespace_id, name, limit)
-                    await _release_locks(
-                        opened, entries, release, who=who or get_login_name(), note=note or ""
-                    )
+                    for params in _select_locks(
+                        entries, release, who=who or get_login_name(), note=note or ""
+                    ):
+                        proof = await sign_if_required(dsn, params.build_statement(), key, namespace_id)
+                        await _release_locks(server, opened, params.model_copy(update={"proof": proof}))
                 _print_locks(await opened.locks(namespace_id, name, limit + 1), limit, as_json=as_json)
 
         asyncio.run(run(ledger()))
@@ -73,8 +84,7 @@ def _parse_resource(resource: str) -> str:
         raise Stopped(f"Invalid RESOURCE: {error}. Nothing was changed.", ExitCode.BAD_INPUT) from None
 
 
-async def _fetch_namespace(connect: ServerConnector) -> str:
-    server = await connect()
+async def _fetch_namespace(server: Server) -> str:
     try:
         return await fetch_namespace_id(server.client)
     except RPCError as error:
@@ -82,20 +92,52 @@ async def _fetch_namespace(connect: ServerConnector) -> str:
         raise Stopped(message, ExitCode.UNREACHABLE) from None
 
 
-async def _release_locks(
-    ledger: Ledger, entries: Sequence[LockEntry], holder: str, *, who: str, note: str
-) -> None:
-    """Release only the named holder's locks, because a lock may have passed on since the operator listed it."""
-    released = False
+def _select_locks(
+    entries: Sequence[LockEntry], holder: str, *, who: str, note: str
+) -> list[ReleaseLocksInput]:
+    """Select only the named holder's locks, because a lock may have passed on since the operator listed it."""
+    held: dict[str, list[LockEntry]] = {}
     for entry in entries:
-        saga = strip_namespace(entry.saga)
-        is_holder = entry.state != "waiting" and holder in (entry.saga, saga, parse_saga_id(saga).short_name)
-        if is_holder and await ledger.force_release(entry, who=who, why=note):
-            typer.echo(escape_control_characters(f"Released {entry.resource} from {saga}."), err=True)
-            released = True
+        if entry.state != "waiting" and holder in (
+            entry.saga,
+            strip_namespace(entry.saga),
+            _shorten(entry.saga),
+        ):
+            held.setdefault(entry.saga, []).append(entry)
+    if not held:
+        raise _build_not_held_error(holder)
+    try:
+        return [
+            ReleaseLocksInput(saga=saga, locks=tuple(locks), who=who, note=note)
+            for saga, locks in held.items()
+        ]
+    except ValidationError as error:
+        problems = "; ".join(format_validation_errors(error, "input"))
+        raise Stopped(f"Invalid option {problems}. Nothing was released.", ExitCode.BAD_INPUT) from None
+
+
+async def _release_locks(server: Server, ledger: Ledger, params: ReleaseLocksInput) -> None:
+    """Release the locks. Only a proof needs a worker, which verifies it."""
+    if params.proof:
+        released = await send_lock_release(server, params)
+    else:
+        released = [
+            lock.resource
+            for lock in params.locks
+            if await ledger.force_release(lock, who=params.who, why=params.note)
+        ]
+    saga = strip_namespace(params.saga)
     if not released:
-        message = f"{holder} holds no lock on that resource. Nothing was released. List the holders without --release."
-        raise Stopped(message, ExitCode.BAD_INPUT)
+        raise _build_not_held_error(saga)
+    for resource in released:
+        typer.echo(escape_control_characters(f"Released {resource} from {saga}."), err=True)
+
+
+def _build_not_held_error(holder: str) -> Stopped:
+    message = (
+        f"{holder} holds no lock on that resource. Nothing was released. List the holders without --release."
+    )
+    return Stopped(message, ExitCode.BAD_INPUT)
 
 
 def _print_locks(entries: Sequence[LockEntry], limit: int, *, as_json: bool) -> None:

@@ -2,6 +2,7 @@
 
 import getpass
 from enum import StrEnum
+from pathlib import Path
 from typing import Annotated, TypeAlias
 
 import typer
@@ -9,7 +10,12 @@ import typer
 SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
 JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 WhoOption: TypeAlias = Annotated[
-    str | None, typer.Option(help="Name for the journal. Default: your login name.")
+    str | None,
+    typer.Option(help="Name for the journal, unless the worker verifies one. Default: your login name."),
+]
+KeyOption: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(help="SSH key that signs the decision. Default: RESCIND_SSH_KEY, then the keys in ~/.ssh."),
 ]
 PreApproveOption: TypeAlias = Annotated[
     list[str] | None, typer.Option(help="Irreversible tool that may run without approval. Repeatable.")

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Annotated, TypeAlias
 
 import typer
@@ -10,25 +11,30 @@ from pydantic import JsonValue
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
-from temporalio.client import (
-    Client,
-    WithStartWorkflowOperation,
-    WorkflowUpdateFailedError,
-    WorkflowUpdateHandle,
-    WorkflowUpdateStage,
-)
-from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id, recheck_unpolled_task_types
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._mcp_changes import run_upstream_worker
-from rescind.cli._options import HelpPanel, JsonOption, NoteOption, SagaArgument, WhoOption, get_login_name
+from rescind.cli._options import (
+    HelpPanel,
+    JsonOption,
+    KeyOption,
+    NoteOption,
+    SagaArgument,
+    WhoOption,
+    get_login_name,
+)
+from rescind.cli._signing import sign_if_required
+from rescind.cli._submit import (
+    build_decision_rpc_error,
+    send_resolution,
+)
 from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
-from rescind.contract._errors import get_cause_message
+from rescind.identity import Statement
 from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
 from rescind.ledger._recovery import StalledSaga
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
@@ -36,21 +42,13 @@ from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
 from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import (
-    RECONCILE_WORKFLOW,
-    ReconcileInput,
-    choose_operations_queue,
-    format_reconciliation_summary,
     format_undo_reason,
-    reconciliation_id,
 )
-from rescind.reconciliation import Action, Answer
+from rescind.reconciliation import Action
 from rescind.reconciliation import _payloads as messages
-from rescind.reconciliation._client import get_saga_task_queue
 from rescind.reconciliation._payloads import parse_operator_action
-from rescind.worker._start_recovery import choose_application_queue
 
 _MAX_ERROR_CHARS = 300
-_UPDATE_TIMEOUT_SECONDS = 20.0
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
 _COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
     UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
@@ -68,9 +66,13 @@ def add_reconciliation_commands(
 ) -> None:
     """Add the `unresolved`, `retry`, `resolve`, `waive`, `confirm` and `absent` commands to `app`."""
 
-    def submit(verb: Action, saga: str, step: str, who: str | None, **fields: JsonValue) -> None:
+    def submit(
+        verb: Action, saga: str, step: str, who: str | None, key: Path | None, **fields: JsonValue
+    ) -> None:
         decision: dict[str, JsonValue] = {"step": step, "who": who or get_login_name(), **fields}
-        raise typer.Exit(asyncio.run(_submit_operator_decision(connect, ledger(), saga, verb, decision)))
+        raise typer.Exit(
+            asyncio.run(_submit_operator_decision(connect, ledger(), saga, verb, decision, key=key))
+        )
 
     def unresolved(
         *,
@@ -87,25 +89,35 @@ def add_reconciliation_commands(
 
         Exits with 3 if the step is still unresolved.
         """
-        submit(Action.RETRY, saga, step, who, note=note)
+        submit(Action.RETRY, saga, step, who, None, note=note)
 
     def resolve(
-        saga: SagaArgument, step: StepArgument, *, note: RequiredNoteOption, who: WhoOption = None
+        saga: SagaArgument,
+        step: StepArgument,
+        *,
+        note: RequiredNoteOption,
+        who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Record that a step was undone manually.
 
         Exits with 3 if the step's lookup disagrees. The decision and the disagreement are both recorded.
         """
-        submit(Action.RESOLVE, saga, step, who, note=note)
+        submit(Action.RESOLVE, saga, step, who, key, note=note)
 
     def waive(
-        saga: SagaArgument, step: StepArgument, *, note: RequiredNoteOption, who: WhoOption = None
+        saga: SagaArgument,
+        step: StepArgument,
+        *,
+        note: RequiredNoteOption,
+        who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Leave a step's effect in place and mark the step resolved.
 
         The saga closes once no step is unresolved, and is reported as not fully undone.
         """
-        submit(Action.WAIVE, saga, step, who, note=note)
+        submit(Action.WAIVE, saga, step, who, key, note=note)
 
     def confirm(
         saga: SagaArgument,
@@ -116,15 +128,21 @@ def add_reconciliation_commands(
         ] = None,
         note: NoteOption = None,
         who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Record that an in-doubt step took effect, then undo it."""
-        submit(Action.CONFIRM, saga, step, who, note=note, result=_parse_result_option(result))
+        submit(Action.CONFIRM, saga, step, who, key, note=note, result=_parse_result_option(result))
 
     def absent(
-        saga: SagaArgument, step: StepArgument, *, note: NoteOption = None, who: WhoOption = None
+        saga: SagaArgument,
+        step: StepArgument,
+        *,
+        note: NoteOption = None,
+        who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Record that an in-doubt step had no effect."""
-        submit(Action.ABSENT, saga, step, who, note=note)
+        submit(Action.ABSENT, saga, step, who, key, note=note)
 
     for handler in (unresolved, retry, resolve, waive, confirm, absent):
         app.command(rich_help_panel=HelpPanel.RECOVER)(handler)
@@ -242,7 +260,13 @@ def _get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
 
 
 async def _submit_operator_decision(
-    connect: ServerConnector, dsn: str | None, saga: str, verb: Action, decision: Mapping[str, JsonValue]
+    connect: ServerConnector,
+    dsn: str | None,
+    saga: str,
+    verb: Action,
+    decision: dict[str, JsonValue],
+    *,
+    key: Path | None,
 ) -> ExitCode:
     """Validate and submit an operator decision, then print its result. Raise `Stopped` if it is not accepted.
 
@@ -250,15 +274,18 @@ async def _submit_operator_decision(
     """
     require_valid_utf8(decision)
     try:
-        step = parse_operator_action(verb, dict(decision)).step
+        parsed = parse_operator_action(verb, decision)
     except ApplicationError as error:
         raise Stopped(str(error), ExitCode.BAD_INPUT) from None
     server = await connect()
-    view = await _require_unresolved_step(server, dsn, saga, step)
+    view = await _require_unresolved_step(server, dsn, saga, parsed.step)
+    statement = Statement.for_resolution(verb, view.id, parsed.step, note=parsed.note, result=parsed.result)
+    if verb is not Action.RETRY and (proof := await sign_if_required(dsn, statement, key)):
+        decision["proof"] = proof.model_dump()
     async with run_upstream_worker(
         view.id, lock=verb in (Action.RETRY, Action.CONFIRM)
     ):  # these two compensate
-        result = await _execute_decision_update(server, view, verb, decision)
+        result = await send_resolution(server, view, verb, decision)
     console = Console()
     console.print(Text(f"{result.step}: {result.words}"), soft_wrap=True)
     if result.disagreement:
@@ -272,7 +299,7 @@ async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, s
         try:
             view = await find_saga(ledger, saga, await fetch_namespace_id(server.client))
         except RPCError as error:
-            raise _build_decision_rpc_error(server, error) from None
+            raise build_decision_rpc_error(server, error) from None
     if view is None:
         raise Stopped(f"The ledger has no saga {saga!r}. Nothing was sent.", ExitCode.BAD_INPUT)
     steps = build_report_from_ledger(view).steps
@@ -286,62 +313,3 @@ async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, s
             problem = f"{step} needs no decision: it is {format_step_state(target)}{detail}"
         raise Stopped(f"{problem}. Nothing was sent. Unresolved: {unresolved}.", ExitCode.BAD_INPUT)
     return view
-
-
-async def _execute_decision_update(
-    server: Server, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
-) -> Answer:
-    try:
-        await _require_system_worker(server, choose_operations_queue(view.min_version or 0))
-        return await (await _start_decision_update(server.client, view, verb, decision)).result()
-    except WorkflowUpdateFailedError as error:
-        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
-    except TimeoutError:
-        raise Stopped(
-            f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
-            "applied: check with `unresolved`.",
-            ExitCode.UNREACHABLE,
-        ) from None
-    except RPCError as error:
-        raise _build_decision_rpc_error(server, error) from None
-
-
-async def _require_system_worker(server: Server, queue: str) -> None:
-    if "workflow" in await recheck_unpolled_task_types(server.client, queue):
-        raise Stopped(
-            f"No worker polls the task queue {queue!r} at {server.where}. Nothing was sent. Start a worker "
-            "whose client has the RescindPlugin.",
-            ExitCode.UNREACHABLE,
-        )
-
-
-async def _start_decision_update(
-    client: Client, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
-) -> WorkflowUpdateHandle[Answer]:
-    saga = strip_namespace(view.id)
-    queue = choose_application_queue(await get_saga_task_queue(client, saga), view.task_queues)
-    params = ReconcileInput(saga=saga, task_queue=queue)
-    start_operation: WithStartWorkflowOperation[object, object] = WithStartWorkflowOperation(
-        RECONCILE_WORKFLOW,
-        params,
-        id=reconciliation_id(saga),
-        task_queue=choose_operations_queue(view.min_version or 0),
-        id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
-        static_summary=format_reconciliation_summary(params),
-    )
-    async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
-        return await client.start_update_with_start_workflow(
-            verb.value,
-            dict(decision),
-            start_workflow_operation=start_operation,
-            wait_for_stage=WorkflowUpdateStage.ACCEPTED,
-            result_type=Answer,
-        )
-
-
-def _build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:
-    return Stopped(
-        f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been applied: "
-        "check with `unresolved`, and resubmit it if necessary.",
-        ExitCode.UNREACHABLE,
-    )

@@ -2,10 +2,10 @@
 
 import asyncio
 import sys
-import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Any, NoReturn
 
 import typer
@@ -14,33 +14,36 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
-from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id, recheck_unpolled_task_types
+from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, open_ledger
 from rescind.cli._mcp_changes import is_mcp_change, run_upstream_worker
-from rescind.cli._options import HelpPanel, SagaArgument, WhoOption, get_login_name
+from rescind.cli._options import HelpPanel, KeyOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._rerun_guard import format_other_applied_sagas, select_other_applied_sagas
+from rescind.cli._signing import sign_if_required
+from rescind.cli._submit import (
+    UndoTarget,
+    build_undo_input,
+    build_undo_target,
+    fetch_undo_preview,
+    find_failure_type,
+)
 from rescind.cli._tables import render_nothing_to_undo, render_undo_preview
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import FinishedSaga, follow_saga
 from rescind.contract._errors import get_cause_message
+from rescind.identity import Statement
 from rescind.ledger import SagaSummary, SagaView
-from rescind.ledger._report import list_workflow_sagas, strip_namespace
-from rescind.protocol._keys import make_foreign_saga_id
+from rescind.ledger._report import list_workflow_sagas
 from rescind.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
 from rescind.protocol._report import Outcome, SagaReport
 from rescind.protocol._system_workflows import (
     UndoSagaInput,
-    choose_operations_queue,
     undo_id,
 )
 from rescind.recovery import start_undo
 from rescind.recovery._payloads import UNDO_REFUSED
-from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
-from rescind.worker._step_queues import has_activity_workers
-from rescind.worker._workflow_status import describe_owner_workflow
-
-_PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups
+from rescind.recovery._preview_workflow import SagaUndoPreview
 
 
 def add_undo_command(
@@ -59,6 +62,7 @@ def add_undo_command(
         yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation on a terminal.")] = False,
         note: Annotated[str, typer.Option(help="Reason, for the report and journal.")] = "no reason given",
         who: WhoOption = None,
+        key: KeyOption = None,
     ) -> None:
         """Preview and undo all or part of a completed saga.
 
@@ -72,20 +76,11 @@ def add_undo_command(
             step=step,
             reason=note,
             who=_validate_operator_name(who or get_login_name()),
+            key=key,
             command=command,
             should_confirm=sys.stdin.isatty() and not yes,
         )
         raise typer.Exit(asyncio.run(invocation.run(dry_run=dry_run)))
-
-
-@dataclass(frozen=True)
-class _UndoTarget:
-    """A saga, the task queue for its ledger activities, its minimum ledger version, and whether a proxy made it."""
-
-    saga: str
-    queue: str | None
-    min_version: int
-    is_mcp_change: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,6 +91,7 @@ class _UndoCommand:
     step: str | None
     reason: str
     who: str
+    key: Path | None
     command: str
     should_confirm: bool
     console: Console = field(default_factory=Console)
@@ -106,7 +102,7 @@ class _UndoCommand:
         try:
             view, namespace, others = await self._resolve_saga(server)
             async with run_upstream_worker(view.id, lock=True):
-                target = await _build_undo_target(server, view, namespace)
+                target = await build_undo_target(server, view, namespace)
                 code = await self._preview_and_undo(server, target, dry_run=dry_run, others=bool(others))
         except RPCError as error:
             raise Stopped(
@@ -140,11 +136,11 @@ class _UndoCommand:
         )
 
     async def _preview_and_undo(
-        self, server: Server, target: _UndoTarget, *, dry_run: bool, others: bool
+        self, server: Server, target: UndoTarget, *, dry_run: bool, others: bool
     ) -> ExitCode:
         """Return the exit code. It is 3 if nothing is left to undo but the user may have meant one of `others`."""
         while True:
-            preview = await self._fetch_preview(server, target)
+            preview = await fetch_undo_preview(server, target, self.step)
             if preview.already is not None:
                 self.console.print(render_nothing_to_undo(preview.already, self.step))
                 has_residue = (
@@ -158,35 +154,30 @@ class _UndoCommand:
                 self.console.print(Text("\nNothing was changed.", "bold"))
                 return ExitCode.DONE if preview.would_be_clean else ExitCode.NOT_CLEAN
             await self._confirm(server, target, preview)
-            code = await self._run_undo(server, target, self._build_undo_input(target, preview))
+            code = await self._run_undo(server, target, await self._build_signed_input(target, preview))
             if code is not None:
                 return code
 
-    async def _confirm(self, server: Server, target: _UndoTarget, preview: SagaUndoPreview) -> None:
+    async def _confirm(self, server: Server, target: UndoTarget, preview: SagaUndoPreview) -> None:
         """Raise `Stopped` unless the undo may start. An MCP change is compared first, so it does not become stuck."""
-        if target.is_mcp_change:
+        if is_mcp_change(target.ledger_id):
             _require_clean_preview(preview)
         if not self.should_confirm:
             return
         if not await asyncio.to_thread(typer.confirm, "\nUndo it?"):
             raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
-        if target.is_mcp_change:  # its data may have been edited during the question
-            _require_clean_preview(await self._fetch_preview(server, target))
+        if is_mcp_change(target.ledger_id):  # its data may have been edited during the question
+            _require_clean_preview(await fetch_undo_preview(server, target, self.step))
 
-    def _build_undo_input(self, target: _UndoTarget, preview: SagaUndoPreview) -> UndoSagaInput:
-        steps = tuple(step.step for step in preview.steps) if self.step is not None else None
-        return UndoSagaInput(
-            saga=target.saga,
-            who=self.who,
-            why=self.reason,
-            committed=True,
-            steps=steps,
-            task_queue=target.queue,
-            min_version=target.min_version,
-            let_stand=tuple(step.step for step in preview.steps if step.stays),
+    async def _build_signed_input(self, target: UndoTarget, preview: SagaUndoPreview) -> UndoSagaInput:
+        params = build_undo_input(
+            target, preview, is_partial=self.step is not None, who=self.who, why=self.reason
         )
+        statement = Statement.for_undo(target.ledger_id, params)
+        proof = await sign_if_required(self.dsn, statement, self.key, target.namespace_id)
+        return params.model_copy(update={"proof": proof})
 
-    async def _run_undo(self, server: Server, target: _UndoTarget, params: UndoSagaInput) -> ExitCode | None:
+    async def _run_undo(self, server: Server, target: UndoTarget, params: UndoSagaInput) -> ExitCode | None:
         """Return the exit code, or None if another undo ran first and the preview must be repeated."""
         step_option = ("--step", self.step) if self.step else ()
         resume_command = format_command(self.command, "undo", self.identifier, *step_option)
@@ -202,7 +193,7 @@ class _UndoCommand:
         return ExitCode.DONE if code is ExitCode.UNDONE else code
 
     async def _follow_undo(
-        self, server: Server, target: _UndoTarget, handle: WorkflowHandle[Any, Any], resume_command: str
+        self, server: Server, target: UndoTarget, handle: WorkflowHandle[Any, Any], resume_command: str
     ) -> ExitCode:
         follow = partial(
             follow_saga,
@@ -213,7 +204,7 @@ class _UndoCommand:
             closing=_wait_for_undo_result,
             command=self.command,
         )
-        if not target.is_mcp_change:
+        if not is_mcp_change(target.ledger_id):
             return await follow()
         code = await follow(
             interrupted_message="Finishing the undo, because its worker stops with this command. Press Ctrl-C again "
@@ -227,44 +218,6 @@ class _UndoCommand:
             interrupted_message="The undo is unfinished. It continues when an MCP client next starts this server, "
             f"or when you run: {resume_command}"
         )
-
-    async def _fetch_preview(self, server: Server, target: _UndoTarget) -> SagaUndoPreview:
-        params = PreviewUndoInput(saga=target.saga, step=self.step, task_queue=target.queue)
-        try:
-            async with asyncio.timeout(_PREVIEW_TIMEOUT_SECONDS):
-                preview: SagaUndoPreview = await server.client.execute_workflow(
-                    PREVIEW_UNDO_WORKFLOW,
-                    params,
-                    id=f"rescind-preview/{uuid.uuid4()}",
-                    task_queue=choose_operations_queue(target.min_version),
-                    result_type=SagaUndoPreview,
-                    static_summary=f"Preview the undo of {params.saga}"[:200],
-                )
-        except TimeoutError:
-            raise Stopped(
-                f"No worker responded within {_PREVIEW_TIMEOUT_SECONDS:.0f} seconds. Nothing was changed.",
-                ExitCode.UNREACHABLE,
-            ) from None
-        except WorkflowFailureError as error:
-            code = ExitCode.BAD_INPUT if _find_failure_type(error) == "NoSuchStep" else ExitCode.UNREACHABLE
-            raise Stopped(f"Not undone: {get_cause_message(error)}. Nothing was changed.", code) from None
-        return preview
-
-
-async def _build_undo_target(server: Server, view: SagaView, namespace: str) -> _UndoTarget:
-    in_namespace = view.id.startswith(f"{namespace}/")
-    saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
-    workflow_queue, min_version = (
-        (await describe_owner_workflow(server.client, saga)).task_queue,
-        view.min_version or 0,
-    )
-    candidates = list(dict.fromkeys(filter(None, [workflow_queue, *view.task_queues])))
-    if any(
-        effect.origin is None and effect.tool for effect in view.effects
-    ):  # assumed to be on the workflow's queue
-        candidates = candidates[:1]
-    queue = await _choose_polled_queue(server, choose_operations_queue(min_version), candidates)
-    return _UndoTarget(saga, queue, min_version, is_mcp_change(view.id))
 
 
 def _require_clean_preview(preview: SagaUndoPreview) -> None:
@@ -280,27 +233,6 @@ def _validate_operator_name(who: str) -> str:
     raise Stopped(message, ExitCode.BAD_INPUT)
 
 
-async def _choose_polled_queue(server: Server, operations_queue: str, candidates: list[str]) -> str | None:
-    """Return the first candidate that has activity workers. Raise `Stopped` if the undo could not start."""
-    client = server.client
-    idle = (
-        [operations_queue]
-        if "workflow" in await recheck_unpolled_task_types(client, operations_queue)
-        else []
-    )
-    polled = [queue for queue in candidates if await has_activity_workers(client, queue)]
-    if candidates and not polled and "activity" in await recheck_unpolled_task_types(client, candidates[0]):
-        idle += candidates
-    if idle:
-        names = " or ".join(map(repr, idle))
-        raise Stopped(
-            f"No worker polls the task queue {names} at {server.where}. Nothing was changed. Start a worker of the "
-            "application that ran the saga.",
-            ExitCode.UNREACHABLE,
-        )
-    return next(iter(polled or candidates), None)
-
-
 async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
     """Wait for the undo workflow and return the report from its result or failure details."""
     try:
@@ -309,7 +241,7 @@ async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]
         cause = error.cause
         if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete" and cause.details:
             return FinishedSaga(SagaReport.model_validate(cause.details[0]))
-        code = ExitCode.BAD_INPUT if _find_failure_type(error) == UNDO_REFUSED else ExitCode.NOT_CLEAN
+        code = ExitCode.BAD_INPUT if find_failure_type(error) == UNDO_REFUSED else ExitCode.NOT_CLEAN
         raise Stopped(
             f"The undo stopped early: {get_cause_message(error)}. Its progress is recorded; run the command again to "
             f"continue. ({server.where})"
@@ -317,12 +249,3 @@ async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]
             else f"{get_cause_message(error)}.",
             code,
         ) from None
-
-
-def _find_failure_type(error: WorkflowFailureError) -> str | None:
-    cause: BaseException | None = error.cause
-    while cause is not None:
-        if isinstance(cause, ApplicationError):
-            return cause.type
-        cause = cause.__cause__
-    return None

@@ -6,8 +6,10 @@ from pydantic import JsonValue
 
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._identity import dump_author, to_identity
 from rescind.ledger._results import EffectAddress, GateAnswer, LedgerRefusal, OpenGate
 from rescind.ledger._values import encode_jsonb, truncate_message
+from rescind.protocol._proof import Identity
 
 _DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
     gate=GateAnswer, refused=LedgerRefusal
@@ -39,7 +41,14 @@ class ApprovalMethods(LedgerConnection):
         return await self._call_function(_DECODE_APPROVAL, "look_at_gate", at.saga, at.epoch, at.key)
 
     async def decide(
-        self, at: EffectAddress, *, digest: str, verdict: str, who: str, note: str | None, word: str
+        self,
+        at: EffectAddress,
+        *,
+        digest: str,
+        verdict: str,
+        who: str | Identity,
+        note: str | None,
+        word: str,
     ) -> GateAnswer | LedgerRefusal:
         """Record an approver's decision.
 
@@ -47,11 +56,11 @@ class ApprovalMethods(LedgerConnection):
             at: The effect's address.
             digest: The digest of the request that the approver reviewed.
             verdict: `approve` or `reject`.
-            who: The approver's name. It is not authenticated.
+            who: The approver. A plain name is recorded as unverified.
             note: The reason for the decision.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
         """
-        args = (digest, verdict, who[:10_000], truncate_message(note), word)
+        args = (digest, verdict, to_identity(who).name, truncate_message(note), word, dump_author(who))
         return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
 
     async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:

@@ -10,6 +10,7 @@ from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._approvals import ApprovalMethods
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerError
+from rescind.ledger._identity import IdentityCalls
 from rescind.ledger._locks import LockCalls, dump_isolation
 from rescind.ledger._recovery import RecoveryCalls
 from rescind.ledger._resource_paths import hash_text, index_by_path
@@ -92,6 +93,7 @@ class Ledger(
     RestoreCalls,
     RecoveryCalls,
     RouteCalls,
+    IdentityCalls,
 ):
     """A client for the effect ledger in one database. Use it as an async context manager.
 

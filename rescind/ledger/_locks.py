@@ -9,9 +9,11 @@ from pydantic import JsonValue
 
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
+from rescind.ledger._identity import dump_author
 from rescind.ledger._resource_paths import index_by_path, to_resource_path
 from rescind.ledger._results import Blocked, EffectAddress, StepIsolation
 from rescind.ledger._values import JsonDocument, truncate_message
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import SagaState
 
 
@@ -83,10 +85,10 @@ class LockCalls(LedgerConnection):
             _DECODE_LOCKS, "list_locks", namespace_id and f"{namespace_id}/", path, limit
         )
 
-    async def force_release(self, lock: LockEntry, *, who: str, why: str) -> bool:
+    async def force_release(self, lock: LockEntry, *, who: str | Identity, why: str) -> bool:
         """Take a lock from its holder and journal that. Return False if the saga no longer holds it."""
         return await self._call_function(
-            _DECODE_FLAG, "force_release", lock.saga, lock.path, who, truncate_message(why)
+            _DECODE_FLAG, "force_release", lock.saga, lock.path, dump_author(who), truncate_message(why)
         )
 
     async def earlier_outcomes(self, saga: str) -> list[EarlierOutcome]:

@@ -7,8 +7,10 @@ from enum import StrEnum
 
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._identity import dump_author
 from rescind.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
 from rescind.ledger._values import StoredJson, truncate_message
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import SagaState
 
 
@@ -150,6 +152,7 @@ class RecoveryCalls(LedgerConnection):
         why: str | None = None,
         part: Iterable[str] = (),
         agreed: str | None = None,
+        requester: Identity | None = None,
     ) -> Claimed | LedgerRefusal | Blocked:
         """Claim a saga for an undo, locking out all callers with an earlier epoch. The call is idempotent.
 
@@ -165,8 +168,15 @@ class RecoveryCalls(LedgerConnection):
             why: The reason, for the journal.
             part: With `PART`, the keys of the effects to undo.
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
+            requester: Who requested the undo, or None if it is automatic.
         """
-        args = (extent.value, truncate_message(why), list(part), agreed, "{}")
+        args = (
+            extent.value,
+            truncate_message(why),
+            list(part),
+            agreed,
+            dump_author(requester) if requester else "{}",
+        )
         return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:

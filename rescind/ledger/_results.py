@@ -8,6 +8,7 @@ from typing import Annotated, TypeAlias
 from pydantic import Field
 
 from rescind.ledger._values import StoredJson
+from rescind.protocol._proof import IdentityMethod
 from rescind.protocol._states import GateState, RecordState, SagaState
 
 StoredOrigin: TypeAlias = dict[str, StoredJson] | None
@@ -278,11 +279,12 @@ class OutstandingEffectRow:
 
 @dataclass(frozen=True, slots=True)
 class ApproverVote:
-    """An approver's decision. `who` is not authenticated."""
+    """An approver's decision. `identity` tells how `who` was established."""
 
     who: str
     note: Annotated[str | None, Field(default=None)]
     at: datetime
+    identity: IdentityMethod = IdentityMethod.UNVERIFIED
 
 
 @dataclass(frozen=True, slots=True)

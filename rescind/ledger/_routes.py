@@ -19,6 +19,7 @@ class WorkerRoute(BaseModel, frozen=True):
         polled_queue: That queue or its companion queue.
         tools: The names of the tools that the worker runs, sorted.
         has_application_tools: Whether these include more than Rescind's built-in tools.
+        has_policy: Whether the worker has an operator policy.
         is_live: False if no such worker has renewed the route in the last seconds. It may be restarting.
     """
 
@@ -26,6 +27,7 @@ class WorkerRoute(BaseModel, frozen=True):
     polled_queue: str
     tools: tuple[str, ...]
     has_application_tools: bool
+    has_policy: bool = False
     is_live: bool = True
 
     @property

@@ -8,8 +8,10 @@ from pydantic import JsonValue
 
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._identity import dump_author, to_identity
 from rescind.ledger._results import EffectAddress, LedgerRefusal, SettleResult, StoredOrigin, Wait
 from rescind.ledger._values import JsonDocument, StoredJson, encode_optional_jsonb, truncate_message
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
 
 
@@ -102,7 +104,7 @@ class UnresolvedCalls(LedgerConnection):
         at: EffectAddress,
         verdict: OperatorAction,
         *,
-        who: str,
+        who: str | Identity,
         note: str | None = None,
         result: JsonValue = None,
         word: str | None = None,
@@ -113,7 +115,7 @@ class UnresolvedCalls(LedgerConnection):
         Args:
             at: The effect's address.
             verdict: The decision. After a retry, an effect in doubt stays in doubt until it is looked up again.
-            who: The operator's name. It is not authenticated.
+            who: The operator. A plain name is recorded as unverified.
             note: The reason for the decision.
             result: The tool result that the operator confirms.
             word: The decision ID. A decision that is resent with the same ID is applied only once.
@@ -122,7 +124,13 @@ class UnresolvedCalls(LedgerConnection):
         lookup: JsonValue = (
             None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
         )
-        args = (verdict.value, who[:10_000], truncate_message(note), encode_optional_jsonb(result), word)
+        args = (
+            verdict.value,
+            to_identity(who).name,
+            truncate_message(note),
+            encode_optional_jsonb(result),
+            word,
+        )
         response = await self._call_function(
             _DECODE_RESOLVE,
             "resolve",
@@ -131,6 +139,7 @@ class UnresolvedCalls(LedgerConnection):
             at.key,
             *args,
             JsonDocument(lookup, encrypt=["words"]),
+            dump_author(who),
         )
         return response.state if isinstance(response, SettleResult) else response
 

@@ -10,7 +10,7 @@ create table if not exists gate (
     lasts   float8      not null,                          -- seconds to approve, and again to use the approval
     asked   timestamptz not null,
     until   timestamptz not null,
-    given   jsonb       not null default '[]',             -- approver, note, time and ID (`word`) of each approval
+    given   jsonb       not null default '[]',             -- approver, identity, note, time and ID (`word`) of each
     refused jsonb,                                         -- the same for a rejection
     state   text        not null check (state in ('waiting', 'granted', 'used', 'rejected', 'expired'))
 );
@@ -39,15 +39,17 @@ create or replace function may_be_asked(this saga, effect_key text) returns bool
 $$;
 
 -- Write an approval request's row and a journal entry with its changes.
-create or replace function store_gate(line_event text, entered saga, this saga, was gate, become gate)
-returns jsonb language plpgsql as $$
+drop function if exists store_gate(text, saga, saga, gate, gate);
+create or replace function store_gate(
+    line_event text, entered saga, this saga, was gate, become gate, detail jsonb default '{}'
+) returns jsonb language plpgsql as $$
 begin
     insert into gate select become.*
     on conflict (key) do update set
         digest = become.digest, run = become.run, shown = become.shown, people = become.people,
         lasts = become.lasts, asked = become.asked, until = become.until, given = become.given,
         refused = become.refused, state = become.state, past = become.past;
-    perform store(line_event, entered, this, null, null, jsonb_build_object(
+    perform store(line_event, entered, this, null, null, detail || jsonb_build_object(
         'gate', become.key, 'approval', changes(to_jsonb(was), to_jsonb(become) - 'key' - 'saga')));
     return gate_answer(become);
 end $$;
@@ -109,13 +111,16 @@ begin
 end $$;
 
 -- Record a decision once per ID (`word`). A resend after a lost response returns the current status and never applies
--- to a later request.
+-- to a later request. `author` has the journal fields `who`, `identity` and `proof`.
 create or replace function decide(
-    saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text
+    saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text,
+    author jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
-    said jsonb := jsonb_strip_nulls(jsonb_build_object('who', who, 'note', note, 'word', word, 'at', clock_timestamp()));
+    said jsonb := jsonb_strip_nulls(jsonb_build_object(
+        'who', who, 'identity', author -> 'identity', 'note', note, 'word', word, 'at', clock_timestamp()));
+    detail jsonb := author || jsonb_build_object('note', note);
     was gate;
     become gate;
 begin
@@ -135,18 +140,30 @@ begin
     if verdict = 'reject' then
         become.state := 'rejected';
         become.refused := said;
-        return store_gate('reject', entered, entered, was, become);
-    elsif exists (
-        select from jsonb_array_elements(was.given) as g where lower(trim(g ->> 'who')) = lower(trim(who))
+        return store_gate('reject', entered, entered, was, become, detail);
+    elsif author ->> 'identity' <> 'unverified' then  -- a name typed before there was a policy may be the same person
+        become.given := jsonb_path_query_array(was.given, '$[*] ? (@.identity != "unverified")');
+    end if;
+    if exists (
+        select from jsonb_array_elements(become.given) as g where lower(trim(g ->> 'who')) = lower(trim(who))
     ) then
         return refused('approved_twice', 'saga', entered.state);
     end if;
-    become.given := was.given || said;
+    become.given := become.given || said;
     if jsonb_array_length(become.given) >= was.people then
         become.state := 'granted';
         become.until := in_seconds(was.lasts);
     end if;
-    return store_gate('approve', entered, entered, was, become);
+    return store_gate('approve', entered, entered, was, become, detail);
+end $$;
+
+-- For version 3 and 4 workers.
+create or replace function decide(
+    saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text
+) returns jsonb language plpgsql as $$
+begin
+    perform reject_unverified(saga_id);
+    return decide(saga_id, caller_epoch, effect_key, seen_digest, verdict, who, note, word, unverified(who));
 end $$;
 
 -- Consume an approval for a run, which covers that run's retries of the same effect. Return the approvers, or null if

@@ -76,7 +76,8 @@ begin
 end $$;
 
 -- The row is deleted, so that a retry of a stuck step does not quarantine the resource again.
-create or replace function force_release(saga_id text, lock_path text, who text, why text) returns jsonb
+drop function if exists force_release(text, text, text, text);
+create or replace function force_release(saga_id text, lock_path text, author jsonb, why text) returns jsonb
 language plpgsql as $$
 declare
     entered saga := known_saga(saga_id);
@@ -86,7 +87,7 @@ begin
     returning name into released;
     if released is not null then
         perform store('force_release', entered, entered, null, null,
-            jsonb_build_object('forced', released, 'path', lock_path, 'who', who, 'why', why));
+            author || jsonb_build_object('forced', released, 'path', lock_path, 'why', why));
     end if;
     return jsonb_build_object('released', released is not null);
 end $$;

@@ -76,7 +76,7 @@ $$;
 
 create or replace function resolve(
     saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
-    word text, seen jsonb
+    word text, seen jsonb, author jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
@@ -107,8 +107,18 @@ begin
                 case when disagrees then 'but ' || (seen ->> 'words') end));
     end if;
     perform store('resolve', entered, entered, was, become,
-        jsonb_build_object('who', who, 'verdict', verdict, 'note', note, 'word', word, 'seen', seen));
+        author || jsonb_build_object('verdict', verdict, 'note', note, 'word', word, 'seen', seen));
     return jsonb_build_object('answer', 'resolved', 'state', become.state);
+end $$;
+
+-- For version 3 and 4 workers.
+create or replace function resolve(
+    saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
+    word text, seen jsonb
+) returns jsonb language plpgsql as $$
+begin
+    perform reject_unverified(saga_id);
+    return resolve(saga_id, caller_epoch, effect_key, verdict, who, note, result_body, word, seen, unverified(who));
 end $$;
 
 -- Escalate a step whose settle or undo activity no worker has started. An unsettled step may have run.

@@ -35,7 +35,7 @@ end $$;
 
 -- `extent`: 'unfinished' rejects a committed saga, 'whole' accepts one, and 'part' requires one and keeps it committed.
 -- Keys left by an earlier partial undo stay recorded, and the sweeper undoes them later. `agreed`, if given, is the
--- digest of the approval that the claim consumes.
+-- digest of the approval that the claim consumes. `options` has the journal fields of the undo's requester.
 create or replace function claim(
     saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text, options jsonb
 ) returns jsonb language plpgsql as $$
@@ -73,7 +73,7 @@ begin
     this.epoch := this.epoch + 1;
     this.owner := who;
     perform store('claim', entered, this, null, null,
-        jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', locks)));
+        options || jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', locks)));
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
 end $$;
 
@@ -83,6 +83,9 @@ create or replace function claim(
 ) returns jsonb language plpgsql as $$
 begin
     perform reject_old_worker(saga_id);
+    if extent <> 'unfinished' then
+        perform reject_unverified(saga_id);
+    end if;
     return claim(saga_id, caller_epoch, who, extent, why, keys, agreed, '{}');
 end $$;
 

@@ -28,6 +28,7 @@ end $$;
 create or replace function exchange_routes(namespace_id text, own jsonb) returns jsonb language plpgsql as $$
 begin
     perform renew_route(namespace_id, value) from jsonb_array_elements(own) order by value;  -- one lock order
+    perform renew_verification(namespace_id, own @> '[{"has_policy": true}]');
     delete from worker_route where (namespace, id) in (
         select namespace, id from worker_route where renewed_at < now() - interval '2 minutes' for update skip locked);
     return (

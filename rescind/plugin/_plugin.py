@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from datetime import timedelta
@@ -21,6 +22,8 @@ from rescind.adapters._undoable import build_undoable_tools
 from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.encryption._config import EncryptionConfig
+from rescind.identity._policy import OperatorPolicy
+from rescind.identity._verifier import ProofVerifier
 from rescind.ledger._discovery import resolve_ledger_dsn
 from rescind.ledger._pool import PasswordCallback
 from rescind.plugin import _payload_converter
@@ -90,8 +93,11 @@ class RescindPlugin(SimplePlugin):
             the digest key, the client's payload codec encrypts the ledger.
         encrypt: False only decrypts, for rolling out keys. Defaults to `RESCIND_ENCRYPT`, then to True if there are
             keys.
+        operators: The operator policy or its file, with which workers verify who makes a decision. Defaults to
+            `RESCIND_OPERATORS`. Without a policy, names are recorded as unverified.
 
     Raises:
+        rescind.identity.PolicyError: On creating a worker, if the operator policy cannot be used.
         ToolRefused: A tool declaration is invalid.
         ValueError: `ledger_connections`, `threads` or `undo_page` is less than 1.
         PluginConfigurationError: On creating a worker, if its client lacks the plugin, a later plugin replaced the
@@ -118,6 +124,7 @@ class RescindPlugin(SimplePlugin):
         ledger_password: PasswordCallback | None = None,
         keys: str | None = None,
         encrypt: bool | None = None,
+        operators: OperatorPolicy | str | os.PathLike[str] | None = None,
     ) -> None:
         _require_positive(ledger_connections=ledger_connections, threads=threads, undo_page=undo_page)
         self._strict, self._quick_steps = strict_sandbox, quick_steps
@@ -140,7 +147,7 @@ class RescindPlugin(SimplePlugin):
         )
         self._alerting = AlertConfig(tuple(alerts), pace or Pace())
         self._encryption = EncryptionConfig.load(keys, encrypt=encrypt)
-        self._ledger_password = ledger_password
+        self._ledger_password, self._operators = ledger_password, operators
         self._has_warned = False
         super().__init__(
             "rescind.RescindPlugin",
@@ -182,6 +189,7 @@ class RescindPlugin(SimplePlugin):
         # An undo logs from workflow code. In the sandbox, a handler such as Rich's would fail the workflow task.
         workflow_logger.unsafe_disable_sandbox()
         config = super().configure_worker(config)
+        self._load_operator_policy()
         tools = self._select_tools(config)
         WorkerSetup(self._runtime, tools, self._alerting).configure(config)
         has_cache = config.get("max_cached_workflows", 1) > 0  # without one the SDK drops local activities
@@ -254,6 +262,12 @@ class RescindPlugin(SimplePlugin):
         if task_queue == OPERATIONS_QUEUE:
             return self._newer_system_workers
         return [self._system_worker] if self._system_worker and task_queue not in OPERATIONS_QUEUES else []
+
+    def _load_operator_policy(self) -> None:
+        if self._runtime.proof_verifier is None:
+            source = self._operators
+            policy = source if isinstance(source, OperatorPolicy) else OperatorPolicy.load(source)
+            self._runtime.proof_verifier = ProofVerifier(policy) if policy else None
 
     def _warn_if_no_alert_channel(self) -> None:
         if self._alerting.channels or self._has_warned:

@@ -18,6 +18,7 @@ from rescind.reconciliation._alerts import AlertConfig
 from rescind.reconciliation._workflow import ReconcileWorkflow
 from rescind.recovery._activities import create_recovery_activities
 from rescind.recovery._preview_workflow import PreviewUndoWorkflow
+from rescind.recovery._release_locks import ReleaseLocksWorkflow
 from rescind.recovery._sweep_alerts import SendSweepAlert
 from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping
 from rescind.recovery._sweep_workflow import Sweeping, SweepWorkflow
@@ -114,6 +115,7 @@ SYSTEM_WORKFLOWS: tuple[type, ...] = (
     SweepWorkflow,
     SendSweepAlert,
     RemoteCallWorkflow,
+    ReleaseLocksWorkflow,
 )
 
 

@@ -96,6 +96,7 @@ class WorkerSetup(Interceptor):
             polled_queue=worker.task_queue if polls_own_queue else get_companion_queue(worker.task_queue),
             tools=tuple(sorted(self._by_tool)),
             has_application_tools=bool(self._application_tools) and not self._declines_activities,
+            has_policy=self._runtime.proof_verifier is not None,
         )
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._failover.watch(worker.client, worker.task_queue))

@@ -10,6 +10,7 @@ from pydantic_core import to_json
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import format_validation_errors
+from rescind.protocol._proof import Proof
 
 UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
 
@@ -22,6 +23,11 @@ OperatorName: TypeAlias = Annotated[
     str, Field(min_length=1, max_length=MAX_OPERATOR_NAME_CHARS, pattern=r"\S")
 ]
 OperatorNote: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_NOTE_CHARS, pattern=r"\S")]
+
+
+def format_decision_summary(action: str, who: str, proof: Proof | None) -> str:
+    """Label a decision that is not verified yet. The name in a signed one may differ from the verified name."""
+    return f"signed {action}" if proof else f"{action} by {who}"
 
 
 def parse_update_input(

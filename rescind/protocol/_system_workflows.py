@@ -12,7 +12,8 @@ from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
-from rescind.protocol._operator_input import OperatorName
+from rescind.protocol._operator_input import MAX_NOTE_CHARS, OperatorName
+from rescind.protocol._proof import Proof
 
 OPERATIONS_QUEUE = "rescind-operations"
 """The task queue of the system worker that runs alongside each application worker.
@@ -154,7 +155,7 @@ class UndoSagaInput(FrozenModel):
 
     Attributes:
         saga: The saga ID, `workflow_id/first_execution_run_id`.
-        who: The requester's name, up to 200 characters. It is not authenticated.
+        who: The requester's name, up to 200 characters. A name that a worker verifies from `proof` replaces it.
         why: The reason, for the report and the journal.
         committed: Allow undoing a committed saga. The sweeper never sets this.
         steps: The steps to undo, or None for the whole saga.
@@ -164,6 +165,9 @@ class UndoSagaInput(FrozenModel):
         page: The number of steps to undo per run, or None for the worker's setting.
         let_stand: Irreversible steps that the requester agrees to leave in place. They raise no alert.
         min_version: The saga's minimum ledger version, which selects the undo workflow's task queue.
+        proof: The requester's proof of identity. Workers with an operator policy need it unless the undo is automatic.
+        request_id: Set by the undo workflow to its first run ID.
+        has_parent: Set by the undo workflow if another workflow started it, rather than a client.
         workflow_version: Set by the undo workflow for its claim activity. Workflow code of earlier releases drops it.
     """
 
@@ -178,4 +182,12 @@ class UndoSagaInput(FrozenModel):
     below: tuple[int, ...] | None = None
     page: int | None = Field(default=None, ge=1)
     min_version: int = 0
+    proof: Proof | None = None
+    request_id: str = ""
+    has_parent: bool = False
     workflow_version: int = 0
+
+    @property
+    def note(self) -> str | None:
+        """The reason, as the note of the requester's approval and waivers."""
+        return self.why[:MAX_NOTE_CHARS].strip() or None

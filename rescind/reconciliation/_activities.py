@@ -14,6 +14,8 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import format_validation_errors, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Unknown
+from rescind.identity._errors import ProofRejected
+from rescind.identity._statement import Statement
 from rescind.ledger import (
     EffectAddress,
     LookupFinding,
@@ -28,6 +30,7 @@ from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._origin import parse_origin
 from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, SagaRef
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.reconciliation import _reconciler
@@ -45,6 +48,7 @@ from rescind.reconciliation._payloads import (
 )
 from rescind.reconciliation._search_attributes import SAGA_ATTRIBUTE, SEVERITY_ATTRIBUTE
 from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._authorization import identify_author, identify_undo_requester
 from rescind.worker._failures import truncated_message
 from rescind.worker._receipts import StoredStep, read_call, upgrade_step
 from rescind.worker._recovery_request import retry_cleared_conflicts
@@ -173,10 +177,15 @@ class OperatorActionHandler:
     def __init__(self, runtime: WorkerRuntime, params: OperatorActionInput) -> None:
         self.runtime, self.params = runtime, params
         self.tool = None if params.is_fallback else runtime.catalogue.get(params.tool)
+        self._decision_id = f"{activity.info().workflow_run_id}/{activity.info().activity_id}"
 
     async def run(self) -> OperatorActionResult:
-        """Check the decision against the lookup and record it. Fail with `NotTaken` if it is not allowed."""
+        """Check the decision's author and the lookup, and record it. Fail with `NotTaken` if it is not allowed."""
         saga_id = self.runtime.ledger_saga_id(self.params.saga)
+        try:
+            author = await self._identify_operator(saga_id)
+        except ProofRejected as error:
+            raise action_rejected_error(str(error)) from None
         saga = await self.runtime.ledger.open_effects(saga_id, _MAX_UNRESOLVED_EFFECTS)
         if saga is None:
             raise action_rejected_error(f"the ledger has no saga {self.params.saga}")
@@ -185,23 +194,45 @@ class OperatorActionHandler:
         if effect and self.params.verb in ACTIONS_CHECKED_BY_LOOKUP:
             lookup_result = await self._run_lookup(effect)
         address = EffectAddress(saga.id, saga.epoch, self.params.key, self.params.seq)
-        return await self._record_decision(address, lookup_result, effect.version if effect else None)
+        return await self._record_decision(address, author, lookup_result, effect.version if effect else None)
+
+    async def _identify_operator(self, saga_id: str) -> Identity:
+        params, decision = self.params, self.params.word
+        if params.undo:
+            return await identify_undo_requester(self.runtime, params.undo)
+        if params.verb is Action.RETRY and decision.proof is None:  # it decides nothing
+            return Identity(name=decision.who)
+        statement = Statement.for_resolution(
+            params.verb, saga_id, params.step, note=decision.note, result=decision.result
+        )
+        return await identify_author(
+            self.runtime,
+            statement,
+            decision.proof,
+            who=decision.who,
+            tools=[params.tool],
+            use=self._decision_id,
+        )
 
     async def _record_decision(
-        self, address: EffectAddress, lookup_result: LookupResult | None, version: int | None
+        self,
+        address: EffectAddress,
+        author: Identity,
+        lookup_result: LookupResult | None,
+        version: int | None,
     ) -> OperatorActionResult:
-        action, decision, info = self.params.verb, self.params.word, activity.info()
+        action, decision = self.params.verb, self.params.word
         observation = None if lookup_result is None else _compare_lookup_with_action(action, lookup_result)
         try:
             resolved = await self.runtime.ledger.resolve(
                 address,
                 VERDICT_BY_ACTION[action],
-                who=decision.who,
+                who=author,
                 note=decision.note,
                 result=self._get_confirmed_result(lookup_result, version)
                 if action is Action.CONFIRM
                 else None,
-                word=f"{info.workflow_run_id}/{info.activity_id}",
+                word=self._decision_id,
                 seen=observation,
             )
         except TakenOver as error:  # the retry reads the new epoch
@@ -218,6 +249,7 @@ class OperatorActionHandler:
                     state=state,
                     seen=observation and observation.words,
                     disagrees=observation is not None and observation.disagrees,
+                    author=author,
                 )
 
     async def _run_lookup(self, effect: OpenEffect) -> LookupResult | None:

@@ -13,7 +13,9 @@ from rescind.contract._models import FrozenModel
 from rescind.ledger import UnresolvedReason
 from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
 from rescind.protocol._payloads import StepRef, UndoSpec
+from rescind.protocol._proof import Identity, Proof
 from rescind.protocol._states import RecordState, SagaState
+from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.reconciliation._alerts import Pace
 
 
@@ -125,15 +127,17 @@ class OperatorInput(FrozenModel, extra="forbid", strict=True):
 
     Attributes:
         step: The step ID, such as `create_bucket#1`.
-        who: The operator's name. It is recorded in the journal and not authenticated.
+        who: The operator's name for the journal. A name that a worker verifies from `proof` replaces it.
         note: The reason, or what was done. Required for `resolve` and `waive`.
         result: For `confirm`, the tool's result as JSON. Defaults to the lookup's result.
+        proof: The operator's proof of identity. Workers with an operator policy need it, except for `retry`.
     """
 
     step: StepName
     who: OperatorName
     note: OperatorNote | None = None
     result: JsonValue = None
+    proof: Proof | None = None
 
 
 class Answer(FrozenModel):
@@ -156,11 +160,13 @@ class OperatorActionInput(StepRef):
     """Input of the activity that records an operator's action (`verb`) and decision (`word`).
 
     `is_fallback` means that the step's own task queue has no workers, so the worker's tools must not be used.
+    `undo` is set if the action is a waiver that the requester of that undo agreed to.
     """
 
     verb: Action
     word: OperatorInput
     is_fallback: bool = False
+    undo: UndoSagaInput | None = None
 
 
 class OperatorActionResult(FrozenModel):
@@ -169,6 +175,7 @@ class OperatorActionResult(FrozenModel):
     state: RecordState
     seen: str | None = None
     disagrees: bool = False
+    author: Identity | None = None
 
 
 _SUGGESTED_ACTIONS: Mapping[UnresolvedReason, str] = {

@@ -17,6 +17,7 @@ from rescind.contract._models import Restoration
 from rescind.ledger import UnresolvedReason
 from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._operator_input import format_decision_summary
 from rescind.protocol._payloads import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
 from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
@@ -178,6 +179,8 @@ class Reconciler:
             status = await self.refresh_status()
             step = find_step_for_action(action, decision, status.steps, self.progress.closed)
             recorded = await self._record_action(step, action, decision)
+            if recorded.author:
+                decision = decision.model_copy(update={"who": recorded.author.name})
             state, message = recorded.state, format_action_outcome(action, decision, recorded.state)
             if action in (Action.RETRY, Action.CONFIRM):
                 state, reason = await self._retry_for_operator(step, confirmed=action is Action.CONFIRM)
@@ -334,7 +337,7 @@ class ReconcileActivityCaller:
     ) -> OperatorActionResult:
         """Check an operator's decision against the lookup, on the step's task queue, and record it."""
         step_ref = self._build_step_ref(step, epoch).model_dump()
-        summary = f"{action} by {decision.who}: {decision.note or ''}"
+        summary = f"{format_decision_summary(action, decision.who, decision.proof)}: {decision.note or ''}"
         timeout = timedelta(seconds=10 + (step.reversal.start_to_close if step.reversal else 0))
         own_queue = self._queue
         if step.reversal and action in ACTIONS_CHECKED_BY_LOOKUP:

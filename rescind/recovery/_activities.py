@@ -1,4 +1,4 @@
-"""Activities for undo after completion and for the sweeper."""
+"""Activities for undo after completion, the sweeper and forced lock releases."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from rescind.recovery._preview_workflow import (
     SagaUndoPreview,
     StepUndoPreview,
 )
+from rescind.recovery._release_locks import RELEASE_LOCKS_ACTIVITY, ReleaseLocksInput, release_locks
 from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
@@ -62,7 +63,11 @@ def create_recovery_activities(runtime: WorkerRuntime, alerting: AlertConfig) ->
     async def preview_one_step(params: PreviewStepInput) -> StepUndoPreview:
         return await preview_step(runtime, params)
 
-    return (take_over, sweep, preview, preview_one_step)
+    @activity.defn(name=RELEASE_LOCKS_ACTIVITY.name)
+    async def release(params: ReleaseLocksInput) -> list[str]:
+        return await release_locks(runtime, params)
+
+    return (take_over, sweep, preview, preview_one_step, release)
 
 
 async def _delete_sweep_execution(client: Client, sweep_run: IdleSweepRef) -> None:

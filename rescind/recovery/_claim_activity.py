@@ -12,11 +12,13 @@ from temporalio.service import RPCError
 
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
+from rescind.identity._errors import ProofRejected
 from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver, Unfinished
 from rescind.protocol._formatting import mask_stored_request
-from rescind.protocol._keys import make_effect_key, parse_saga_id
+from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key, parse_saga_id
 from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT
 from rescind.protocol._origin import parse_origin
+from rescind.protocol._proof import Identity, IdentityMethod
 from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
@@ -25,6 +27,7 @@ from rescind.recovery._payloads import ClaimSagaResult, undo_rejected_error
 from rescind.recovery._undo_workflow import summarize_critical_steps, undo_approval_digest
 from rescind.saga._saga import QUERY
 from rescind.worker._admission import admit_undo
+from rescind.worker._authorization import identify_undo_requester, select_outstanding_effects
 from rescind.worker._failures import taken_over_error
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._step_queues import choose_undo_spec, find_local_tool
@@ -44,6 +47,8 @@ class SagaClaimer:
         self.saga = runtime.ledger_saga_id(params.saga)
         self._min_version = 0
         self._untracked_calls: list[str] = []
+        self._requester: Identity | None = None
+        self._is_owner_gone = False
 
     async def run(self) -> ClaimSagaResult:
         """Claim the saga, unless an earlier run of this undo did, and list the steps to undo.
@@ -54,6 +59,7 @@ class SagaClaimer:
             ApplicationError: Type `UndoRefused` if the undo is not allowed, or `SagaTakenOver` if the claim was lost.
         """
         result = await self._claim_and_list()
+        result = result.model_copy(update={"requester": self._requester and self._requester.name})
         if result.epoch is None or result.more or self.params.steps is not None:
             return result
         return result.model_copy(
@@ -79,15 +85,45 @@ class SagaClaimer:
 
     async def _claim_and_list(self) -> ClaimSagaResult:
         if self.params.epoch is not None:
-            return self._list_next_page(await self._read_outline(), self.params.epoch)
+            outline = await self._read_outline()
+            page = self._list_next_page(outline, self.params.epoch)
+            if not (self.params.has_parent or self._has_begun(outline)):
+                raise undo_rejected_error("the input has an epoch, but no undo of these steps has begun")
+            return page
         outline = await self._read_outline_after_close()
         if outline.state is SagaState.CLOSED:
             return self._build_result(None, self._to_records(outline.effects), [], more=False)
+        if self._is_requested(outline):
+            self._requester = await self._identify_requester()
+            self.params = self.params.model_copy(update={"who": self._requester.name})
         self._require_open_undo_windows(outline)
         critical = self._list_steps_needing_approval(outline)
         if epoch := await self._claim_saga(outline, critical):
             return self._list_next_page(await self._read_outline(), epoch)
         return ClaimSagaResult(epoch=None, records=[], take_back=[], critical=critical, seen=outline.epoch)
+
+    def _has_begun(self, outline: SagaOutline) -> bool:
+        """Return whether an earlier decision already covers all the requested steps."""
+        if outline.state is not SagaState.COMMITTED:
+            return outline.state in (SagaState.UNWINDING, SagaState.CLOSED)
+        return all(effect.key in outline.part for effect in select_outstanding_effects(outline, self.params))
+
+    def _is_requested(self, outline: SagaOutline) -> bool:
+        """Return whether the undo is a decision, rather than what the sweeper would do. The input alone cannot tell."""
+        params = self.params
+        if params.committed or params.let_stand or get_foreign_namespace_id(params.saga):
+            return True
+        if outline.state is SagaState.SEALED:  # its workflow may have completed
+            return self._is_owner_gone and not parse_saga_id(params.saga).key
+        return params.steps is not None and not self._has_begun(outline)
+
+    async def _identify_requester(self) -> Identity:
+        if self.params.has_parent:
+            return Identity(name=self.params.who, method=IdentityMethod.WORKFLOW)
+        try:
+            return await identify_undo_requester(self.runtime, self.params)
+        except ProofRejected as error:
+            raise undo_rejected_error(str(error)) from None
 
     async def _read_outline(self) -> SagaOutline:
         outline = await self.runtime.ledger.outline(self.saga)
@@ -116,7 +152,8 @@ class SagaClaimer:
 
     def _list_steps_needing_approval(self, outline: SagaOutline) -> list[str]:
         """List the committed critical steps. Uncommitted steps and those already being undone need no approval."""
-        if not self.params.committed or outline.state is not SagaState.COMMITTED:
+        is_allowed = self.params.committed or self.params.steps is not None
+        if not is_allowed or outline.state is not SagaState.COMMITTED:
             return []
         new = [effect for effect in self._select_requested_effects(outline) if effect.key not in outline.part]
         return summarize_critical_steps(self.runtime.catalogue, new)
@@ -141,6 +178,7 @@ class SagaClaimer:
                     why=reason,
                     part=step_keys,
                     agreed=required_digest,
+                    requester=self._requester,
                 ),
             )
         except ApplicationError as waiting:
@@ -160,6 +198,7 @@ class SagaClaimer:
 
     async def _require_owner_closed(self, row: Unfinished) -> None:
         owner = await describe_saga_owner(activity.client(), self.params.saga, row)
+        self._is_owner_gone = owner.state is SagaWorkflowState.GONE
         if owner.state is SagaWorkflowState.RUNNING:
             raise undo_rejected_error(format_still_running(self.params.saga))
         if owner.state is SagaWorkflowState.COMPLETED:

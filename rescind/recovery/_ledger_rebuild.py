@@ -11,6 +11,7 @@ from pydantic import JsonValue
 from rescind.approvals._payloads import (
     RECORD_DECISION_ACTIVITY,
     REQUEST_APPROVAL_ACTIVITY,
+    ApprovalStatus,
     RecordDecisionInput,
     RequestApprovalInput,
 )
@@ -155,7 +156,7 @@ class LedgerRebuilder:
                 address,
                 digest=vote.digest,
                 verdict=vote.verdict.value,
-                who=vote.who,
+                who=ApprovalStatus.model_validate(activity.result).author or vote.who,
                 note=vote.note,
                 word=vote.word,
             )
@@ -196,7 +197,7 @@ class LedgerRebuilder:
                 await self._ledger.resolve(
                     address,
                     VERDICT_BY_ACTION[action.verb],
-                    who=action.word.who,
+                    who=result.author or action.word.who,
                     note=action.word.note,
                     word=f"{run.run_id}/{activity.scheduled.activity_id}",
                     seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,

@@ -39,6 +39,7 @@ class ClaimSagaResult(FrozenModel):
         beside: Untracked calls in the saga's block, if its workflow can still be queried.
         shown: Whether the `RescindState` search attribute is available.
         min_version: The saga's minimum ledger version.
+        requester: The requester's name as it was recorded, or None if the undo is automatic.
     """
 
     epoch: int | None
@@ -51,6 +52,7 @@ class ClaimSagaResult(FrozenModel):
     beside: list[str] = Field(default=[])
     shown: bool = False
     min_version: int = 0
+    requester: str | None = None
 
 
 CLAIM_SAGA_ACTIVITY = ActivitySpec(

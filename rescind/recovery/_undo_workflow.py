@@ -9,7 +9,6 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind.approvals._decisions import ApprovalDecision
 from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
     StepFailed,
@@ -23,7 +22,6 @@ from rescind.contract._tool import Risk
 from rescind.ledger import EffectOutline
 from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._keys import approval_digest, make_effect_key
-from rescind.protocol._operator_input import MAX_NOTE_CHARS
 from rescind.protocol._origin import parse_origin
 from rescind.protocol._payloads import UndoInput
 from rescind.protocol._report import CompensationStatus, Outcome, SagaReport
@@ -111,7 +109,7 @@ async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, cr
         SagaTakenOver: Another workflow has claimed the saga.
         asyncio.CancelledError: The undo was cancelled. Nothing was changed.
     """
-    approvals = ApprovalCoordinator(context, _APPROVAL_TIMEOUT)
+    approvals = ApprovalCoordinator(context, _APPROVAL_TIMEOUT, params)
     approvals.register_update_handlers()
     record = Record(
         step=_UNDO_APPROVAL_STEP,
@@ -122,12 +120,8 @@ async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, cr
         started=workflow.now(),
     )
     context.records.append(record)
-    note = params.why[:MAX_NOTE_CHARS].strip() or None
-    asked_by = ApprovalDecision(step=_UNDO_APPROVAL_STEP, who=params.who, note=note)
     try:
-        await approvals.wait_for_approval(
-            record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS, requester=asked_by
-        )
+        await approvals.wait_for_approval(record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS)
     except StepFailed as failed:
         context.set_headline(f"not undone: {record.error}")
         raise undo_rejected_error(str(record.error)) from failed
@@ -149,7 +143,11 @@ class UndoSagaWorkflow:
     @workflow.run
     async def run(self, params: UndoSagaInput) -> SagaReport:
         """Undo one saga."""
+        info = workflow.info()  # a client must not choose these two
+        origin = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
+        params = params.model_copy(update=origin)
         claim = await run_shielded(_claim_saga(params, self._queues))
+        params = params.model_copy(update={"who": claim.requester or params.who})
         while claim.critical:
             await self._wait_for_approval(params, claim)
             claim = await run_shielded(_claim_saga(params, self._queues))
@@ -222,15 +220,14 @@ async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaRes
 async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, record: Record) -> None:
     """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
     effect, queue = context.make_step_ref(record).model_dump(), context.task_queue
-    note = params.why[:MAX_NOTE_CHARS].strip() or None
-    decision = OperatorInput(step=record.step, who=params.who, note=note)
+    decision = OperatorInput(step=record.step, who=params.who, note=params.note)
     summary = f"waived by {params.who}: {record.summary}"
     try:
         await start_internal_activity(
             MARK_STUCK_ACTIVITY, UndoInput(**effect), f"{record.step}/give-up", summary, queue=queue
         )
         context.set_state(record, RecordState.STUCK, error="the step is irreversible")
-        waived = OperatorActionInput(**effect, verb=Action.WAIVE, word=decision)
+        waived = OperatorActionInput(**effect, verb=Action.WAIVE, word=decision, undo=params)
         await start_internal_activity(
             OPERATOR_ACTION_ACTIVITY, waived, f"{record.step}/waive", summary, queue=queue
         )

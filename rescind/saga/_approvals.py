@@ -35,9 +35,11 @@ from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message,
 from rescind.contract._tool import Risk
 from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._keys import approval_digest
+from rescind.protocol._operator_input import format_decision_summary
 from rescind.protocol._search_attributes import STATE_ATTRIBUTE, StateAttributeValue
 from rescind.protocol._states import GateState, RecordState
 from rescind.protocol._step_record import PendingApproval, Record
+from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.saga._concurrency import raise_if_evicted
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
@@ -59,11 +61,12 @@ def count_required_approvers(tool: AnyTool, request: object) -> int:
 class ApprovalCoordinator:
     """A saga's pending approvals and the Update handlers that decide them.
 
-    `within` limits both the wait for a decision and how long a granted approval stays valid.
+    `within` limits both the wait for a decision and how long a granted approval stays valid. `undo` is set in an undo
+    workflow, whose requester counts as the first approver.
     """
 
-    def __init__(self, context: SagaContext, within: timedelta) -> None:
-        self._context, self._timeout = context, within
+    def __init__(self, context: SagaContext, within: timedelta, undo: UndoSagaInput | None = None) -> None:
+        self._context, self._timeout, self._undo = context, within, undo
         self._pending: dict[str, ApprovalStatus] = {}
         self._requesting: set[str] = set()
         self._searchable = False
@@ -81,10 +84,8 @@ class ApprovalCoordinator:
             self._router.register()
         self._context.has_approval_handlers = True
 
-    async def wait_for_approval(
-        self, record: Record, *, risk: Risk, approvers: int, requester: ApprovalDecision | None = None
-    ) -> None:
-        """Wait until enough distinct approvers have approved the step. `requester` counts as the first.
+    async def wait_for_approval(self, record: Record, *, risk: Risk, approvers: int) -> None:
+        """Wait until enough distinct approvers have approved the step.
 
         Raises:
             StepFailed: The request was rejected or expired. The step is marked absent.
@@ -93,7 +94,7 @@ class ApprovalCoordinator:
         """
         self._requesting.add(record.step)
         self._router.coordinators[self._context.key] = self
-        task = asyncio.ensure_future(self._request_and_wait(record, risk, approvers, requester))
+        task = asyncio.ensure_future(self._request_and_wait(record, risk, approvers))
         try:
             status = await self._context.in_flight.wait_for_step(record.step, task)
         except ActivityError as error:
@@ -114,9 +115,7 @@ class ApprovalCoordinator:
         rejection = ApplicationError(str(status.why), type=NOT_APPROVED, non_retryable=True)
         _raise_approval_failure(record, rejection)
 
-    async def _request_and_wait(
-        self, record: Record, risk: Risk, approvers: int, requester: ApprovalDecision | None
-    ) -> ApprovalStatus:
+    async def _request_and_wait(self, record: Record, risk: Risk, approvers: int) -> ApprovalStatus:
         params = RequestApprovalInput(
             **self._context.make_step_ref(record).model_dump(),
             request=record.request,
@@ -128,10 +127,12 @@ class ApprovalCoordinator:
             REQUEST_APPROVAL_ACTIVITY, params, f"{params.step}/ask", f"request approval: {record.summary}"
         )
         self._searchable, self._context.has_state_attribute = status.searchable, status.shown
-        if requester and not status.given and status.state is GateState.WAITING:
+        if (undo := self._undo) and not status.given and status.state is GateState.WAITING:
             digest = approval_digest(record.tool, record.request, params.key)
-            run_id = workflow.info().run_id
-            status = await self._record_decision(record, digest, Verdict.APPROVE, requester, run_id)
+            requester = ApprovalDecision(who=undo.who, note=undo.note)
+            status = await self._record_decision(
+                record, digest, Verdict.APPROVE, requester, workflow.info().run_id, is_requester=True
+            )
         polls = 0
         while status.state is GateState.WAITING:
             raise_if_cancelled()
@@ -234,7 +235,14 @@ class ApprovalCoordinator:
         return _format_approval_reply(step, waiting[step].people, status)
 
     def _record_decision(
-        self, record: Record, digest: str, verdict: Verdict, decision: ApprovalDecision, decision_id: str
+        self,
+        record: Record,
+        digest: str,
+        verdict: Verdict,
+        decision: ApprovalDecision,
+        decision_id: str,
+        *,
+        is_requester: bool = False,
     ) -> asyncio.Task[ApprovalStatus]:
         self._decision_count += 1
         params = RecordDecisionInput(
@@ -244,8 +252,11 @@ class ApprovalCoordinator:
             who=decision.who,
             note=decision.note,
             word=decision_id,
+            proof=decision.proof,
+            undo=self._undo,
+            is_requester=is_requester,
         )
-        summary = f"{verdict} by {decision.who}: {record.summary}"
+        summary = f"{format_decision_summary(verdict, decision.who, decision.proof)}: {record.summary}"
         activity_id = f"{record.step}/word-{self._decision_count}"
         return start_internal_activity(RECORD_DECISION_ACTIVITY, params, activity_id, summary)
 

@@ -18,9 +18,13 @@ from rescind.approvals._payloads import (
     RequestApprovalInput,
 )
 from rescind.contract._sensitive import mask_fields
+from rescind.identity._errors import ProofRejected
+from rescind.identity._statement import Statement
 from rescind.ledger import ApproverVote, EffectAddress, GateAnswer, Ledger, Refused, TakenOver
 from rescind.protocol._keys import approval_digest
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import GateState
+from rescind.worker._authorization import identify_author, identify_undo_requester, list_undo_tools
 from rescind.worker._failures import ledger_rejection_error, taken_over_error
 from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._search_attributes import can_search_by_attribute, has_state_attribute
@@ -55,21 +59,36 @@ def create_approval_activities(runtime: WorkerRuntime) -> list[Callable[..., Any
     @activity.defn(name=RECORD_DECISION_ACTIVITY.name)
     async def decide(params: RecordDecisionInput) -> ApprovalStatus:
         try:
+            author = await _identify_approver(runtime, params)
             status = await runtime.ledger.decide(
                 runtime.effect_address(params),
                 digest=params.digest,
                 verdict=params.verdict.value,
-                who=params.who,
+                who=author,
                 note=params.note,
                 word=params.word,
             )
-        except TakenOver as error:
+        except (ProofRejected, TakenOver) as error:
             return ApprovalStatus(state=GateState.WAITING, refused=str(error))
         if isinstance(status, Refused):
             return ApprovalStatus(state=GateState.WAITING, refused=f"{params.step}: {status.why.sentence}")
-        return _to_approval_status(status)
+        return _to_approval_status(status).model_copy(update={"author": author})
 
     return [ask, look, decide]
+
+
+async def _identify_approver(runtime: WorkerRuntime, params: RecordDecisionInput) -> Identity:
+    """Return the approver, who needs permission for the step's tool, or for the tools of the waiting undo."""
+    if params.undo and params.is_requester:
+        return await identify_undo_requester(runtime, params.undo)
+    saga = runtime.ledger_saga_id(params.saga)
+    statement = Statement.for_approval(
+        params.verdict, saga, params.step, digest=params.digest, note=params.note
+    )
+    tools = await list_undo_tools(runtime, params.undo) if params.undo else {params.tool}
+    return await identify_author(
+        runtime, statement, params.proof, who=params.who, tools=tools, use=params.word
+    )
 
 
 async def record_approval_request(

@@ -24,6 +24,7 @@ from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.contract._sensitive import find_sensitive_names
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Unproven
+from rescind.identity._verifier import ProofVerifier
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
@@ -91,6 +92,7 @@ class WorkerRuntime:
     ) -> None:
         self.catalogue = catalogue
         self.undo_page_size = page
+        self.proof_verifier: ProofVerifier | None = None
         self.ledger_options: dict[str, Any] = {}
         self.background_tasks: set[asyncio.Task[None]] = set()
         self._dsn = dsn

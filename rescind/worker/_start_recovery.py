@@ -52,7 +52,7 @@ async def start_undo(
         static_summary=truncate_summary(
             escape_markdown(f"undo {parse_saga_id(order.saga).short_name}{scope}")
         ),
-        static_details=escape_markdown(f"{order.who}: {order.why}"),
+        static_details=escape_markdown(order.why if order.proof else f"{order.who}: {order.why}"),
     )
 
 

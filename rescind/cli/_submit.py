@@ -1,0 +1,282 @@
+"""Sends the decisions of operators to Temporal, for the commands and the console. Failures raise `Stopped`."""
+
+import asyncio
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, cast
+
+from pydantic import JsonValue
+from temporalio.client import (
+    Client,
+    WithStartWorkflowOperation,
+    WorkflowFailureError,
+    WorkflowUpdateFailedError,
+    WorkflowUpdateHandle,
+    WorkflowUpdateRPCTimeoutOrCancelledError,
+    WorkflowUpdateStage,
+)
+from temporalio.common import WorkflowIDConflictPolicy
+from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind.approvals import Verdict
+from rescind.cli._connection import Server, recheck_unpolled_task_types
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.contract._errors import get_cause_message
+from rescind.ledger import OpenGate, SagaView
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._keys import make_foreign_saga_id
+from rescind.protocol._system_workflows import (
+    OPERATIONS_QUEUE_V5,
+    RECONCILE_WORKFLOW,
+    ReconcileInput,
+    UndoSagaInput,
+    choose_operations_queue,
+    format_reconciliation_summary,
+    reconciliation_id,
+)
+from rescind.reconciliation import Action, Answer
+from rescind.reconciliation._client import get_saga_task_queue
+from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
+from rescind.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
+from rescind.worker._start_recovery import choose_application_queue
+from rescind.worker._step_queues import has_activity_workers
+from rescind.worker._workflow_status import describe_owner_workflow
+
+_UPDATE_TIMEOUT_SECONDS = 20.0
+_PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups
+
+
+def get_approval_details(approval: OpenGate) -> dict[str, Any]:
+    """Return the step, workflow, tool and masked request of a pending approval."""
+    return cast("dict[str, Any]", approval.shown)
+
+
+def get_pending_step_name(approval: OpenGate) -> str:
+    """Return the step that waits for an approval."""
+    return str(get_approval_details(approval)["step"])
+
+
+def get_approval_workflow_id(approval: OpenGate) -> str:
+    """Return the ID of the workflow that receives the decision."""
+    return str(get_approval_details(approval)["workflow"])
+
+
+async def send_approval(
+    server: Server, verdict: Verdict, approval: OpenGate, decision: dict[str, JsonValue]
+) -> str:
+    """Send an `ApprovalDecision` as JSON, and return the workflow's reply."""
+    handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
+    try:
+        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
+            return str(await handle.execute_update(verdict.value, decision, result_type=str))
+    except WorkflowUpdateFailedError as error:
+        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
+    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+        raise Stopped(
+            f"No worker of {handle.id} responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have "
+            "been applied: check with `approvals`.",
+            ExitCode.UNREACHABLE,
+        ) from None
+    except RPCError as error:
+        if error.status is RPCStatusCode.NOT_FOUND:
+            message = f"{handle.id} is no longer running. Nothing was changed."
+            raise Stopped(message, ExitCode.BAD_INPUT) from None
+        raise Stopped(
+            f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been "
+            "applied: check with `approvals`.",
+            ExitCode.UNREACHABLE,
+        ) from None
+
+
+async def send_resolution(
+    server: Server, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
+) -> Answer:
+    """Send an `OperatorInput` as JSON, starting the reconciliation if necessary."""
+    try:
+        await _require_system_worker(server, choose_operations_queue(view.min_version or 0))
+        return await (await _start_decision_update(server.client, view, verb, decision)).result()
+    except WorkflowUpdateFailedError as error:
+        raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
+    except TimeoutError:
+        raise Stopped(
+            f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
+            "applied: check with `unresolved`.",
+            ExitCode.UNREACHABLE,
+        ) from None
+    except RPCError as error:
+        raise build_decision_rpc_error(server, error) from None
+
+
+async def _require_system_worker(server: Server, queue: str) -> None:
+    if "workflow" in await recheck_unpolled_task_types(server.client, queue):
+        raise Stopped(
+            f"No worker polls the task queue {queue!r} at {server.where}. Nothing was sent. Start a worker "
+            "whose client has the RescindPlugin.",
+            ExitCode.UNREACHABLE,
+        )
+
+
+async def _start_decision_update(
+    client: Client, view: SagaView, verb: Action, decision: Mapping[str, JsonValue]
+) -> WorkflowUpdateHandle[Answer]:
+    saga = strip_namespace(view.id)
+    queue = choose_application_queue(await get_saga_task_queue(client, saga), view.task_queues)
+    params = ReconcileInput(saga=saga, task_queue=queue)
+    start_operation: WithStartWorkflowOperation[object, object] = WithStartWorkflowOperation(
+        RECONCILE_WORKFLOW,
+        params,
+        id=reconciliation_id(saga),
+        task_queue=choose_operations_queue(view.min_version or 0),
+        id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
+        static_summary=format_reconciliation_summary(params),
+    )
+    async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
+        return await client.start_update_with_start_workflow(
+            verb.value,
+            dict(decision),
+            start_workflow_operation=start_operation,
+            wait_for_stage=WorkflowUpdateStage.ACCEPTED,
+            result_type=Answer,
+        )
+
+
+def build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:
+    """Build the error for a failed request about an unresolved step."""
+    return Stopped(
+        f"The request to Temporal at {server.where} failed: {error.message}. The decision may have been applied: "
+        "check with `unresolved`, and resubmit it if necessary.",
+        ExitCode.UNREACHABLE,
+    )
+
+
+@dataclass(frozen=True)
+class UndoTarget:
+    """Where to undo a saga.
+
+    Attributes:
+        saga: The saga's ID for the undo workflow.
+        queue: The task queue for its ledger activities.
+        min_version: Its minimum ledger version.
+        ledger_id: Its ID in the ledger.
+        namespace_id: The namespace of the workers that undo it.
+    """
+
+    saga: str
+    queue: str | None
+    min_version: int
+    ledger_id: str
+    namespace_id: str
+
+
+async def build_undo_target(server: Server, view: SagaView, namespace: str) -> UndoTarget:
+    """Choose where to undo a saga. `namespace` is the ID of the server's namespace."""
+    in_namespace = view.id.startswith(f"{namespace}/")
+    saga = strip_namespace(view.id) if in_namespace else make_foreign_saga_id(view.id)
+    workflow_queue, min_version = (
+        (await describe_owner_workflow(server.client, saga)).task_queue,
+        view.min_version or 0,
+    )
+    candidates = list(dict.fromkeys(filter(None, [workflow_queue, *view.task_queues])))
+    if any(
+        effect.origin is None and effect.tool for effect in view.effects
+    ):  # assumed to be on the workflow's queue
+        candidates = candidates[:1]
+    queue = await _choose_polled_queue(server, choose_operations_queue(min_version), candidates)
+    return UndoTarget(saga, queue, min_version, view.id, namespace)
+
+
+async def _choose_polled_queue(server: Server, operations_queue: str, candidates: list[str]) -> str | None:
+    """Return the first candidate that has activity workers. Raise `Stopped` if the undo could not start."""
+    client = server.client
+    idle = (
+        [operations_queue]
+        if "workflow" in await recheck_unpolled_task_types(client, operations_queue)
+        else []
+    )
+    polled = [queue for queue in candidates if await has_activity_workers(client, queue)]
+    if candidates and not polled and "activity" in await recheck_unpolled_task_types(client, candidates[0]):
+        idle += candidates
+    if idle:
+        names = " or ".join(map(repr, idle))
+        raise Stopped(
+            f"No worker polls the task queue {names} at {server.where}. Nothing was changed. Start a worker of the "
+            "application that ran the saga.",
+            ExitCode.UNREACHABLE,
+        )
+    return next(iter(polled or candidates), None)
+
+
+async def fetch_undo_preview(server: Server, target: UndoTarget, step: str | None) -> SagaUndoPreview:
+    """Preview the undo of a saga, or of one step and the later steps that used its result."""
+    params = PreviewUndoInput(saga=target.saga, step=step, task_queue=target.queue)
+    try:
+        async with asyncio.timeout(_PREVIEW_TIMEOUT_SECONDS):
+            preview: SagaUndoPreview = await server.client.execute_workflow(
+                PREVIEW_UNDO_WORKFLOW,
+                params,
+                id=f"rescind-preview/{uuid.uuid4()}",
+                task_queue=choose_operations_queue(target.min_version),
+                result_type=SagaUndoPreview,
+                static_summary=f"Preview the undo of {params.saga}"[:200],
+            )
+    except TimeoutError:
+        raise Stopped(
+            f"No worker responded within {_PREVIEW_TIMEOUT_SECONDS:.0f} seconds. Nothing was changed.",
+            ExitCode.UNREACHABLE,
+        ) from None
+    except WorkflowFailureError as error:
+        code = ExitCode.BAD_INPUT if find_failure_type(error) == "NoSuchStep" else ExitCode.UNREACHABLE
+        raise Stopped(f"Not undone: {get_cause_message(error)}. Nothing was changed.", code) from None
+    return preview
+
+
+def build_undo_input(
+    target: UndoTarget, preview: SagaUndoPreview, *, is_partial: bool, who: str, why: str
+) -> UndoSagaInput:
+    """Return the input, without a proof, that undoes what the preview shows."""
+    return UndoSagaInput(
+        saga=target.saga,
+        who=who,
+        why=why,
+        committed=True,
+        steps=tuple(step.step for step in preview.steps) if is_partial else None,
+        task_queue=target.queue,
+        min_version=target.min_version,
+        let_stand=tuple(step.step for step in preview.steps if step.stays),
+    )
+
+
+def find_failure_type(error: WorkflowFailureError) -> str | None:
+    """Return the type of the outermost `ApplicationError` among the causes."""
+    cause: BaseException | None = error.cause
+    while cause is not None:
+        if isinstance(cause, ApplicationError):
+            return cause.type
+        cause = cause.__cause__
+    return None
+
+
+async def send_lock_release(server: Server, params: ReleaseLocksInput) -> list[str]:
+    """Have a worker verify the operator and release the locks. Return the resources that the saga still held."""
+    try:
+        await _require_system_worker(server, OPERATIONS_QUEUE_V5)
+        released: list[str] = await server.client.execute_workflow(
+            RELEASE_LOCKS_WORKFLOW,
+            params,
+            id=f"rescind-release/{uuid.uuid4()}",
+            task_queue=OPERATIONS_QUEUE_V5,
+            result_type=list,
+            execution_timeout=timedelta(seconds=_UPDATE_TIMEOUT_SECONDS),
+            static_summary="Release locks by force",
+        )
+    except (WorkflowFailureError, RPCError) as error:
+        if isinstance(error, WorkflowFailureError) and find_failure_type(error) == "NotTaken":
+            raise Stopped(f"{get_cause_message(error)}.", ExitCode.BAD_INPUT) from None
+        raise Stopped(
+            f"The release did not finish: {get_cause_message(error)}. It may have been applied: check with `locks`.",
+            ExitCode.UNREACHABLE,
+        ) from None
+    return released
