@@ -55,6 +55,9 @@ def plan_command(
         pre_approve: PreApproveOption = None,
         workflow_id: Annotated[str | None, typer.Option(help="Workflow ID. Default: plan-FILENAME.")] = None,
         task_queue: Annotated[str, typer.Option(help="The task queue that the workers poll.")] = "rescind",
+        parallel_undo: Annotated[
+            bool, typer.Option("--parallel-undo", help="Undo independent steps concurrently.")
+        ] = False,
         again: Again = False,
     ) -> None:
         """Validate a plan file and run it as a saga.
@@ -72,7 +75,7 @@ def plan_command(
             return
         options = StartOptions(
             plans.ExecutePlan.run,
-            plans.ExecutePlanInput(plan=plan, pre_approved=approved),
+            plans.ExecutePlanInput(plan=plan, pre_approved=approved, parallel_undo=parallel_undo),
             workflow_id or f"plan-{short_name(file)}",
             task_queue,
             summary=(plan.goal or f"The plan {format_input_path(file)}")[:200],

@@ -46,6 +46,7 @@ from rescind.ledger._values import (
 from rescind.ledger._verify import StoredSagaRows, Verified
 from rescind.ledger._views import ViewCalls
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
+from rescind.protocol._undo_order import UndoOrder
 
 _DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
     go=Go, replay=Replay, busy=Busy, blocked=Blocked, refused=LedgerRefusal
@@ -65,6 +66,7 @@ _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
 _DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
     list[OutstandingEffectRow]
 )
+_DECODE_UNDO_ORDERS: ResultDecoder[dict[str, UndoOrder]] = single_value_decoder(dict[str, UndoOrder])
 _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 
 
@@ -298,6 +300,10 @@ class Ledger(
     async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[OutstandingEffectRow]:
         """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""
         return await self._call_function(_DECODE_OUTSTANDING, "part", saga, epoch, list(place))
+
+    async def undo_orders(self, keys: Iterable[str]) -> dict[str, UndoOrder]:
+        """Return the dependencies of the effects that may be undone concurrently with others, by key."""
+        return await self._call_function(_DECODE_UNDO_ORDERS, "undo_orders", list(keys))
 
     async def missing(self, keys: Iterable[str]) -> list[str]:
         """Return the keys that have no record, for example because the ledger was restored from a backup."""

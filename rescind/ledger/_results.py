@@ -10,6 +10,7 @@ from pydantic import Field
 from rescind.ledger._values import StoredJson
 from rescind.protocol._proof import IdentityMethod
 from rescind.protocol._states import GateState, RecordState, SagaState
+from rescind.protocol._undo_order import UndoOrder
 
 StoredOrigin: TypeAlias = dict[str, StoredJson] | None
 """A serialized `StepOrigin`, or None if an earlier release recorded the step."""
@@ -116,7 +117,7 @@ class Busy:
 
 
 class BlockReason(StrEnum):
-    """What another saga does that keeps the caller from proceeding."""
+    """What another saga, or for `DEPENDENT` a later step of the same one, does that keeps the caller waiting."""
 
     LOCKED = "locked"
     QUEUED = "queued"
@@ -126,6 +127,7 @@ class BlockReason(StrEnum):
     PREDECESSOR_STUCK = "predecessor_stuck"
     RESTARTED = "restarted"
     IN_FLIGHT = "in_flight"
+    DEPENDENT = "dependent"
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +277,7 @@ class OutstandingEffectRow:
     state: RecordState
     changed: bool
     origin: StoredOrigin = field(default=None, kw_only=True)
+    undo_order: UndoOrder | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,7 +111,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
                 'key', key, 'seq', seq, 'tool', tool, 'version', version, 'state', state, 'changed', changed,
                 'no_op', is_no_op(e), 'request', if_small(request), 'before', if_small(before),
                 'result', if_small(result), 'restoration', restoration, 'error', error, 'origin', origin,
-                'resources', coalesce(resources, '{}')
+                'resources', coalesce(resources, '{}'), 'undo_order', undo_order(e)
             ) order by seq, key), '[]')
             from effect as e where e.saga = s.id))
     from saga as s where s.id = saga_id

@@ -35,7 +35,7 @@ end $$;
 -- The columns of an effect that an unwind needs, without the request and result.
 create or replace function in_short(e effect) returns jsonb language sql immutable as $$
     select jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
-        'state', e.state, 'changed', e.changed, 'origin', e.origin)
+        'state', e.state, 'changed', e.changed, 'origin', e.origin, 'undo_order', undo_order(e))
 $$;
 
 -- Start unwinding and return the newest outstanding effects. A null limit returns all of them.

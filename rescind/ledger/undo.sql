@@ -79,6 +79,9 @@ begin
     elsif wait > 0 then
         become.fenced := true;
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
+    elsif is_dependent_undoing(was) then
+        become.fenced := true;
+        answer := blocked('dependent', saga_id);
     else
         become.fenced := true;
         if this.min_version is not null or used_paths(was) is not null then

@@ -7,7 +7,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Any
 
-from pydantic import Field, JsonValue
+from pydantic import Field, JsonValue, SerializerFunctionWrapHandler, model_serializer
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
@@ -163,12 +163,22 @@ class ExecutePlanInput(FrozenModel, extra="forbid"):
             plan cannot approve itself.
         approval_within: Timeout for each approval request.
         continuing: Replanning options. If None, a failure undoes the saga.
+        parallel_undo: See `Saga`.
     """
 
     plan: Plan
     pre_approved: list[str] = Field(default=[])
     approval_within: timedelta = timedelta(days=1)
     continuing: ReplanOptions | None = None
+    parallel_undo: bool = False
+
+    @model_serializer(mode="wrap")
+    def _omit_new_default(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Workers of earlier releases reject an input with unknown fields."""
+        fields: dict[str, Any] = serialize(self)
+        if not self.parallel_undo:
+            fields.pop("parallel_undo", None)
+        return fields
 
 
 class ValidateReplanInput(FrozenModel):

@@ -39,6 +39,7 @@ class ExecutePlan:
             approved=order.pre_approved,
             approval_within=order.approval_within,
             reference=order.plan.goal or None,
+            parallel_undo=order.parallel_undo,
         ) as saga:
             executor = PlanExecutor(saga, order.plan, catalogue)
             replanner = Replanner(saga, order, executor)

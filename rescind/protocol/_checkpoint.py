@@ -32,6 +32,7 @@ class ChildSagaPosition(FrozenModel):
         step: The child's step name, prefixed by those of its ancestors: `trip#1/hotel#2`.
         seq: The child's position in the root's step order.
         undoable_only: Whether the root rejects calls that have no undo.
+        concurrent_steps: What was running when the child started, or None unless an ancestor sets `parallel_undo`.
     """
 
     saga: str
@@ -39,6 +40,7 @@ class ChildSagaPosition(FrozenModel):
     step: str
     seq: tuple[int, ...]
     undoable_only: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
 
 
 class SagaCheckpoint(FrozenModel):

@@ -27,6 +27,7 @@ class StepOrigin(FrozenModel):
         undo_within: The undo window in seconds, or None for no limit.
         parameters: The parameter names of an `undoable` activity, in order.
         may_duplicate: Whether the step is retried although an earlier attempt may have had an effect of its own.
+        concurrent_steps: See `ForwardInput`.
     """
 
     task_queue: str
@@ -43,6 +44,7 @@ class StepOrigin(FrozenModel):
     undo_within: float | None = None
     parameters: tuple[str, ...] = ()
     may_duplicate: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
 
 
 def parse_origin(stored: JsonValue) -> StepOrigin | None:

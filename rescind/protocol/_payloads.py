@@ -9,6 +9,7 @@ from rescind.contract._models import FrozenModel, Restoration
 from rescind.contract._sensitive import find_sensitive_names
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._states import RecordState
+from rescind.protocol._undo_order import UndoOrder
 
 GENERIC_SETTLE_ACTIVITY = "rescind.settle"
 """The activity that settles a step of any tool without a lookup."""
@@ -125,6 +126,7 @@ class ForwardInput(StepRef):
         parameters: The parameter names of an `undoable` activity in the workflow's release, in order.
         resources: The rendered `acts_on`, or None if the workflow is too old to wait for a lock.
         lock: Whether the step locks them. A restored ledger is rebuilt from both.
+        concurrent_steps: See `UndoOrder`. None unless the saga sets `parallel_undo`.
     """
 
     request: JsonValue
@@ -137,6 +139,7 @@ class ForwardInput(StepRef):
     parameters: tuple[str, ...] = ()
     resources: tuple[str, ...] | None = None
     lock: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
 
 
 class SettleInput(StepRef):
@@ -171,6 +174,18 @@ class BeginChildUnwindInput(SagaRef):
     """Requests the outstanding effects of the child saga whose `seq` is `place`."""
 
     place: tuple[int, ...]
+
+
+class ReadUndoOrderInput(SagaRef):
+    """Requests the dependencies of the steps that a partial rollback will undo."""
+
+    steps: tuple[str, ...]
+
+
+class ReadUndoOrderResult(FrozenModel):
+    """The dependencies by step, for the steps that may be undone concurrently with others."""
+
+    orders: dict[str, UndoOrder]
 
 
 class UsedResources(FrozenModel):
@@ -229,6 +244,7 @@ class OutstandingEffect(FrozenModel):
     state: RecordState
     changed: bool
     reversal: UndoSpec | None
+    undo_order: UndoOrder | None = None
 
 
 class BeginUnwindResult(FrozenModel):

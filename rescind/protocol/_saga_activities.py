@@ -9,6 +9,8 @@ from rescind.protocol._payloads import (
     BeginUnwindResult,
     ChildWorkflowRef,
     FinalStepTable,
+    ReadUndoOrderInput,
+    ReadUndoOrderResult,
     SagaRef,
     SealInput,
     StoreReportInput,
@@ -17,6 +19,7 @@ from rescind.protocol._payloads import (
 
 BEGIN_UNWIND_ACTIVITY = ActivitySpec("rescind.open_unwind", BeginUnwindInput, BeginUnwindResult)
 BEGIN_CHILD_UNWIND_ACTIVITY = ActivitySpec("rescind.open_part", BeginChildUnwindInput, BeginUnwindResult)
+READ_UNDO_ORDER_ACTIVITY = ActivitySpec("rescind.read_undo_order", ReadUndoOrderInput, ReadUndoOrderResult)
 MARK_STUCK_ACTIVITY: ActivitySpec[UndoInput, None] = ActivitySpec("rescind.give_up", UndoInput, None)
 STORE_REPORT_ACTIVITY = ActivitySpec("rescind.report", StoreReportInput, FinalStepTable)
 HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(

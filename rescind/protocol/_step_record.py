@@ -9,6 +9,7 @@ from pydantic import BaseModel, JsonValue
 from rescind.contract._models import FrozenModel, Grade, Restoration
 from rescind.protocol._payloads import UndoSpec
 from rescind.protocol._states import CLEARED_STATES, RecordState
+from rescind.protocol._undo_order import UndoOrder
 
 
 class StepCounts(FrozenModel):
@@ -86,6 +87,7 @@ class Record(BaseModel):
         undoings: The number of compensation activities scheduled.
         is_saga: True for a child saga, whose effects belong to its own steps.
         waits: The pending approval request, if any.
+        undo_order: The step's dependencies, once a rollback has read them from the ledger.
     """
 
     step: str
@@ -107,6 +109,7 @@ class Record(BaseModel):
     undoings: int = 0
     is_saga: bool = False
     waits: PendingApproval | None = None
+    undo_order: UndoOrder | None = None
 
     @property
     def stands(self) -> bool:

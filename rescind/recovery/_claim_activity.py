@@ -255,6 +255,7 @@ class SagaClaimer:
             changed=not effect.no_op if effect.state is RecordState.APPLIED else effect.changed,
             restoration=Restoration.model_validate(effect.restoration) if effect.restoration else None,
             error=effect.error and effect.error[:_MAX_ERROR_CHARS],
+            undo_order=effect.undo_order,
         )
 
     def _get_step_id(self, effect: EffectOutline) -> str:

@@ -98,6 +98,8 @@ class Saga:
             unavailable, the saga fails with a `StepFailed` as its cause.
         lock_timeout: How long each wait for locks, or for an earlier saga with this workflow ID, may last. Zero fails
             without waiting.
+        parallel_undo: Undo steps concurrently, up to 32 at a time, if they ran concurrently and share no resource. A
+            step that started after another had ended is still undone first. Child sagas inherit the option.
 
     Raises:
         SagaRefused: On entry, if the key was already used or `once` finds a completed saga. Without a key, also if the
@@ -119,6 +121,7 @@ class Saga:
         read_only_calls: Iterable[str | Callable[..., object]] = (),
         locks: Iterable[ResourceName] = (),
         lock_timeout: timedelta = DEFAULT_LOCK_TIMEOUT,
+        parallel_undo: bool = False,
     ) -> None:
         if on_failure and tell:
             raise TypeError("on_failure and tell are the same option; pass only one")
@@ -130,6 +133,7 @@ class Saga:
         self._context.reference = None if reference is None else truncate_and_escape(str(reference))
         self._approvals = ApprovalCoordinator(self._context, approval_within)
         self._context.undoable_only |= undoable_only
+        self._context.parallel_undo |= parallel_undo
         self._context.read_only_calls = _preconditions.parse_read_only_calls(read_only_calls)
         self._locks = validate_locks(locks, lock_timeout)
         self._context.lock_timeout = lock_timeout

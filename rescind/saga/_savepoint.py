@@ -12,13 +12,20 @@ from typing import Literal, Self
 from temporalio import workflow
 
 from rescind.contract._errors import RollbackIncomplete
+from rescind.protocol._payloads import ReadUndoOrderInput
 from rescind.protocol._report import sort_newest_first
+from rescind.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.saga import _exit, _unwind
 from rescind.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
+from rescind.saga._parallel_undo import PARALLEL_UNDO_PATCH
+from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
+
+_UNDO_ORDER_PAGE = 200
+"""The dependencies of this many steps fit in one payload."""
 
 
 class Savepoint(AbstractAsyncContextManager["Savepoint"]):
@@ -157,10 +164,33 @@ async def _roll_back_steps(
             context.records += outstanding
             records += outstanding
         _unwind.mark_child_records_undone(records)
-        for record in sort_newest_first(records):
-            if record.state not in CLEARED_STATES:
-                await _unwind.undo_step(context, record, whole=False)
+        newest_first = sort_newest_first(records)
+        for start in range(0, len(newest_first), _UNDO_ORDER_PAGE):
+            page = newest_first[start : start + _UNDO_ORDER_PAGE]
+            await _read_undo_order(context, [record for record in page if not _is_cleared(record)])
+            await _unwind.undo_in_order(context, page, whole=False, skip=_is_cleared)
     return [record for record in records if not has_no_outstanding_effect(record)]
+
+
+def _is_cleared(record: Record) -> bool:
+    return record.state in CLEARED_STATES
+
+
+async def _read_undo_order(context: SagaContext, records: list[Record]) -> None:
+    """Load the steps' dependencies. Only the ledger has the resources that a tool found out while it ran."""
+    if not (context.parallel_undo and len(records) > 1 and workflow.patched(PARALLEL_UNDO_PATCH)):
+        return
+    steps = tuple(record.step for record in records)
+    params = ReadUndoOrderInput(saga=context.saga, epoch=context.epoch, steps=steps)
+    result = await start_internal_activity(
+        READ_UNDO_ORDER_ACTIVITY,
+        params,
+        f"{steps[0]}/undo-order",
+        "find the steps that can be undone concurrently",
+    )
+    context.local_activities.reset_task_counters()
+    for record in records:
+        record.undo_order = result.orders.get(record.step)
 
 
 def _is_workflow_cancellation(cause: BaseException) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import itertools
 from collections import Counter
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
@@ -26,6 +27,7 @@ from rescind.protocol._step_record import Record, StepCounts
 from rescind.saga import _ui_details
 from rescind.saga._concurrency import InFlightTasks, StartingSteps, StepThrottle
 from rescind.saga._local_activities import LocalActivityPolicy
+from rescind.saga._parallel_undo import limit_concurrent_steps
 from rescind.saga._step_queues import StepQueues
 from rescind.saga._ui_details import current_live_details
 
@@ -135,6 +137,7 @@ class SagaContext:
         open_savepoints: The number of open savepoint blocks in all tasks.
         untracked_calls: Activities and child workflows that ran in the block without an undo.
         undoable_only: Whether untracked calls are rejected.
+        parallel_undo: Whether steps record what runs concurrently with them.
         read_only_calls: The names of calls that need no undo.
         stop_reason: Why the saga cannot continue, or None.
         agent_state: What the agents in this saga share. Only `rescind.agents` uses it.
@@ -160,6 +163,7 @@ class SagaContext:
         self.child_checkpoints: dict[str, SagaCheckpoint] = {}
         self.records: list[Record] = []
         self._abandoned: list[Record] = []
+        self._running: dict[str, None] = {}  # ordered by start
         self.committed = self.final = self.closed = False
         self.has_recorded_seal = self.has_approval_handlers = self.has_read_only_step = False
         self.read_only_secrets = set[str]()  # read-only steps have no records
@@ -177,6 +181,7 @@ class SagaContext:
         self.open_savepoints = 0
         self.untracked_calls = list(self.inherited.beside)
         self.undoable_only = bool(self.parent and self.parent.undoable_only)
+        self.parallel_undo = bool(self.parent and self.parent.concurrent_steps is not None)
         self.read_only_calls = set[str]()
         self.stop_reason: str | None = None
         self.agent_state: object = None
@@ -307,7 +312,7 @@ class SagaContext:
     @contextmanager
     def mark_running(self, record: Record) -> Generator[None]:
         """Mark a step as running during the block, and as abandoned if the block raises."""
-        record.running = True
+        record.running, self._running[record.step] = True, None
         try:
             yield
         except BaseException:
@@ -315,6 +320,15 @@ class SagaContext:
             raise
         finally:
             record.running = False
+            del self._running[record.step]
+
+    def list_concurrent_steps(self, record: Record) -> tuple[str, ...] | None:
+        """Return other steps whose results the workflow has not received yet, or None without `parallel_undo`."""
+        if not self.parallel_undo:
+            return None
+        own = (step for step in reversed(self._running) if step != record.step)
+        inherited = self.parent.concurrent_steps if self.parent else None
+        return limit_concurrent_steps(itertools.chain(own, inherited or ()))
 
     def newest_first(self) -> list[Record]:
         """Return the records in undo order: last started, first undone."""

@@ -57,6 +57,7 @@ async def execute_step(
         asked=asked,
         resources=render_resources(tool, record.request),
         lock=tool.lock,
+        concurrent_steps=context.list_concurrent_steps(record),
     )
 
     async def run_forward() -> StepResult:

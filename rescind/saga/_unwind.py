@@ -1,11 +1,11 @@
-"""Unwinds a saga: undoes its steps in reverse order and stores the report.
+"""Unwinds a saga: undoes its steps in reverse order of their dependencies and stores the report.
 
 Functions that run activities raise `SagaTakenOver` if this run no longer owns the saga.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
@@ -39,6 +39,7 @@ from rescind.protocol._states import RecordState
 from rescind.protocol._step_record import Record, StepCounts, has_no_outstanding_effect
 from rescind.saga import _step_activities
 from rescind.saga._error_masking import mask_error
+from rescind.saga._parallel_undo import can_undo_concurrently, undo_concurrently
 from rescind.saga._start_activity import start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._step import settle_step
@@ -91,6 +92,7 @@ def merge_outstanding_effects(context: SagaContext, outstanding: Sequence[Outsta
     for effect in outstanding:
         if record := by_step.get(effect.step):
             record.state, record.changed = effect.state, effect.changed  # the ledger is authoritative
+            record.undo_order = effect.undo_order
         else:
             is_expected = effect.step in inherited or effect.step in child_steps
             origin = (
@@ -133,6 +135,7 @@ def make_record_from_effect(effect: OutstandingEffect, origin: str) -> Record:
         state=effect.state,
         changed=effect.changed,
         reversal=effect.reversal,
+        undo_order=effect.undo_order,
         error=None if effect.reversal else f"no worker has the tool {effect.tool}",
     )
 
@@ -171,6 +174,7 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
         for record in context.records:
             if recorded := outstanding.pop(record.step, None):
                 record.state, record.changed = recorded.state, recorded.changed
+                record.undo_order = recorded.undo_order
             elif record.stands:  # a no-op, which the ledger has just marked undone
                 record.state = RecordState.UNDONE
         context.records += outstanding.values()
@@ -184,10 +188,27 @@ async def unwind_child_saga(context: SagaContext, error: BaseException) -> SagaR
 
 
 async def undo_steps(context: SagaContext, records: Iterable[Record]) -> None:
-    """Settle and undo the records in the given order, continuing past any that cannot be undone."""
-    for record in records:
-        if not has_no_outstanding_effect(record):
-            await undo_step(context, record, whole=context.is_full_undo)
+    """Settle and undo the outstanding ones of the records, which are newest first."""
+    await undo_in_order(context, records, whole=context.is_full_undo, skip=has_no_outstanding_effect)
+
+
+async def undo_in_order(
+    context: SagaContext, records: Iterable[Record], *, whole: bool, skip: Callable[[Record], bool]
+) -> None:
+    """Undo the records, newest first unless they are independent, continuing past any that cannot be undone."""
+    remaining = [record for record in records if not skip(record)]
+    is_concurrent = can_undo_concurrently(remaining)
+
+    async def undo(record: Record) -> None:
+        if not skip(record):
+            # Replay does not reproduce the order in which concurrent local activities ended.
+            await undo_step(context, record, whole=whole, allow_local=not is_concurrent)
+
+    if is_concurrent:
+        await undo_concurrently(remaining, undo)
+    else:
+        for record in remaining:
+            await undo(record)
 
 
 async def cancel_steps_and_wait(context: SagaContext, records: Sequence[Record]) -> None:
@@ -198,7 +219,7 @@ async def cancel_steps_and_wait(context: SagaContext, records: Sequence[Record])
     await workflow.wait_condition(lambda: not any(record.running for record in records))
 
 
-async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> None:
+async def undo_step(context: SagaContext, record: Record, *, whole: bool, allow_local: bool = True) -> None:
     """Settle and undo one step. On failure, mark it stuck or in doubt."""
 
     async def settle_and_undo(undo: UndoSpec | None) -> None:
@@ -207,7 +228,7 @@ async def undo_step(context: SagaContext, record: Record, *, whole: bool) -> Non
             await settle_step(context, record)
         if _needs_undo(record, whole=whole):
             params = UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
-            await _run_compensation(context, record, params)
+            await _run_compensation(context, record, params, allow_local=allow_local)
 
     try:
         if (undo := record.reversal) is None:
@@ -233,7 +254,9 @@ def _needs_undo(record: Record, *, whole: bool) -> bool:
     return not has_no_outstanding_effect(record) or must_verify_no_op
 
 
-async def _run_compensation(context: SagaContext, record: Record, params: UndoInput) -> None:
+async def _run_compensation(
+    context: SagaContext, record: Record, params: UndoInput, *, allow_local: bool
+) -> None:
     if record.reversal is None or record.reversal.compensate is None:
         summary = f"can't be undone: {record.summary}"
         await start_internal_activity(
@@ -243,7 +266,7 @@ async def _run_compensation(context: SagaContext, record: Record, params: UndoIn
         return
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
-    local = context.local_activities.should_undo_locally(record.reversal, context.task_queue)
+    local = allow_local and context.local_activities.should_undo_locally(record.reversal, context.task_queue)
     handle = _step_activities.start_undo_activity(
         record, record.reversal, params, context.task_queue, local=local
     )

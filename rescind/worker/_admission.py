@@ -44,6 +44,7 @@ _BLOCKER_MESSAGES = {
     BlockReason.PREDECESSOR_STUCK: "the undo of the earlier saga {saga} with this workflow ID failed and is retried",
     BlockReason.RESTARTED: "saga {saga} has the same workflow ID",
     BlockReason.IN_FLIGHT: "saga {saga} is changing the same resource",
+    BlockReason.DEPENDENT: "a later step of saga {saga}, which may depend on this one, is still being undone",
 }
 
 
@@ -87,7 +88,8 @@ async def admit_undo(runtime: WorkerRuntime, begin: Callable[[], Awaitable[T | B
     result = await _outwait_running_call(begin)
     if not isinstance(result, Blocked):
         return result
-    await recover_blocker(runtime, result)
+    if result.reason is not BlockReason.DEPENDENT:
+        await recover_blocker(runtime, result)
     raise waiting_error(f"the undo waits because {describe_blocker(runtime, result)}; nothing was changed")
 
 

@@ -178,7 +178,9 @@ class ForwardAttempt:
                 ttl=(self.timeout + ATTEMPT_OVERHEAD + self.tool.late_for).total_seconds(),
                 owner=activity.info().workflow_run_id or "",
                 approval=self._get_approval(),
-                origin=build_origin(self.tool, may_duplicate=self.may_duplicate).model_dump(mode="json"),
+                origin=build_origin(
+                    self.tool, may_duplicate=self.may_duplicate, concurrent_steps=params.concurrent_steps
+                ).model_dump(mode="json"),
                 min_version=5
                 if parse_saga_id(params.saga).key or params.tool.startswith("remote.")
                 else None,

@@ -42,7 +42,9 @@ _received_headers: ContextVar[Mapping[str, Payload | str] | None] = ContextVar(
 """The headers of a forward activity. Those that must not be stored are replaced by a checksum."""
 
 
-def build_origin(tool: AnyTool, *, may_duplicate: bool = False) -> StepOrigin:
+def build_origin(
+    tool: AnyTool, *, may_duplicate: bool = False, concurrent_steps: tuple[str, ...] | None = None
+) -> StepOrigin:
     """Describe the current forward activity."""
     info, headers = activity.info(), _received_headers.get() or {}
     dropped = {name: value for name, value in headers.items() if isinstance(value, str)}
@@ -65,6 +67,7 @@ def build_origin(tool: AnyTool, *, may_duplicate: bool = False) -> StepOrigin:
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
         parameters=tuple(tool.request_type.model_fields) if get_adapter(tool) else (),
         may_duplicate=may_duplicate,
+        concurrent_steps=concurrent_steps,
     )
 
 

@@ -15,6 +15,8 @@ from rescind.protocol._payloads import (
     BeginUnwindResult,
     ChildWorkflowRef,
     OutstandingEffect,
+    ReadUndoOrderInput,
+    ReadUndoOrderResult,
     SagaRef,
     SealInput,
     StepRef,
@@ -29,6 +31,7 @@ from rescind.protocol._saga_activities import (
     BEGIN_UNWIND_ACTIVITY,
     HAS_CHILD_CLOSED_ACTIVITY,
     MARK_STUCK_ACTIVITY,
+    READ_UNDO_ORDER_ACTIVITY,
     SEAL_ACTIVITY_NAME,
     STORE_REPORT_ACTIVITY,
 )
@@ -51,32 +54,6 @@ from rescind.worker._workflow_status import SagaWorkflowState, describe_owner_wo
 
 def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     """Return the saga-level activities for a worker to register."""
-
-    @activity.defn(name=BEGIN_UNWIND_ACTIVITY.name)
-    async def open_unwind(params: BeginUnwindInput) -> BeginUnwindResult:
-        with _fail_on_takeover():
-            saga = runtime.ledger_saga_id(params.saga)
-            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
-        lost = await _record_lost_steps(runtime, params)
-        [row] = await runtime.ledger.look_again([saga])
-        page = outstanding[: runtime.undo_page_size]
-        return BeginUnwindResult(
-            standing=[_to_outstanding_effect(runtime, params, effect) for effect in page],
-            more=len(outstanding) > runtime.undo_page_size,
-            lost=[_step_id_from_key(params, key) for key in lost],
-            min_version=row.min_version,
-            shown=await has_state_attribute(activity.client()),
-        )
-
-    @activity.defn(name=BEGIN_CHILD_UNWIND_ACTIVITY.name)
-    async def open_part(params: BeginChildUnwindInput) -> BeginUnwindResult:
-        with _fail_on_takeover():
-            saga_id = runtime.ledger_saga_id(params.saga)
-            outstanding = await runtime.ledger.part(saga_id, params.epoch, params.place)
-        return BeginUnwindResult(
-            standing=[_to_outstanding_effect(runtime, params, effect) for effect in outstanding],
-            shown=await has_state_attribute(activity.client()),
-        )
 
     @activity.defn(name=MARK_STUCK_ACTIVITY.name)
     async def give_up(params: UndoInput) -> None:
@@ -113,8 +90,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         return owner.state is not SagaWorkflowState.RUNNING
 
     return (
-        open_unwind,
-        open_part,
+        *_create_unwind_openers(runtime),
         give_up,
         seal,
         report,
@@ -123,6 +99,41 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         *create_lock_activities(runtime),
         *create_earlier_effect_activities(runtime),
     )
+
+
+def _create_unwind_openers(runtime: WorkerRuntime) -> Sequence[Any]:
+    @activity.defn(name=BEGIN_UNWIND_ACTIVITY.name)
+    async def open_unwind(params: BeginUnwindInput) -> BeginUnwindResult:
+        with _fail_on_takeover():
+            saga = runtime.ledger_saga_id(params.saga)
+            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
+        lost = await _record_lost_steps(runtime, params)
+        [row] = await runtime.ledger.look_again([saga])
+        page = outstanding[: runtime.undo_page_size]
+        return BeginUnwindResult(
+            standing=[_to_outstanding_effect(runtime, params, effect) for effect in page],
+            more=len(outstanding) > runtime.undo_page_size,
+            lost=[_step_id_from_key(params, key) for key in lost],
+            min_version=row.min_version,
+            shown=await has_state_attribute(activity.client()),
+        )
+
+    @activity.defn(name=BEGIN_CHILD_UNWIND_ACTIVITY.name)
+    async def open_part(params: BeginChildUnwindInput) -> BeginUnwindResult:
+        with _fail_on_takeover():
+            saga_id = runtime.ledger_saga_id(params.saga)
+            outstanding = await runtime.ledger.part(saga_id, params.epoch, params.place)
+        return BeginUnwindResult(
+            standing=[_to_outstanding_effect(runtime, params, effect) for effect in outstanding],
+            shown=await has_state_attribute(activity.client()),
+        )
+
+    @activity.defn(name=READ_UNDO_ORDER_ACTIVITY.name)
+    async def read_undo_order(params: ReadUndoOrderInput) -> ReadUndoOrderResult:
+        orders = await runtime.ledger.undo_orders(make_effect_key(params.saga, step) for step in params.steps)
+        return ReadUndoOrderResult(orders={_step_id_from_key(params, key): orders[key] for key in orders})
+
+    return (open_unwind, open_part, read_undo_order)
 
 
 def _create_queue_checks(runtime: WorkerRuntime) -> Sequence[Any]:
@@ -193,4 +204,5 @@ def _to_outstanding_effect(
         state=effect.state,
         changed=effect.changed,
         reversal=choose_undo_spec(runtime.catalogue, effect),
+        undo_order=effect.undo_order,
     )

@@ -1,0 +1,80 @@
+"""The ledger holds back an undo while a step that may depend on it is being undone, and agrees with the workflow."""
+
+import uuid
+from typing import Any
+
+import pytest
+
+from rescind.contract._models import Repeat
+from rescind.evidence._classification import AttemptOutcome
+from rescind.ledger import Blocked, EffectAddress, Go, Ledger, UndoGo
+from rescind.ledger._results import BlockReason, StepIsolation
+from rescind.protocol._states import UndoOutcome
+from tests.rescind.ledger.steps import EXACT, undoing
+
+
+async def apply_steps(ledger: Ledger, *steps: tuple[str, Any, tuple[str, ...]]) -> list[EffectAddress]:
+    """Record one saga. Each step is a name, the concurrent steps and the resources."""
+    saga = f"{uuid.uuid4()}/run"
+    addresses = []
+    for number, (name, concurrent, resources) in enumerate(steps):
+        addresses.append(at := EffectAddress(f"{saga[:8]}/{saga}", 0, f"{saga}/{name}", (number,)))
+        admission = await ledger.begin(
+            at,
+            tool="test.tool",
+            version=1,
+            repeat=Repeat.NEVER,
+            digest=name,
+            request={},
+            ttl=30,
+            owner="run",
+            origin={"concurrent_steps": concurrent},
+            isolation=StepIsolation(resources),
+        )
+        assert isinstance(admission, Go)
+        await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={})
+    return addresses
+
+
+@pytest.mark.parametrize(
+    ("earlier", "concurrent", "resources", "is_independent"),
+    [
+        ("a#1", ["a#1"], (), True),
+        ("a#1", ["a#1"], ("s3/logs-2",), True),
+        ("child#1/a#1", ["child#1"], (), True),
+        ("a#1", [], (), False),
+        ("a#12", ["a#1"], (), False),
+        ("child#1/a#1", ["a#1"], (), False),
+        ("a#1", ["a#1"], ("s3/logs",), False),
+        ("a#1", ["a#1"], ("s3",), False),
+        ("a#1", ["a#1"], ("crm/1", "s3/logs/today"), False),
+    ],
+)
+async def test_an_undo_waits_only_for_dependent_steps(
+    ledger: Ledger, earlier: str, concurrent: list[str], resources: tuple[str, ...], is_independent: bool
+) -> None:
+    first, second = await apply_steps(ledger, (earlier, [], ("s3/logs",)), ("b#1", concurrent, resources))
+    orders = await ledger.undo_orders([first.key, second.key])
+    assert orders[second.key].is_independent_of(earlier, orders[first.key]) is is_independent
+    attempt = (await undoing(ledger, second)).attempt
+    admission = await ledger.undo_begin(first, ttl=30, whole=True)
+    assert isinstance(admission, UndoGo if is_independent else Blocked)
+    if isinstance(admission, Blocked):
+        assert admission.reason is BlockReason.DEPENDENT
+        await ledger.undo_finish(second, attempt, UndoOutcome.UNDONE, EXACT)
+        assert (await undoing(ledger, first)).attempt == 1
+    verified = await ledger.verify(first.saga)
+    assert (verified.effects, verified.differences) == (2, [])
+
+
+async def test_the_wait_ends_at_the_in_flight_deadline(ledger: Ledger) -> None:
+    first, second = await apply_steps(ledger, ("a#1", [], ()), ("b#1", [], ()))
+    await undoing(ledger, second, ttl=0)
+    await undoing(ledger, first)
+
+
+async def test_steps_without_the_option_have_no_order_and_do_not_wait(ledger: Ledger) -> None:
+    first, second = await apply_steps(ledger, ("a#1", None, ()), ("b#1", None, ()))
+    assert await ledger.undo_orders([first.key, second.key]) == {}
+    await undoing(ledger, second)
+    await undoing(ledger, first)
