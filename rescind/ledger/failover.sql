@@ -38,8 +38,9 @@ begin
             'is_paused', is_paused, 'is_repairer', is_paused and coalesce(repairer = worker, false),
             'timeline', current_timeline(), 'complete_at', coalesce(complete_at, now()),
             'paused_seconds', coalesce(extract(epoch from now() - paused_at), 0),
-            'has_incomplete', exists (
-                select from incomplete_effect join effect using (key) where starts_with(saga, namespace_id || '/')))
+            'has_incomplete', exists (  -- a join could scan all effects, even while none is incomplete
+                select from incomplete_effect as i
+                where starts_with((select saga from effect where key = i.key), namespace_id || '/')))
         from watermark where namespace = namespace_id);
 end $$;
 

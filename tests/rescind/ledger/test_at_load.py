@@ -33,3 +33,12 @@ def test_effects_that_a_list_reads(many: str, question: str) -> None:
         ).fetchone() or (0,)
     assert found > 0
     assert 0 < read <= 20 * 5
+
+
+def test_failover_poll_reads_no_effects(many: str) -> None:
+    """Every worker polls all the time, so the poll must not depend on the size of the ledger."""
+    with psycopg.connect(many) as connection:
+        connection.execute("truncate rescind.incomplete_effect")  # autovacuum never analyzes an empty table
+        connection.execute("select rescind.watch_timeline('ns', 'worker')")
+        scans = "select seq_scan, idx_tup_fetch from pg_stat_xact_user_tables where relname = 'effect'"
+        assert connection.execute(scans).fetchone() == (0, 0)
