@@ -1,5 +1,7 @@
 -- Shared helpers: each write starts with `enter` and ends with `store`, which extends the journal's hash chain. In all
 -- scripts, `entered` and `this` are the saga row before and after a change, and `was` and `become` the effect row.
+-- Helpers that every step calls are PL/pgSQL, which keeps its plans. Before PostgreSQL 18, an SQL function that cannot
+-- be inlined is planned again in each transaction.
 
 -- Lock the saga's row, creating it if necessary. A null epoch skips the ownership check.
 create or replace function enter(saga_id text, caller_epoch int) returns saga language plpgsql as $$
@@ -72,13 +74,16 @@ create or replace function in_seconds(seconds float8) returns timestamptz langua
 $$;
 
 -- The in-flight deadline ("landing") of each attempt with an unknown outcome. Before version 4 they shared one.
-create or replace function landings_of(e effect) returns jsonb language sql stable as $$
-    select jsonb_object_agg(n, coalesce(e.landings -> n::text, to_jsonb(e.landing))) from unnest(e.unproven) as n
-$$;
+create or replace function landings_of(e effect) returns jsonb language plpgsql stable as $$
+begin
+    return (
+        select jsonb_object_agg(n, coalesce(e.landings -> n::text, to_jsonb(e.landing))) from unnest(e.unproven) as n);
+end $$;
 
-create or replace function last_landing(e effect) returns timestamptz language sql stable as $$
-    select coalesce(max(value::timestamptz), '-infinity') from jsonb_each_text(e.landings)
-$$;
+create or replace function last_landing(e effect) returns timestamptz language plpgsql stable as $$
+begin
+    return (select coalesce(max(value::timestamptz), '-infinity') from jsonb_each_text(e.landings));
+end $$;
 
 -- Return the effect with an attempt's in-flight deadline set to `seconds` from now.
 create or replace function may_land(e effect, attempt_n int, seconds float8) returns effect
@@ -102,19 +107,22 @@ create or replace function refused(why text, kind text, state text) returns json
     select jsonb_build_object('answer', 'refused', 'why', why, 'of', kind, 'state', state)
 $$;
 
-create or replace function changes(was jsonb, become jsonb) returns jsonb language sql immutable as $$
-    select coalesce(jsonb_object_agg(key, value), '{}')
-    from jsonb_each(become)
-    where was -> key is distinct from value
-$$;
+create or replace function changes(was jsonb, become jsonb) returns jsonb language plpgsql immutable as $$
+begin
+    return (
+        select coalesce(jsonb_object_agg(key, value), '{}')
+        from jsonb_each(become)
+        where was -> key is distinct from value);
+end $$;
 
 create or replace function line_hash(
     head bytea, saga_id text, line_n bigint, line_at timestamptz, line_event text, line_body jsonb
-) returns bytea language sql immutable as $$
-    select sha256(head || convert_to(
+) returns bytea language plpgsql immutable as $$
+begin
+    return sha256(head || convert_to(
         line_n || E'\n' || (extract(epoch from line_at) * 1000000)::bigint || E'\n' || line_event
-        || E'\n' || saga_id || E'\n' || line_body::text, 'utf8'))
-$$;
+        || E'\n' || saga_id || E'\n' || line_body::text, 'utf8'));
+end $$;
 
 create or replace function write_effect(was effect, become effect) returns void language plpgsql as $$
 begin
@@ -157,10 +165,11 @@ begin
 end $$;
 
 -- The saga columns for a journal entry: all of them in the first entry, then only the changes.
-create or replace function saga_changes(entered saga, this saga) returns jsonb language sql immutable as $$
-    select case when entered.n = 0 then to_jsonb(this) - 'n' - 'head'
-                else changes(to_jsonb(entered), to_jsonb(this) - 'n' - 'head') end
-$$;
+create or replace function saga_changes(entered saga, this saga) returns jsonb language plpgsql immutable as $$
+begin
+    return case when entered.n = 0 then to_jsonb(this) - 'n' - 'head'
+                else changes(to_jsonb(entered), to_jsonb(this) - 'n' - 'head') end;
+end $$;
 
 -- Write the effect, the saga, its locks and one journal entry with the changes.
 create or replace function store(

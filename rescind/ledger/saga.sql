@@ -1,12 +1,14 @@
 -- Saga-level functions for the owning workflow: seal, unwind and report.
 
-create or replace function standing_keys_digest(saga_id text) returns text language sql stable as $$
-    select encode(sha256(coalesce(
-        string_agg(convert_to(octet_length(key) || ':' || key || ',', 'utf8'), ''::bytea order by key),
-        ''::bytea)), 'hex')
-    from effect
-    where saga = saga_id and state = 'applied'
-$$;
+create or replace function standing_keys_digest(saga_id text) returns text language plpgsql stable as $$
+begin
+    return (
+        select encode(sha256(coalesce(
+            string_agg(convert_to(octet_length(key) || ':' || key || ',', 'utf8'), ''::bytea order by key),
+            ''::bytea)), 'hex')
+        from effect
+        where saga = saga_id and state = 'applied');
+end $$;
 
 create or replace function seal(saga_id text, caller_epoch int, keys_digest text) returns jsonb
 language plpgsql as $$
@@ -105,10 +107,13 @@ begin
     return jsonb_build_object('state', this.state);
 end $$;
 
-create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language sql stable as $$
-    select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
-        'before', before, 'origin', origin, 'unproven', unproven, 'found', found, 'tries', attempt - coalesce(unmade, 0))
-    from effect where key = effect_key and saga = saga_id
-$$;
+create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
+begin
+    return (
+        select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
+            'before', before, 'origin', origin, 'unproven', unproven, 'found', effect.found,
+            'tries', attempt - coalesce(unmade, 0))
+        from effect where key = effect_key and saga = saga_id);
+end $$;
 
 select grant_to_workers('fetch_step');
