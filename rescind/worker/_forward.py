@@ -81,9 +81,7 @@ def create_forward_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> A
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def forward(params: ForwardInput) -> StepResult:
         attempt = ForwardAttempt(tool, runtime, params)
-        return await _runtime.shield_attempt(
-            attempt.run(), manual_heartbeat=params.beats_itself, on_cancel=attempt.cancellation.on_cancel
-        )
+        return await _runtime.shield_attempt(attempt.run(), on_cancel=attempt.cancellation.on_cancel)
 
     return forward
 
@@ -459,7 +457,7 @@ def create_read_only_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) ->
     @activity.defn(name=get_activity_names(tool)["forward"])
     async def read(params: ForwardInput) -> StepResult:
         attempt = _run_read_only_tool(tool, runtime, params)
-        return await _runtime.shield_attempt(attempt, manual_heartbeat=params.beats_itself)
+        return await _runtime.shield_attempt(attempt)
 
     return read
 

@@ -56,20 +56,18 @@ async def discount_earlier_attempts() -> None:
 
 
 @contextmanager
-def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
+def auto_heartbeat() -> Generator[None]:
     """Send heartbeats while the block runs, if the activity has a heartbeat timeout.
 
-    Args:
-        manual: The tool sends its own heartbeats. The first automatic one is delayed, or it would throttle them.
+    The first one waits for a third of the timeout, so a short attempt sends none. An immediate one would cost a write
+    on the server, and throttle the tool's own heartbeats.
     """
     state = _HeartbeatState(asyncio.get_running_loop(), activity.info().heartbeat_details)
     _heartbeat_state.set(state)
     interval = activity.info().heartbeat_timeout
-    task = None
-    if interval:
-        task = asyncio.ensure_future(
-            _heartbeat_forever(state, interval.total_seconds() / 3, delay_first=manual)
-        )
+    task = (
+        asyncio.ensure_future(_heartbeat_forever(state, interval.total_seconds() / 3)) if interval else None
+    )
     try:
         yield
     finally:
@@ -77,13 +75,11 @@ def auto_heartbeat(*, manual: bool = False) -> Generator[None]:
             task.cancel()
 
 
-async def _heartbeat_forever(state: _HeartbeatState, seconds: float, *, delay_first: bool) -> NoReturn:
-    if delay_first:
-        await asyncio.sleep(seconds)
+async def _heartbeat_forever(state: _HeartbeatState, seconds: float) -> NoReturn:
     while True:
+        await asyncio.sleep(seconds)
         if not state.is_paused:
             activity.heartbeat()
-        await asyncio.sleep(seconds)
 
 
 @contextmanager

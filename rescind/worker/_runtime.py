@@ -346,11 +346,10 @@ def compute_attempt_deadline(limit: timedelta) -> float:
 async def shield_attempt(
     work: Coroutine[Any, Any, T],
     *,
-    manual_heartbeat: bool = False,
     on_cancel: Callable[[], None] = lambda: None,
 ) -> T:
     """Run an attempt to completion with heartbeats, so that its effect is recorded even if it is cancelled."""
-    with override_info(None), auto_heartbeat(manual=manual_heartbeat):
+    with override_info(None), auto_heartbeat():
         task = asyncio.ensure_future(work)
         while not task.done():
             try:

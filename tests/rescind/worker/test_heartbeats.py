@@ -1,9 +1,13 @@
 """A tool tells Temporal how far it is, as any long activity does, and goes on from there."""
 
+import asyncio
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from temporalio.testing import ActivityEnvironment
 
+from rescind.worker._heartbeats import auto_heartbeat
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
@@ -20,6 +24,20 @@ async def test_details_of_a_heartbeat(sagas: Sagas, world: World, tool: str) -> 
         "go on with a at 0",
         "go on with a at 1",
     ]
+
+
+async def test_short_attempt_sends_no_heartbeat() -> None:
+    """A heartbeat is a write on the server, which most steps do not need."""
+    environment, sent = ActivityEnvironment(), []
+    environment.info = replace(environment.info, heartbeat_timeout=timedelta(hours=1))
+    environment.on_heartbeat = lambda *details: sent.append(details)
+
+    async def attempt() -> None:
+        with auto_heartbeat():
+            await asyncio.sleep(0)
+
+    await environment.run(attempt)
+    assert sent == []
 
 
 async def test_a_tool_that_only_reads_and_takes_long(
