@@ -165,8 +165,15 @@ def _get_union_members(annotation: Any) -> set[Any]:
 _SECRET_TYPES = (Secret, SecretBytes, SecretStr)
 
 
-def _check_payload_model(model: type[BaseModel], role: str) -> Iterator[str]:
-    """Yield the reasons why a request or result model cannot be used as a payload."""
+@functools.lru_cache(
+    maxsize=512
+)  # bounded, because the sandbox can create new model classes for each workflow
+def _check_payload_model(model: type[BaseModel], role: str) -> tuple[str, ...]:
+    """Return the reasons why a request or result model cannot be used as a payload."""
+    return tuple(_find_payload_problems(model, role))
+
+
+def _find_payload_problems(model: type[BaseModel], role: str) -> Iterator[str]:
     try:
         schema = json.dumps(model.model_json_schema(mode="serialization"))
     except PydanticInvalidForJsonSchema:

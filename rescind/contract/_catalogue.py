@@ -3,12 +3,16 @@
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, cast
+from weakref import WeakValueDictionary
 
 from rescind._temporal_compat import get_activity_name
 from rescind.contract._errors import ToolRefused
 from rescind.contract._tool import Tool
 
 AnyTool = Tool[Any, Any]
+
+_validated_by_id: WeakValueDictionary[int, AnyTool] = WeakValueDictionary()
+"""The frozen copies that catalogues hold. A worker passes them through several more catalogues."""
 
 
 class Catalogue:
@@ -59,7 +63,10 @@ def get_activity_names(tool: AnyTool) -> dict[str, str]:
 def _revalidate_tool(tool: AnyTool) -> AnyTool:
     if not isinstance(cast("object", tool), Tool):
         raise ToolRefused("?", [f"{tool!r} is not a Tool; declare it with Tool(...)"])
-    return Tool(**dict(tool))
+    if _validated_by_id.get(id(tool)) is not tool:
+        tool = Tool(**dict(tool))
+        _validated_by_id[id(tool)] = tool
+    return tool
 
 
 def _reserve_activity_names(tool: AnyTool, owners: dict[str, str]) -> None:

@@ -41,6 +41,9 @@ from rescind.protocol._payloads import FinalStepTable
 _PROBE = FinalStepTable(["a"])
 """A model that Temporal's default converter cannot decode."""
 
+_MODEL_ENCODER = PydanticJSONPlainPayloadConverter()
+"""Shared only for encoding. Decoding would keep the classes of finished workflows in its cache."""
+
 
 def supports_pydantic(converter: PayloadConverter) -> bool:
     """Return whether the converter round-trips Pydantic models as plain JSON, without a warning."""
@@ -110,7 +113,7 @@ class _MixedJsonConverter(EncodingPayloadConverter):
 
     def to_payload(self, value: Any) -> Payload | None:
         if isinstance(value, BaseModel):
-            return self._pydantic.to_payload(value)
+            return _MODEL_ENCODER.to_payload(value)
         try:
             return self._temporal.to_payload(value)
         except Exception:
@@ -119,8 +122,10 @@ class _MixedJsonConverter(EncodingPayloadConverter):
             raise
 
     def from_payload(self, payload: Payload, type_hint: type | None = None) -> Any:
-        if _is_model(type_hint):
-            return self._pydantic.from_payload(payload, type_hint)
+        if _is_model(
+            type_hint
+        ):  # the model's own validator saves each workflow from building a `TypeAdapter`
+            return cast("type[BaseModel]", type_hint).__pydantic_validator__.validate_json(payload.data)
         try:
             return self._temporal.from_payload(payload, type_hint)
         except Exception as error:

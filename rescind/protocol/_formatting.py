@@ -88,6 +88,8 @@ _INVISIBLE_CATEGORIES = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 
 def escape_control_characters(text: str) -> str:
     """Replace control and other invisible characters, except newlines, with Unicode escapes."""
+    if text.isprintable():
+        return text
     return "".join(
         f"\\u{ord(char):04x}"
         if char != "\n" and unicodedata.category(char) in _INVISIBLE_CATEGORIES

@@ -67,6 +67,13 @@ def test_a_tool_made_with_model_construct() -> None:
     )
 
 
+def test_a_catalogued_tool_is_validated_once() -> None:
+    """Another catalogue reuses the validated copy, but validates a copy of that copy."""
+    (tool,) = Catalogue([PAINT])
+    assert Catalogue([tool])[tool.name] is tool
+    assert "description is empty" in refusal(tool.model_copy(update={"description": ""}))
+
+
 def test_a_tool_changed_with_model_copy() -> None:
     """The copy is checked now; a misspelt part is not dropped in silence."""
     assert refusal(PAINT.model_copy(update={"is_reversible": False, "risk": Risk.HIGH})) == (
