@@ -18,6 +18,7 @@ from rescind.contract._models import FrozenModel
 from rescind.contract._sensitive import find_sensitive_names, mask_fields
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
+from rescind.plans._graph import from_bitset, to_bitset
 from rescind.plans._payloads import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
 from rescind.plans._validate import Checked, check
@@ -148,32 +149,49 @@ class _PreviewBuilder:
         self._pre_approved, self._grade_of = pre_approved, grade_of
         self._by_id = {step.id: step for step in steps}
         self._needs = {step.id: get_dependencies(step) for step in steps}
+        planned = [name for stage in stages for name in stage]
+        done = self._by_id.keys() - set(planned)
+        # Sets of steps are bitsets over this order, so that no step has to visit all the others.
+        self._order = [*(name for name in self._by_id if name in done), *planned]
+        self._positions = {name: position for position, name in enumerate(self._order)}
+        self._undoable = to_bitset(self._positions[name] for name in self._order if self._can_undo(name))
+        self._remaining_effects = {
+            self._positions[name]: effect
+            for name in self._order
+            for effect in self._find_remaining_effects(name)
+        }
+        self._with_remaining_effect = to_bitset(self._remaining_effects)
 
     def preview_steps(self) -> list[StepPreview]:
         previews: list[StepPreview] = []
-        planned = {name for stage in self._stages for name in stage}
-        started = [name for name in self._by_id if name not in planned]
+        blocked = self._find_blocked_steps()
         for number, stage in enumerate(self._stages, 1):
-            for position, name in enumerate(stage):
-                concurrent = self._find_concurrent_steps(name, stage[position + 1 :])
-                previews.append(
-                    self._preview_step(self._by_id[name], number, [*started, *stage[:position], *concurrent])
-                )
-            started += stage
+            for name in stage:
+                reached = (2 << self._positions[stage[-1]]) - 1
+                previews.append(self._preview_step(self._by_id[name], number, reached & ~blocked[name]))
         return previews
 
-    def _find_concurrent_steps(self, name: str, later: Sequence[str]) -> list[str]:
-        """Return the later steps that do not depend on this one, and so may finish before it fails."""
-        dependents = {name}
-        for step_id in later:
-            if not dependents.isdisjoint(self._needs[step_id]):
-                dependents.add(step_id)
-        return [step_id for step_id in later if step_id not in dependents]
+    def _find_blocked_steps(self) -> dict[str, int]:
+        """Return each step with its transitive dependents. All other steps of its stage may finish before it fails."""
+        blocked = {name: 1 << position for name, position in self._positions.items()}
+        for name in reversed(self._order):
+            for need in self._needs[name]:
+                if need in blocked:
+                    blocked[need] |= blocked[name]
+        return blocked
 
-    def _preview_step(self, step: Step, stage: int, started: Sequence[str]) -> StepPreview:
+    def _list_newest(self, steps: int) -> list[str]:
+        names: list[str] = []
+        while steps and len(names) < MAX_LISTED_UNDO_STEPS:
+            position = steps.bit_length() - 1
+            names.append(self._order[position])
+            steps ^= 1 << position
+        return names
+
+    def _preview_step(self, step: Step, stage: int, started: int) -> StepPreview:
         tool = self._tools[step.tool]
         sensitive = find_sensitive_names(*(self._tools[name].request_type for _, name, _ in step.tries()))
-        undone = [step_id for step_id in reversed(started) if self._can_undo(step_id)]
+        undone = started & self._undoable
         return StepPreview(
             step=step.id,
             stage=stage,
@@ -189,9 +207,12 @@ class _PreviewBuilder:
             pre_approved=tool.name in self._pre_approved,
             is_checked=tool.check is not None,
             otherwise=[_format_fallback(fallback, sensitive) for fallback in step.on_failure],
-            undone=undone[:MAX_LISTED_UNDO_STEPS],
-            undone_count=len(undone),
-            left=[effect for step_id in started for effect in self._find_remaining_effects(step_id)],
+            undone=self._list_newest(undone),
+            undone_count=undone.bit_count(),
+            left=[
+                self._remaining_effects[position]
+                for position in from_bitset(started & self._with_remaining_effect)
+            ],
         )
 
     def _can_undo(self, name: str) -> bool:

@@ -1,14 +1,15 @@
-"""A plan of a thousand steps is checked in less than a second."""
+"""A plan of a thousand steps is checked in less than a second, and previewed with linear work."""
 
 from __future__ import annotations
 
+import cProfile
 import time
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from rescind.plans import check
+from rescind.plans import check, preview
 from rescind.plans._plan import MAX_STEPS
 from tests.rescind.plans.sample_tools import TOOLS, step
 from tests.support.cases import one_quick
@@ -71,3 +72,16 @@ def test_a_thousand_steps(shape: Callable[[int], list[dict[str, Any]]]) -> None:
         check(plan, TOOLS, pre_approved=[])
         took.append(time.process_time() - began)
     assert min(took) < 1, took
+
+
+@pytest.mark.parametrize("shape", [side_by_side, in_a_row])
+def test_preview_work_is_linear(shape: Callable[[int], list[dict[str, Any]]]) -> None:
+    """Twice the steps need about twice the function calls."""
+
+    def count_calls(steps: int) -> int:
+        checked = check({"steps": shape(steps)}, TOOLS)
+        with cProfile.Profile() as profile:
+            assert len(preview(checked, TOOLS)) == steps
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert count_calls(200) < 2.3 * count_calls(100)
