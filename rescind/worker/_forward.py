@@ -158,7 +158,7 @@ class ForwardAttempt:
         error = StepNeedsApproval(
             "the operator policy forbids pre-approval of this tool"
         )  # hashed: do not reword
-        finished = await self._record_outcome(AttemptOutcome.UNMADE, error=str(error))
+        finished = await self._record_outcome(AttemptOutcome.REFUSED, error=str(error))
         raise _failures.to_application_error(error, REFUSED, finished.state)
 
     async def _record_begin(self, call: Call[Any]) -> Go | Replay | Busy | Refused:

@@ -1,0 +1,44 @@
+"""What the ledger records about the authors of decisions, and when it asks for proofs."""
+
+import uuid
+
+import psycopg
+
+from rescind.ledger import GateState, Ledger
+from rescind.ledger._routes import WorkerRoute
+from rescind.protocol._proof import Identity, IdentityMethod
+from tests.rescind.ledger.test_approvals import At, ask, say
+
+
+async def test_typed_name_is_not_a_second_approver(ledger: Ledger, address: At) -> None:
+    """It is recorded as unverified, and stops counting once a verified approver decides."""
+    at = address()
+    await ask(ledger, at, people=2)
+    await say(ledger, at, "anna")
+    anna = Identity(name="anna@example.com", method=IdentityMethod.SSH)
+    status = await ledger.decide(at, digest="seen", verdict="approve", who=anna, note=None, word="second")
+    assert (status.state, [(vote.who, vote.identity) for vote in status.given]) == (
+        GateState.WAITING,
+        [("anna@example.com", IdentityMethod.SSH)],
+    )
+    journal = (await ledger.show(at.saga)).journal
+    assert [line.body["identity"] for line in journal if line.event == "approve"] == ["unverified", "ssh"]
+
+
+async def test_requirement_ends_when_workers_without_a_policy_replace_the_others(
+    ledger: Ledger, admin_dsn: str
+) -> None:
+    """Neither a worker without the policy alongside them nor the absence of all workers lifts it."""
+    namespace = str(uuid.uuid4())
+    lax = WorkerRoute(task_queue="q", polled_queue="q", tools=(), has_application_tools=False)
+    await ledger.exchange_routes(namespace, [lax.model_copy(update={"has_policy": True})])
+    await ledger.exchange_routes(namespace, [lax])
+    async with await psycopg.AsyncConnection.connect(admin_dsn) as connection:
+        age = (
+            "update rescind.verified_namespace set renewed_at = now() - interval '1 day' where namespace = %s"
+        )
+        await connection.execute(age, [namespace])
+    await ledger.exchange_routes("another", [lax])
+    assert (await ledger.requires_proof(namespace), await ledger.requires_proof("another")) == (True, False)
+    await ledger.exchange_routes(namespace, [lax])
+    assert not await ledger.requires_proof(namespace)
