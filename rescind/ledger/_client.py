@@ -8,6 +8,7 @@ from pydantic import JsonValue
 from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger._approvals import ApprovalMethods
+from rescind.ledger._browse import BrowseCalls
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
 from rescind.ledger._errors import LedgerError
 from rescind.ledger._identity import IdentityCalls
@@ -96,6 +97,7 @@ class Ledger(
     RecoveryCalls,
     RouteCalls,
     IdentityCalls,
+    BrowseCalls,
 ):
     """A client for the effect ledger in one database. Use it as an async context manager.
 

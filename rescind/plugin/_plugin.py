@@ -34,7 +34,7 @@ from rescind.plugin._system_worker import SystemWorker
 from rescind.plugin._worker_setup import WorkerSetup, get_activities, get_worker_setup
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE, OPERATIONS_QUEUES
 from rescind.reconciliation import AlertChannel, Pace
-from rescind.reconciliation._alerts import AlertConfig
+from rescind.reconciliation._alerts import AlertConfig, resolve_console_url
 from rescind.reconciliation._search_attributes import try_ensure_search_attributes
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
@@ -76,6 +76,7 @@ class RescindPlugin(SimplePlugin):
         sweeping: Settings of the sweeper, which undoes the sagas of terminated and timed-out workflows. Pass None if
             other workers in the namespace maintain its schedule.
         alerts: Channels that notify operators. Alerts are always logged as well.
+        console_url: The URL of `rescind console`, which alerts link to. Defaults to `RESCIND_CONSOLE_URL`.
         pace: Intervals between alerts, and between automatic retries of a failed compensation.
         undo_page: Maximum number of steps that one workflow run undoes, which bounds its history. A longer unwind
             runs in a workflow on `rescind-operations` that continues as new.
@@ -99,7 +100,7 @@ class RescindPlugin(SimplePlugin):
     Raises:
         rescind.identity.PolicyError: On creating a worker, if the operator policy cannot be used.
         ToolRefused: A tool declaration is invalid.
-        ValueError: `ledger_connections`, `threads` or `undo_page` is less than 1.
+        ValueError: `ledger_connections`, `threads` or `undo_page` is less than 1, or `console_url` is invalid.
         PluginConfigurationError: On creating a worker, if its client lacks the plugin, a later plugin replaced the
             payload converter, or its workflow runner is not Temporal's.
         RuntimeError: On creating a worker, if the installed temporalio lacks an internal hook that sagas need.
@@ -115,6 +116,7 @@ class RescindPlugin(SimplePlugin):
         operations: bool = True,
         sweeping: Sweeping | None = _DEFAULT_SWEEPER,
         alerts: Iterable[AlertChannel] = (),
+        console_url: str | None = None,
         pace: Pace | None = None,
         undo_page: int = MAX_UNDO_STEPS_PER_RUN,
         strict_sandbox: bool = False,
@@ -145,7 +147,7 @@ class RescindPlugin(SimplePlugin):
         self._origin = OriginInterceptor(
             self._runtime.fetch_origin, stored_headers=stored_headers, ignored_headers=ignored_headers
         )
-        self._alerting = AlertConfig(tuple(alerts), pace or Pace())
+        self._alerting = AlertConfig(tuple(alerts), pace or Pace(), resolve_console_url(console_url))
         self._encryption = EncryptionConfig.load(keys, encrypt=encrypt)
         self._ledger_password, self._operators = ledger_password, operators
         self._has_warned = False

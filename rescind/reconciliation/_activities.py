@@ -81,7 +81,8 @@ def create_reconciliation_activities(
             raise ApplicationError(
                 f"this worker has no alert channel {params.channel!r}", type="NoSuchChannel"
             )
-        await channel.send(params.alert)
+        saga = params.alert.saga
+        await channel.send(alerting.add_link(params.alert, saga and runtime.ledger_saga_id(saga)))
 
     @activity.defn(name=_reconciler.CLOSE_RECONCILIATION_ACTIVITY.name)
     async def close(params: SagaRef) -> None:

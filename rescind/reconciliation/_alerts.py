@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Annotated, Protocol, TypeAlias, runtime_checkable
+from urllib.parse import quote, urlsplit
 
 from pydantic import Field
 
@@ -79,6 +81,7 @@ class Alert(FrozenModel):
         effects: The newest unresolved steps.
         questions: The sweep findings, oldest first.
         closed: One line for each step that has been resolved.
+        url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
     """
 
     key: str
@@ -92,6 +95,7 @@ class Alert(FrozenModel):
     effects: list[OpenLine] = Field(default=[])
     questions: list[SweepFinding] = Field(default=[])
     closed: list[str] = Field(default=[])
+    url: str | None = None
 
     @property
     def headline(self) -> str:
@@ -105,7 +109,7 @@ class Alert(FrozenModel):
     @property
     def text(self) -> str:
         """The full alert as plain text."""
-        lines = [self.headline + "."]
+        lines = [self.headline + ".", *([self.url] if self.url else [])]
         if self.error:
             lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
         for effect in self.effects:
@@ -184,7 +188,38 @@ class Pace(FrozenModel, extra="forbid"):
 
 @dataclass(frozen=True)
 class AlertConfig:
-    """A worker's alert channels and schedule."""
+    """A worker's alert channels and schedule, and the URL of the console that its alerts link to."""
 
     channels: tuple[AlertChannel, ...] = ()
     pace: Pace = field(default_factory=Pace)
+    console_url: str | None = None
+
+    def add_link(self, alert: Alert, ledger_id: str | None) -> Alert:
+        """Return the alert with the URL of its saga's page, if a console URL is configured."""
+        if self.console_url is None:
+            return alert
+        path = format_saga_path(ledger_id) if ledger_id else "/"
+        return alert.model_copy(update={"url": f"{self.console_url}{path}"})
+
+
+def format_saga_path(ledger_id: str) -> str:
+    """Return the path of a saga's page. Browsers would normalize an ID such as `a/../b` outside the query."""
+    return f"/saga?id={quote(ledger_id, safe='')}"
+
+
+def resolve_console_url(url: str | None) -> str | None:
+    """Return the origin in `url` or `RESCIND_CONSOLE_URL`, or None. Raise `ValueError` if it is not an origin."""
+    url = url or os.environ.get("RESCIND_CONSOLE_URL")
+    if not url:
+        return None
+    parts = urlsplit(url.lower())
+    origin = f"{parts.scheme}://{parts.netloc}"
+    if parts.scheme not in _DEFAULT_PORTS or not parts.hostname or "@" in origin or url.lower().rstrip("/") != origin:
+        raise ValueError(
+            f"The console URL {url!r} is not an origin. Nothing was started. Set RESCIND_CONSOLE_URL to a scheme and a "
+            "host without a path, such as https://rescind.example.com."
+        )
+    return origin.removesuffix(_DEFAULT_PORTS[parts.scheme])
+
+
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
