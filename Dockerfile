@@ -1,4 +1,4 @@
-# The image for the workers, the ledger installation job, the git server and the fake providers in docker-compose.yml.
+# The image for the workers, the console, the ledger installation job, the git server and the fake providers.
 FROM python:3.13.14-slim-trixie AS build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore \
     PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt
@@ -8,11 +8,12 @@ COPY rescind rescind
 COPY rescind_dev rescind_dev
 # The packages after the `app` group are for the fake providers: the sandbox, mail and stripe services.
 RUN python -m venv --without-pip /opt/rescind \
-    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi localstripe psutil psycopg-pool uvicorn .
+    && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi localstripe psutil psycopg-pool .
 
 FROM python:3.13.14-slim-trixie
+# Workers verify the SSH signatures of operators with ssh-keygen.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends git \
+    && apt-get install --yes --no-install-recommends git openssh-client \
     && rm -rf /var/lib/apt/lists/* \
     && python -m pip uninstall --yes --root-user-action=ignore pip \
     && groupadd --gid 10001 rescind \

@@ -30,7 +30,7 @@ endef
 
 help:
 	@echo "make demo      run the example workflows, then compare a hand-written saga with Rescind"
-	@echo "make up        run the local servers and a worker until Ctrl-C, on the demo's data; Web UI on port 8233"
+	@echo "make up        run the local servers and a worker on the demo's data; Web UI on port 8233, console on 8234"
 	@echo "make down      stop them from another terminal"
 	@echo "make world     list the state of the fake services: branches, buckets, tables, containers, messages"
 	@echo "make test      run the fast tests"

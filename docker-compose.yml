@@ -324,6 +324,7 @@ services:
       TEMPORAL_ADDRESS: temporal:7233
       TEMPORAL_NAMESPACE: ${TEMPORAL_NAMESPACE:-default}
       RESCIND_LEDGER_DSN: "postgresql://rescind_ledger_worker:${LEDGER_WORKER_PASSWORD:-local-only}@ledger-db:5432/ledger"
+      RESCIND_CONSOLE_URL: "http://127.0.0.1:${CONSOLE_PORT:-8234}"
       RESCIND_SWEEP_EVERY: ${RESCIND_SWEEP_EVERY:-60}
       RESCIND_DATABASES: '{"app": "postgresql://app:${APP_DB_PASSWORD:-local-only}@app-db:5432/app"}'
       RESCIND_GIT_REMOTES: '{"app": "git://git/app.git"}'
@@ -352,6 +353,28 @@ services:
       timeout: 30s
       retries: 3
       start_period: 60s
+
+  # It has no login, so keep its port on loopback. To expose it, see docs/console.md.
+  console:
+    <<: *application
+    restart: unless-stopped
+    depends_on:
+      temporal-namespace:
+        condition: service_completed_successfully
+      ledger-logins:
+        condition: service_completed_successfully
+    environment:
+      TEMPORAL_ADDRESS: temporal:7233
+      TEMPORAL_NAMESPACE: ${TEMPORAL_NAMESPACE:-default}
+      RESCIND_LEDGER_DSN: "postgresql://rescind_ledger_worker:${LEDGER_WORKER_PASSWORD:-local-only}@ledger-db:5432/ledger"
+      RESCIND_CONSOLE_URL: "http://127.0.0.1:${CONSOLE_PORT:-8234}"
+      RESCIND_WEB_UI_URL: "http://127.0.0.1:${UI_PORT:-8233}"
+    ports:
+      - "127.0.0.1:${CONSOLE_PORT:-8234}:8234"
+    command: ["rescind", "console", "--host", "0.0.0.0", "--port", "8234", "--published-on-loopback"]
+    healthcheck:
+      <<: *application-health
+      test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:8234/health', timeout=5)"]
 
 volumes:
   temporal-db:

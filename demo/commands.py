@@ -17,7 +17,9 @@ from rich.text import Text
 
 from embedded import AlreadyRunningError, Description, Stack, StandInError, environment, running
 from rescind.cli import ExitCode, Stopped
+from rescind.cli._console import DEFAULT_PORT as CONSOLE_PORT
 from rescind.ledger import install
+from rescind_dev import ports
 from rescind_dev.processes import Leashed
 
 LEDGER_LOGIN = "rescind_ledger_worker"
@@ -53,10 +55,10 @@ def up(
     directory: DirectoryOption = DEFAULT_DIRECTORY,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="Web UI port; 0 picks a free port. Default: 8233 if free."),
+        typer.Option(help="Web UI port; 0 picks free ports for it and the console. Default: 8233 if free."),
     ] = None,
 ) -> None:
-    """Run the local services and a worker on the demo's data until Ctrl-C."""
+    """Run the local services, a worker and the console on the demo's data until Ctrl-C."""
     signal.signal(signal.SIGTERM, _raise_keyboard_interrupt)
     console = Console()
     with _exit_on_service_error():
@@ -96,7 +98,7 @@ def _run_demo(console: Console, directory: Path, runs: int | None, *, every: boo
     console.print("Starting Temporal, PostgreSQL and fake services (S3, Stripe, email, ...).")
     with _start_or_reuse_services(directory) as stack, ExitStack() as cleanup:
         # Provider clients are slow to import, and `up` needs none of them.
-        from demo.processes import start_worker, stop_worker  # noqa: PLC0415
+        from demo.processes import start_worker, stop_process  # noqa: PLC0415
         from demo.runner import run_scenarios  # noqa: PLC0415
         from demo.scenario import DemoContext  # noqa: PLC0415
         from demo.scenarios import build_scenarios, with_revoked_webhook  # noqa: PLC0415
@@ -113,7 +115,7 @@ def _run_demo(console: Console, directory: Path, runs: int | None, *, every: boo
                 context, build_scenarios(stack.containers.name, every=every)[:runs], console
             )
         finally:
-            stop_worker(worker)
+            stop_process(worker)
         if not _run_comparison(console, context.environment, stack.directory):
             failed.append(COMPARISON_TITLE)
     _print_verdict(console, failed, seconds=time.monotonic() - started_at)
@@ -152,13 +154,13 @@ def _start_or_reuse_services(directory: Path) -> Generator[Description]:
         yield services
 
 
-def _print_services(console: Console, stack: Description, worker: Leashed) -> None:
-    console.print(_render_services(stack, worker))
+def _print_services(console: Console, stack: Description, worker: Leashed, web_console: Leashed) -> None:
+    console.print(_render_services(stack, worker, web_console))
     for note in stack.notes:
         console.print(Text(note), soft_wrap=True)
 
 
-def _render_services(stack: Description, worker: Leashed) -> Table:
+def _render_services(stack: Description, worker: Leashed, web_console: Leashed) -> Table:
     table = Table(title=f"Running services (data in {stack.directory})", title_justify="left")
     for heading in ("service", "location", "PID"):
         table.add_column(heading, overflow="fold")
@@ -168,6 +170,8 @@ def _render_services(stack: Description, worker: Leashed) -> Table:
     table.add_row("containers", f"{stack.containers.name}: {stack.containers.why}", "")
     table.add_row("worker", f"log: {worker.service.log}", str(worker.service.process.pid))
     table.add_row("Temporal Web UI", stack.web_ui, "", style="bold")
+    service = web_console.service
+    table.add_row("Rescind console", f"http://{service.address}", str(service.process.pid), style="bold")
     return table
 
 
@@ -176,20 +180,24 @@ def _print_verdict(console: Console, failed: list[str], *, seconds: float) -> No
         console.print(Text("\n  ".join(["\nUNEXPECTED RESULTS in:", *failed]), "bold red"))
     else:
         console.print(Text(f"\nAll scenarios ended as expected ({seconds:.0f} s).", "green"))
-    console.print("To browse these sagas in the Temporal Web UI and start your own:")
+    console.print("To browse these sagas in the console or the Temporal Web UI and start your own:")
     console.print("    make up")
 
 
 def _supervise_services(console: Console, directory: Path, ui_port: int | None) -> None:
-    from demo.processes import start_worker, stop_worker  # noqa: PLC0415
+    from demo.processes import start_console, start_worker, stop_process  # noqa: PLC0415
 
-    with Stack(directory, ui_port=ui_port) as started:
+    with Stack(directory, ui_port=ui_port) as started, ExitStack() as cleanup:
         stack = started.description
-        settings = environment(stack)
+        port = CONSOLE_PORT if ui_port != 0 and ports.is_free(CONSOLE_PORT) else ports.any_free()
+        console_url = f"http://{ports.LOOPBACK}:{port}"
+        settings = environment(stack) | {"RESCIND_CONSOLE_URL": console_url}
         install(settings["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+        web_console = start_console(stack, settings, port)
+        cleanup.callback(stop_process, web_console)
         worker = start_worker(stack, settings)
         try:
-            _print_services(console, stack, worker)
+            _print_services(console, stack, worker, web_console)
             console.print("Ctrl-C finishes the running steps, stops all services and keeps the data.")
             console.print("Try this in a second terminal:")
             console.print(
@@ -208,7 +216,7 @@ def _supervise_services(console: Console, directory: Path, ui_port: int | None) 
                     f"Worker {old_pid} exited with code {code}; restarted as {worker.service.process.pid}."
                 )
         finally:
-            stop_worker(worker)
+            stop_process(worker)
 
 
 def _wait_for_worker_exit(stack: Description, worker: Leashed) -> int:

@@ -1,14 +1,16 @@
-"""Runs `worker.py` and `starter.py` as subprocesses. The worker exits whenever the demo does."""
+"""Runs `worker.py` and `starter.py` as subprocesses. The worker and the console exit whenever the demo does."""
 
 import asyncio
 import sys
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 
 from embedded import Description
+from rescind_dev import ports
 from rescind_dev.processes import Leashed, Program, launch
 
 ROOT = Path(__file__).parents[1]
@@ -24,22 +26,36 @@ def start_worker(stack: Description, environment: Mapping[str, str]) -> Leashed:
             file.seek(offset)
             return b" polls the task queue" in file.read()
 
-    variables = dict(environment) | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
-    worker = launch(
-        Program("worker", [sys.executable, str(ROOT / "worker.py")], 0, is_polling, variables), log
-    )
+    command = [sys.executable, str(ROOT / "worker.py")]
+    return _start_process(Program("worker", command, 0, is_polling, _add_python_path(environment)), log)
+
+
+def start_console(stack: Description, environment: Mapping[str, str], port: int) -> Leashed:
+    """Start the console and wait until it listens."""
+    command = [sys.executable, str(ROOT / "starter.py"), "console", "--port", str(port)]
+    variables = _add_python_path(environment) | {"RESCIND_WEB_UI_URL": stack.web_ui}
+    program = Program("console", command, port, partial(ports.answers, port), variables)
+    return _start_process(program, stack.directory / "log" / "console.log")
+
+
+def _add_python_path(environment: Mapping[str, str]) -> dict[str, str]:
+    return dict(environment) | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
+
+
+def _start_process(program: Program, log: Path) -> Leashed:
+    process = launch(program, log)
     try:
-        worker.wait_until_ready(threading.Event())
+        process.wait_until_ready(threading.Event())
     except BaseException:
-        stop_worker(worker)
+        stop_process(process)
         raise
-    return worker
+    return process
 
 
-def stop_worker(worker: Leashed) -> None:
-    """Stop the worker and wait for it to exit. Running steps get up to ten seconds to finish."""
-    worker.let_go()
-    worker.wait_until_gone()
+def stop_process(process: Leashed) -> None:
+    """Stop a process and wait for it to exit. A worker's running steps get up to ten seconds to finish."""
+    process.let_go()
+    process.wait_until_gone()
 
 
 async def run_starter(environment: Mapping[str, str], *args: str) -> tuple[int, str]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import boto3
+import httpx
 import pytest
 from botocore.config import Config
 
@@ -107,6 +108,10 @@ def test_up(tmp_path: Path) -> None:
         found = running(tmp_path)
         assert found is not None
         assert found.web_ui in output
+        console = (
+            next(line for line in output.splitlines() if "Rescind console" in line).split("│")[2].strip()
+        )
+        assert "Nothing needs an operator" in httpx.get(console, trust_env=False).text
         worker = next(line for line in output.splitlines() if " worker " in line).split("│")[3].strip()
         os.kill(int(worker), 9)
         assert f"Worker {worker} exited" in read_until(process, "restarted as")

@@ -168,7 +168,9 @@ def _render_locks(entries: Sequence[LockEntry]) -> Table:
         table.add_column(name, overflow="fold")
     for entry in sorted(entries, key=lambda entry: entry.resource):  # stable: holder first, then the queue
         since = f"{entry.since.astimezone(UTC):%m-%d %H:%M:%S}"
-        table.add_row(*map(Text, (entry.resource, entry.state, _shorten(entry.saga), since, _explain(entry))))
+        table.add_row(
+            *map(Text, (entry.resource, entry.state, _shorten(entry.saga), since, explain_lock(entry)))
+        )
     return table
 
 
@@ -176,7 +178,8 @@ def _shorten(saga: str) -> str:
     return parse_saga_id(strip_namespace(saga)).short_name
 
 
-def _explain(entry: LockEntry) -> str:
+def explain_lock(entry: LockEntry) -> str:
+    """Return why the lock is in its state, or an empty string."""
     match entry.state:
         case "waiting":
             return f"for {_shorten(entry.blocked_by)}" if entry.blocked_by else ""

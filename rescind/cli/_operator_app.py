@@ -13,6 +13,7 @@ from typer.core import TyperGroup
 
 from rescind.cli._approvals import add_approval_commands, format_pending_approval
 from rescind.cli._connection import RPC_TIMEOUT, Server, ServerConnector, fetch_namespace_id
+from rescind.cli._console import add_console_command
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
 from rescind.cli._journal_format import format_journal_json, render_journal
@@ -101,6 +102,7 @@ def create_operator_app(
     add_undo_command(app, connect, ledger, command)
     add_reconciliation_commands(app, connect, ledger, command)
     add_locks_command(app, connect, ledger)
+    add_console_command(app, connect, ledger, command)
     add_restored_command(app, connect, ledger)
     return app
 

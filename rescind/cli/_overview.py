@@ -25,6 +25,7 @@ _SUMMARIES = {
         "watch": "Follow a saga until it ends. The exit code reports its outcome.",
         "events": "Show a saga's journal: every recorded state change.",
         "locks": "List the sagas that hold or wait for resource locks.",
+        "console": "Serve the web console for approvals, unresolved steps and undo.",
     },
     HelpPanel.APPROVE: {
         "approvals": "List the steps that are waiting for approval.",

@@ -44,7 +44,7 @@ from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import (
     format_undo_reason,
 )
-from rescind.reconciliation import Action
+from rescind.reconciliation import Action, Answer
 from rescind.reconciliation import _payloads as messages
 from rescind.reconciliation._payloads import parse_operator_action
 
@@ -131,7 +131,7 @@ def add_reconciliation_commands(
         key: KeyOption = None,
     ) -> None:
         """Record that an in-doubt step took effect, then undo it."""
-        submit(Action.CONFIRM, saga, step, who, key, note=note, result=_parse_result_option(result))
+        submit(Action.CONFIRM, saga, step, who, key, note=note, result=parse_result_option(result))
 
     def absent(
         saga: SagaArgument,
@@ -149,7 +149,8 @@ def add_reconciliation_commands(
     app.command(name="desk", hidden=True)(unresolved)  # its name up to 0.2.0
 
 
-def _parse_result_option(text: str | None) -> JsonValue:
+def parse_result_option(text: str | None) -> JsonValue:
+    """Parse the result of a `confirm`, or raise `Stopped`."""
     try:
         return None if text is None else parse_document(text, is_json=True).plain
     except Unreadable as error:
@@ -216,21 +217,27 @@ def _print_unresolved_steps(console: Console, saga: OpenSaga, command: str) -> N
         since = f"{effect.since.astimezone():%Y-%m-%d %H:%M}"
         status = messages.format_unresolved_cause(effect.how)
         action = messages.get_suggested_action(effect.how)
-        table.add_row(Text(_get_step_name(saga, effect)), status, since, Text(details), action)
+        table.add_row(Text(get_step_name(saga, effect)), status, since, Text(details), action)
     console.print(table)
     for effect in saga.effects:
-        for line in _suggest_commands(saga, effect, command):
+        for line in suggest_commands(saga, effect, command):
             console.print(Text(f"  {line}", "dim"), soft_wrap=True)
     if saga.total > len(saga.effects):
         console.print(f"  and {saga.total - len(saga.effects)} more")
     console.print()
 
 
-def _suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
+def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
+    """Return the decisions that suit the reason why a step is unresolved."""
+    return _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+
+
+def suggest_commands(saga: OpenSaga, effect: OpenEffect, command: str) -> list[str]:
+    """Return a command for each suggested decision."""
     notes = {"resolve": ("--note", "WHAT WAS DONE"), "waive": ("--note", "REASON")}
     saga_id = strip_namespace(saga.id)
-    step = _get_step_name(saga, effect)
-    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
+    step = get_step_name(saga, effect)
+    verbs = list_suggested_verbs(effect)
     return [format_command(command, verb, saga_id, step, *notes.get(verb, ())) for verb in verbs]
 
 
@@ -242,7 +249,7 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
         "open": saga.total,
         "steps": [
             {
-                "step": _get_step_name(saga, effect),
+                "step": get_step_name(saga, effect),
                 "tool": effect.tool,
                 "state": effect.state.value,
                 "how": effect.how.value,
@@ -255,7 +262,8 @@ def _unresolved_saga_to_json(saga: OpenSaga) -> dict[str, JsonValue]:
     }
 
 
-def _get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
+def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
+    """Return an unresolved effect's step ID."""
     return effect.key.removeprefix(f"{strip_namespace(saga.id)}/")
 
 
@@ -290,8 +298,12 @@ async def _submit_operator_decision(
     console.print(Text(f"{result.step}: {result.words}"), soft_wrap=True)
     if result.disagreement:
         console.print(Text(f"Accepted, but {result.disagreement}; this was also recorded."), soft_wrap=True)
-    still_open = result.state in (*_UNRESOLVED_STATES, RecordState.UNDOING)
-    return ExitCode.NOT_CLEAN if still_open or result.disagreement else ExitCode.DONE
+    return ExitCode.DONE if is_step_closed(result) else ExitCode.NOT_CLEAN
+
+
+def is_step_closed(result: Answer) -> bool:
+    """Return whether a decision resolved its step, and the lookup agrees."""
+    return result.state not in (*_UNRESOLVED_STATES, RecordState.UNDOING) and not result.disagreement
 
 
 async def _require_unresolved_step(server: Server, dsn: str | None, saga: str, step: str) -> SagaView:

@@ -21,9 +21,6 @@ _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 
 def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> RenderableType:
     """Render the steps in undo order, followed by the effects that would remain."""
-    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
-    count = "1 step" if undone == total == 1 else f"{undone} steps"
-    count = count if undone == total else f"{undone} of {total} steps"
     table = Table(box=SIMPLE_HEAD, padding=(0, 1), show_edge=False)
     for name in ("step", "state", "risk", "can be undone"):
         table.add_column(name, no_wrap=True)
@@ -33,10 +30,10 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
             Text(step.step),
             step.state.value.replace("_", " "),
             Text(step.risk or "?", _RISK_STYLES.get(step.risk or "", "")),
-            _render_undo_window(step),
+            render_undo_window(step),
             _render_preview_details(step),
         )
-    parts: list[RenderableType] = [Text(f"This undoes {count}, in this order:", "bold"), table]
+    parts: list[RenderableType] = [Text(format_undo_heading(preview), "bold"), table]
     if is_partial and preview.untouched:
         parts.append(Text(f"Not affected: {', '.join(preview.untouched)}.", "dim"))
     if preview.needs_approval:
@@ -46,6 +43,14 @@ def render_undo_preview(preview: SagaUndoPreview, *, is_partial: bool) -> Render
         parts += [Text(""), Text("Would remain applied:", "bold red")]
         parts += [Text(f"  {step.step}: {step.left}") for step in left]
     return Group(*parts)
+
+
+def format_undo_heading(preview: SagaUndoPreview) -> str:
+    """Say how many of the preview's steps would be undone."""
+    undone, total = len([step for step in preview.steps if not step.left]), len(preview.steps)
+    count = "1 step" if undone == total == 1 else f"{undone} steps"
+    count = count if undone == total else f"{undone} of {total} steps"
+    return f"This undoes {count}, in this order:"
 
 
 def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableType:
@@ -58,7 +63,8 @@ def render_nothing_to_undo(report: SagaReport, step: str | None) -> RenderableTy
     return Group(Text(message), Text(""), render_report(report))
 
 
-def _render_undo_window(step: StepUndoPreview) -> Text:
+def render_undo_window(step: StepUndoPreview) -> Text:
+    """Render how long the step can still be undone."""
     if step.left and not step.undo:
         return Text("never", "red")
     if step.window_left is None:
@@ -147,12 +153,17 @@ def format_step_line(step: StepReport, remark: str | None = None) -> str:
     return f"{message} ({detail})" if detail else message
 
 
-def render_report(report: SagaReport) -> RenderableType:
-    """Render the outcome, the original error, the steps and any remaining effects."""
+def format_outcome(report: SagaReport) -> tuple[str, str]:
+    """Return the report's headline and its terminal style."""
     message, style = OUTCOME_HEADLINES[report.outcome]
     if report.outcome is Outcome.COMPLETED and any(step.state is RecordState.UNDONE for step in report.steps):
         message = "done, then partly undone: the other steps remain applied"
-    parts: list[RenderableType] = [Text(message, style)]
+    return message, style
+
+
+def render_report(report: SagaReport) -> RenderableType:
+    """Render the outcome, the original error, the steps and any remaining effects."""
+    parts: list[RenderableType] = [Text(*format_outcome(report))]
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
     parts += [Text(""), render_steps(report)]

@@ -201,7 +201,7 @@ class _UndoCommand:
             handle,
             self.console,
             resume_command,
-            closing=_wait_for_undo_result,
+            closing=wait_for_undo_result,
             command=self.command,
         )
         if not is_mcp_change(target.ledger_id):
@@ -233,7 +233,7 @@ def _validate_operator_name(who: str) -> str:
     raise Stopped(message, ExitCode.BAD_INPUT)
 
 
-async def _wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
+async def wait_for_undo_result(server: Server, handle: WorkflowHandle[Any, Any]) -> FinishedSaga:
     """Wait for the undo workflow and return the report from its result or failure details."""
     try:
         return FinishedSaga(SagaReport.model_validate(await handle.result()))

@@ -214,7 +214,12 @@ def resolve_console_url(url: str | None) -> str | None:
         return None
     parts = urlsplit(url.lower())
     origin = f"{parts.scheme}://{parts.netloc}"
-    if parts.scheme not in _DEFAULT_PORTS or not parts.hostname or "@" in origin or url.lower().rstrip("/") != origin:
+    if (
+        parts.scheme not in _DEFAULT_PORTS
+        or not parts.hostname
+        or "@" in origin
+        or url.lower().rstrip("/") != origin
+    ):
         raise ValueError(
             f"The console URL {url!r} is not an origin. Nothing was started. Set RESCIND_CONSOLE_URL to a scheme and a "
             "host without a path, such as https://rescind.example.com."

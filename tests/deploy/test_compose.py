@@ -176,7 +176,7 @@ def test_two_workers_that_may_finish() -> None:
 def test_our_containers_have_no_rights_to_spare() -> None:
     """What runs our code cannot write outside its volumes and /tmp and cannot gain privileges."""
     ours = [service for service in services().values() if "build" in service]
-    assert len(ours) == 6
+    assert len(ours) == 7
     for service in ours:
         assert service["read_only"] is True
         assert service["cap_drop"] == ["ALL"]

@@ -67,6 +67,7 @@ def relocate_services(ports: dict[str, int], *, keep_host_names: bool) -> Servic
     """Return the Compose services with their addresses moved to loopback ports."""
     relocated = services()
     relocated["worker"]["environment"] |= FAKE_AWS
+    relocated["worker"]["environment"]["RESCIND_CONSOLE_URL"] = f"http://127.0.0.1:{ports['console:8234']}"
     relocated["git"]["environment"] = {"PORT": "9418", "LISTEN_ADDRESS": "127.0.0.1"}
     logins = relocated["ledger-logins"]["environment"]
     logins |= {"PGHOST": "127.0.0.1", "PGPORT": str(ports[f"{logins['PGHOST']}:5432"])}
@@ -178,6 +179,8 @@ def test_provisioning_saga(deployment: Deployment, tmp_path: Path) -> None:
     with psycopg.connect(json.loads(variables["RESCIND_DATABASES"])["app"]) as database:
         tables = database.execute("select tablename from pg_tables where schemaname = 'public'").fetchall()
     assert tables == [("kept_settings",)]
+    page = httpx.get(f"{variables['RESCIND_CONSOLE_URL']}/sagas", trust_env=False).text
+    assert re.findall(r">(provision-\w+)</a>", page) == ["provision-undone", "provision-kept"]
 
 
 def test_image_contains_conformance_reports(deployment: Deployment) -> None:

@@ -28,6 +28,7 @@ MODULES_BY_EXTRA = {
     "smtp": ["rescind.evidence.smtp", "rescind.tools.smtp"],
     "stripe": ["rescind.evidence.stripe", "rescind.tools.money", "rescind.tools.stripe"],
     "testing": ["rescind.testing.plugin", "rescind_dev.stack", "pytest_asyncio", "rattler"],
+    "web": ["rescind.console._server"],
     "yaml": ["rescind.parsing._yaml"],
 }
 
@@ -63,6 +64,8 @@ def test_core_works_without_extras(plain_install: VirtualEnv) -> None:
     assert {tool["name"].partition(".")[0] for tool in tools} == {"files", "git", "postgres"}
     with pytest.raises(AssertionError, match=r"ModuleNotFoundError.*\[aws\]"):
         plain_install.run("python", "-c", "import rescind.tools.s3")
+    with pytest.raises(AssertionError, match=r"rescind\[web\]"):
+        plain_install.run("rescind", "console")
 
 
 @pytest.mark.parametrize("extra", PROJECT["optional-dependencies"])

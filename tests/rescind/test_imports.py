@@ -39,6 +39,7 @@ LIBRARIES = {
 """Declared modules; Pydantic brings `typing_extensions`, and temporalio `google` and `nexusrpc`."""
 
 EXTRAS = {
+    "rescind/console": {"httpx", "itsdangerous", "jinja2", "markupsafe", "starlette", "uvicorn"},
     "rescind/encryption/_keys.py": {"cryptography"},
     "rescind/evidence/_http_status.py": {"httpx"},
     "rescind/evidence/aws.py": {"botocore"},
@@ -107,6 +108,7 @@ LAYERS = (
     "tools",
     "mcp",
     "cli",
+    "console",
     "testing",
 )
 """The layers of rescind/, each with what it may import before it; rescind/_exports.py has the public names of all."""
@@ -242,6 +244,8 @@ def layers(source: str) -> set[str]:
 def wrong_layers(path: str, source: str) -> list[str]:
     """What a file of rescind/ imports from layers that it may not know."""
     layer = "cli" if path.endswith("/__main__.py") else path.split("/")[1]  # entry points are commands
+    if path == "rescind/cli/_console.py":  # the command starts the console, which reuses the other commands
+        layer = "console"
     allowed = {"_lazy_exports", "_temporal_compat", layer, *LAYERS[: LAYERS.index(layer)]} - FORBIDDEN.get(
         layer, set()
     )

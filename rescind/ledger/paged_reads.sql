@@ -66,7 +66,7 @@ language sql stable as $$
     ), entries as (
         select n, at, event,
             body #- '{effect,request}' #- '{effect,before}' #- '{effect,result}' #- '{effect,origin}'
-                #- '{saga,report}' #- '{approval,shown}' as body
+                #- '{saga,report}' #- '{proof}' #- case event when 'ask' then '{approval}'::text[] else '{}' end as body
         from journal where saga = saga_id and n <= coalesce(last_entry, 9223372036854775807)
         order by n desc limit row_limit
     )

@@ -1,0 +1,72 @@
+"""The `console` command, which serves the operator console."""
+
+import asyncio
+import importlib.util
+from collections.abc import Callable
+from typing import Annotated
+
+import typer
+
+from rescind.cli._connection import ServerConnector
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._mcp_changes import build_ledger_options
+from rescind.cli._options import HelpPanel
+
+DEFAULT_PORT = 8234
+
+_WEB_MODULES = ("cryptography", "httpx", "itsdangerous", "jinja2", "jwt", "starlette", "uvicorn")
+
+
+def add_console_command(
+    app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None], command: str
+) -> None:
+    """Add the `console` command to `app`."""
+
+    @app.command(rich_help_panel=HelpPanel.INSPECT)
+    def console(
+        *,
+        host: Annotated[
+            str, typer.Option(help="Address to listen on. Others than loopback need a login.")
+        ] = "127.0.0.1",
+        port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = DEFAULT_PORT,
+        published_on_loopback: Annotated[
+            bool,
+            typer.Option(
+                "--published-on-loopback",
+                help="Allow any --host without a login, in a container whose port is published only on loopback.",
+            ),
+        ] = False,
+    ) -> None:
+        """Serve the web console for approvals, unresolved steps and undo.
+
+        To require a login, set RESCIND_OPERATORS to an operator policy that has one.
+        """
+        _require_web_extra()
+        from rescind.console._config import ConsoleConfig  # noqa: PLC0415  (an optional layer)
+        from rescind.console._server import serve  # noqa: PLC0415  (likewise)
+
+        dsn = _require_shared_ledger(ledger())
+        config = ConsoleConfig.load(
+            host, port, is_published_on_loopback=published_on_loopback, command=command
+        )
+        asyncio.run(serve(config, connect, dsn, host, port))
+
+
+def _require_web_extra() -> None:
+    if missing := [name for name in _WEB_MODULES if importlib.util.find_spec(name) is None]:
+        raise Stopped(
+            f"The console needs the extra `web` (missing: {', '.join(missing)}). Nothing was started. Install "
+            "`rescind[web]`.",
+            ExitCode.BAD_INPUT,
+        )
+
+
+def _require_shared_ledger(dsn: str | None) -> str:
+    """Reject the MCP backend, which is private to one user, whereas every local user can reach a loopback port."""
+    if not dsn or build_ledger_options(dsn):
+        raise Stopped(
+            "Cannot start the console: no ledger DSN is configured, and it does not serve the backend of "
+            "`rescind mcp`. Run `rescind dev` or set RESCIND_LEDGER_DSN.",
+            ExitCode.UNREACHABLE,
+        )
+    return dsn

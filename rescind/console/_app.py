@@ -1,0 +1,187 @@
+"""The console's routes: sessions, error pages, and the path of a decision through its login."""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from http import HTTPStatus
+from importlib.resources import files
+from typing import TypeAlias
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
+from starlette.routing import BaseRoute, Route
+from temporalio.service import RPCError
+
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.console import _pages, _undo
+from rescind.console._backend import Backend
+from rescind.console._codec import build_codec_routes
+from rescind.console._config import ConsoleConfig
+from rescind.console._cookies import SESSION_COOKIE, Session
+from rescind.console._decisions import prepare_decision
+from rescind.console._forms import DecisionForm, PendingDecision
+from rescind.console._guards import HEALTH_PATH, GuardMiddleware, read_form
+from rescind.console._login import CALLBACK_PATH, LOGIN_COOKIE, LoginAttempt, finish_login, start_login
+from rescind.console._visit import Visit
+from rescind.encryption._config import EncryptionConfig
+from rescind.encryption._keys import EncryptionError
+from rescind.identity import LoginVerifier, Proof, ProofRejected
+from rescind.ledger import LedgerError
+from rescind.reconciliation._alerts import format_saga_path
+
+_Handler: TypeAlias = Callable[[Visit], Awaitable[Response]]
+
+_CHECK_SAGA_PAGE = "A decision that had reached it is still applied. The saga's page works without Temporal."
+
+
+def create_app(config: ConsoleConfig, backend: Backend) -> Starlette:
+    """Return the console as an ASGI application. It closes `backend` when it shuts down."""
+    verifier = LoginVerifier(config.policy) if config.policy and config.has_login else None
+    stylesheet = files("rescind.console").joinpath("console.css").read_bytes()
+
+    def route(path: str, handler: _Handler, method: str = "GET", *, is_public: bool = False) -> Route:
+        async def endpoint(request: Request) -> Response:
+            session = SESSION_COOKIE.read(config, request)
+            visit = Visit(request, session or Session(), config, backend, verifier)
+            needs_login = config.has_login and session is None and not is_public
+            response = await _run_handler(_require_login if needs_login else handler, visit)
+            if not config.has_login:  # the session holds only the CSRF token
+                SESSION_COOKIE.write(config, response, visit.session)
+            return response
+
+        return Route(path, endpoint, methods=[method])
+
+    async def send_stylesheet(_: Request) -> Response:
+        return Response(stylesheet, media_type="text/css")
+
+    routes: list[BaseRoute] = [
+        route("/", _pages.show_open_cases),
+        route("/sagas", _pages.list_sagas),
+        route("/saga", _pages.show_saga),
+        route("/undo", _undo.show_undo_preview),
+        route("/undo/progress", _undo.show_undo_progress),
+        route("/decide", _decide, "POST"),
+        Route("/console.css", send_stylesheet),
+        Route(HEALTH_PATH, _report_health),
+        build_codec_routes(config, EncryptionConfig.load().build_codec(None), backend.namespace),
+    ]
+    if verifier:
+        routes.append(route(CALLBACK_PATH, _return_from_login, is_public=True))
+        routes.append(route("/logout", _log_out, "POST", is_public=True))
+
+    @asynccontextmanager
+    async def lifespan(_: Starlette) -> AsyncGenerator[None]:
+        yield
+        await backend.close()
+
+    app = Starlette(routes=routes, middleware=[Middleware(GuardMiddleware, config)], lifespan=lifespan)
+    app.router.redirect_slashes = False
+    return app
+
+
+async def _report_health(_: Request) -> Response:
+    return PlainTextResponse("ok")
+
+
+async def _run_handler(handler: _Handler, visit: Visit) -> Response:
+    try:
+        return await handler(visit)
+    except HTTPException as error:
+        status, text = error.status_code, error.detail
+    except Stopped as error:
+        status, text = 503 if error.code is ExitCode.UNREACHABLE else 400, str(error)
+    except LedgerError as error:
+        status, text = 503, f"Cannot read the ledger: {error}"
+    except EncryptionError as error:
+        status, text = 503, str(error)
+    except RPCError as error:
+        status, text = 503, f"The request to Temporal failed: {error.message}. {_CHECK_SAGA_PAGE}"
+    except ProofRejected as error:
+        status, text = 403, f"Cannot log in: {error}. Nothing was sent."
+    saga = visit.request.query_params.get("saga")
+    link, link_text = (format_saga_path(saga), "Back to the saga") if saga else ("/", "Open cases")
+    title = HTTPStatus(status).phrase.capitalize()
+    return visit.render("message.html", status, title=title, text=text, link=link, link_text=link_text)
+
+
+async def _require_login(visit: Visit) -> Response:
+    """Log in and return to the same page. The path is that of a route, so it cannot lead to another site."""
+    if visit.request.method == "POST":
+        raise HTTPException(
+            401, "Your session has expired. Nothing was sent. Log in again and repeat the decision."
+        )
+    url = visit.request.url
+    return await start_login(visit, LoginAttempt(return_path=f"{url.path}?{url.query}".removesuffix("?")))
+
+
+async def _log_out(visit: Visit) -> Response:
+    if visit.session.name:
+        await read_form(visit.request, visit.session)
+    text = "You are logged out of the console. Your session with the login provider continues."
+    response = replace(visit, session=Session()).render(
+        "message.html", title="Logged out", text=text, link="/", link_text="Log in"
+    )
+    SESSION_COOKIE.delete(visit.config, response)
+    return response
+
+
+async def _decide(visit: Visit) -> Response:
+    fields = await read_form(visit.request, visit.session)
+    if visit.config.is_read_only:
+        raise HTTPException(403, "The operator policy has no login. Nothing was sent. Use the command line.")
+    fields = {name: value.strip() for name, value in fields.items() if value.strip()}
+    form = visit.parse(DecisionForm, fields | ({"who": visit.session.name} if visit.session.name else {}))
+    path = format_saga_path(form.saga)
+    try:
+        decision = await prepare_decision(visit, form)
+        if not (visit.config.has_login and decision.statement):
+            return await decision.send(None)
+    except Stopped as stopped:
+        return visit.redirect(path, str(stopped))
+    attempt = LoginAttempt(
+        return_path=path,
+        nonce=decision.statement.nonce,
+        decision=PendingDecision(form=form, statement=decision.statement.text),
+        csrf_token=visit.session.csrf_token,
+    )
+    return await start_login(visit, attempt)
+
+
+async def _return_from_login(visit: Visit) -> Response:
+    state = visit.request.query_params.get("state", "")
+    attempt = LOGIN_COOKIE.read(visit.config, visit.request, state)
+    if attempt is None:
+        raise HTTPException(
+            400, "This login has expired or was already used. Nothing was sent now. Start again."
+        )
+    response: Response
+    if attempt.decision:
+        response = await _send_proved_decision(visit, attempt, attempt.decision)
+    else:
+        operator, _ = await finish_login(visit, attempt)
+        response = RedirectResponse(attempt.return_path, 303)
+        SESSION_COOKIE.write(visit.config, response, Session(name=operator.name))
+    LOGIN_COOKIE.delete(visit.config, response, state)
+    return response
+
+
+async def _send_proved_decision(visit: Visit, attempt: LoginAttempt, pending: PendingDecision) -> Response:
+    try:
+        if attempt.csrf_token != visit.session.csrf_token:
+            raise ProofRejected("the session in which you made it has ended")
+        operator, id_token = await finish_login(visit, attempt)
+        if operator.name != visit.session.name:
+            raise ProofRejected(
+                f"you confirmed it as {operator.name}, but are logged in as {visit.session.name}"
+            )
+        decision = await prepare_decision(visit, pending.form)  # the login can take minutes
+        return await decision.send(Proof(statement=pending.statement, signature=id_token))
+    except ProofRejected as error:
+        return visit.redirect(
+            attempt.return_path, f"The decision is not confirmed: {error}. Nothing was sent."
+        )
+    except Stopped as stopped:
+        return visit.redirect(attempt.return_path, str(stopped))

@@ -1,0 +1,178 @@
+"""Checks a submitted decision against the current state and sends it. The worker makes the binding checks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from pydantic import JsonValue
+from starlette.responses import RedirectResponse, Response
+from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
+
+from rescind.approvals import Verdict
+from rescind.approvals._decisions import parse_approval_decision
+from rescind.cli import _submit
+from rescind.cli._connection import Server, fetch_namespace_id
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.cli._reconciliation import get_step_name, is_step_closed, parse_result_option
+from rescind.console._forms import DecisionForm, compute_fingerprint
+from rescind.console._pages import list_saga_approvals
+from rescind.console._rendering import build_url
+from rescind.console._undo import preview_undo
+from rescind.console._visit import Visit
+from rescind.identity import Proof, Statement
+from rescind.ledger._browse import SagaExcerpt
+from rescind.reconciliation import Action
+from rescind.reconciliation._alerts import format_saga_path
+from rescind.reconciliation._payloads import parse_operator_action
+from rescind.recovery import start_undo
+from rescind.recovery._release_locks import ReleaseLocksInput
+
+_MAX_ITEMS_READ = 100
+_RESULT_TIMEOUT_SECONDS = 40.0  # below the usual timeout of a proxy
+
+_Sender: TypeAlias = Callable[[Proof | None], Awaitable[Response]]
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedDecision:
+    """A valid decision. `statement` is what a login must sign, or None if the decision needs no proof."""
+
+    statement: Statement | None
+    send: _Sender
+
+
+async def prepare_decision(visit: Visit, form: DecisionForm) -> PreparedDecision:
+    """Raise `Stopped` if the decision is invalid, or if its subject has changed since the page was shown."""
+    try:
+        if isinstance(form.action, Verdict):
+            return await _prepare_approval(visit, form, form.action)
+        if isinstance(form.action, Action):
+            return await _prepare_resolution(visit, form, form.action)
+    except ApplicationError as error:
+        raise Stopped(f"Invalid decision: {error.message}.", ExitCode.BAD_INPUT) from None
+    if form.note is None:
+        raise Stopped(
+            "This decision needs a note that gives the reason. Nothing was sent.", ExitCode.BAD_INPUT
+        )
+    prepare = _prepare_undo if form.action == "undo" else _prepare_release
+    return await prepare(visit, form, form.note)
+
+
+async def _prepare_approval(visit: Visit, form: DecisionForm, verdict: Verdict) -> PreparedDecision:
+    pending = await list_saga_approvals(await visit.backend.open_ledger(), form.saga)
+    approval = next((candidate for candidate in pending if compute_fingerprint(candidate) == form.seen), None)
+    if approval is None:
+        raise _build_stale_error(
+            f"The request for {form.step} was already decided, has expired or has changed"
+        )
+    step = _submit.get_pending_step_name(approval)
+    decision: dict[str, JsonValue] = {
+        "step": step,
+        "digest": approval.digest,
+        "who": form.who,
+        "note": form.note,
+    }
+    parse_approval_decision(verdict, decision)
+    server = await _connect_to_namespace_of(visit, form.saga)
+
+    async def send(proof: Proof | None) -> Response:
+        reply = await _submit.send_approval(server, verdict, approval, _add_proof(decision, proof))
+        return visit.redirect(format_saga_path(form.saga), reply, is_success=True)
+
+    statement = Statement.for_approval(verdict, form.saga, step, digest=approval.digest, note=form.note)
+    return PreparedDecision(statement, send)
+
+
+async def _prepare_resolution(visit: Visit, form: DecisionForm, action: Action) -> PreparedDecision:
+    saga = await _read_saga(visit, form.saga)
+    effects = saga.unresolved.effects if saga.unresolved else ()
+    effect = next((candidate for candidate in effects if compute_fingerprint(candidate) == form.seen), None)
+    if saga.unresolved is None or effect is None:
+        raise _build_stale_error(f"{form.step} was already resolved, or its state has changed")
+    step, result = get_step_name(saga.unresolved, effect), parse_result_option(form.result)
+    decision: dict[str, JsonValue] = {"step": step, "who": form.who, "note": form.note, "result": result}
+    parse_operator_action(action, decision)
+    server = await _connect_to_namespace_of(visit, form.saga)
+
+    async def send(proof: Proof | None) -> Response:
+        path = format_saga_path(form.saga)
+        try:
+            async with asyncio.timeout(_RESULT_TIMEOUT_SECONDS):
+                answer = await _submit.send_resolution(server, saga.view, action, _add_proof(decision, proof))
+        except TimeoutError:
+            return visit.redirect(
+                path, "A worker is still processing the decision. Refresh to see its result."
+            )
+        disagreement = (
+            f" Accepted, but {answer.disagreement}; this was also recorded." if answer.disagreement else ""
+        )
+        message = f"{answer.step}: {answer.words.rstrip('.')}.{disagreement}"
+        return visit.redirect(path, message, is_success=is_step_closed(answer))
+
+    statement = Statement.for_resolution(action, form.saga, step, note=form.note, result=result)
+    return PreparedDecision(None if action is Action.RETRY else statement, send)
+
+
+async def _prepare_undo(visit: Visit, form: DecisionForm, note: str) -> PreparedDecision:
+    server, target, preview = await preview_undo(visit, form.saga, form.step)
+    if preview.refused:
+        raise Stopped(f"Not undone: {preview.refused}. Nothing was changed.", ExitCode.BAD_INPUT)
+    if preview.already or compute_fingerprint(preview) != form.seen:
+        raise _build_stale_error("The saga or its resources have changed since the preview")
+    params = _submit.build_undo_input(
+        target, preview, is_partial=form.step is not None, who=form.who, why=note
+    )
+
+    async def send(proof: Proof | None) -> Response:
+        try:
+            handle = await start_undo(server.client, params.model_copy(update={"proof": proof}), join=False)
+        except WorkflowAlreadyStartedError:
+            raise _build_stale_error("An undo of this saga is already running") from None
+        return RedirectResponse(build_url("/undo/progress", saga=form.saga, run=handle.result_run_id), 303)
+
+    return PreparedDecision(Statement.for_undo(form.saga, params), send)
+
+
+async def _prepare_release(visit: Visit, form: DecisionForm, note: str) -> PreparedDecision:
+    saga = await _read_saga(visit, form.saga)
+    locks = tuple(lock for lock in saga.locks if lock.path == form.lock and lock.state != "waiting")
+    if not locks:
+        raise _build_stale_error("The saga no longer holds this lock")
+    params = ReleaseLocksInput(saga=form.saga, locks=locks, who=form.who, note=note)
+    server = await _connect_to_namespace_of(visit, form.saga)
+
+    async def send(proof: Proof | None) -> Response:
+        released = await _submit.send_lock_release(server, params.model_copy(update={"proof": proof}))
+        message = f"Released {released[0]}." if released else "The saga had already released this lock."
+        return visit.redirect(format_saga_path(form.saga), message, is_success=True)
+
+    return PreparedDecision(params.build_statement(), send)
+
+
+async def _read_saga(visit: Visit, saga: str) -> SagaExcerpt:
+    excerpt = await (await visit.backend.open_ledger()).browse_saga(saga, _MAX_ITEMS_READ)
+    if excerpt is None:
+        raise _build_stale_error("The ledger does not have this saga")
+    return excerpt
+
+
+async def _connect_to_namespace_of(visit: Visit, saga: str) -> Server:
+    """Raise `Stopped` for a saga of another namespace, whose workflow ID could name an unrelated workflow here."""
+    server = await visit.backend.connect()
+    if not saga.startswith(f"{await fetch_namespace_id(server.client)}/"):
+        raise Stopped(
+            f"The saga does not belong to Temporal at {server.where}. Nothing was sent. Use the console of its "
+            "namespace.",
+            ExitCode.BAD_INPUT,
+        )
+    return server
+
+
+def _add_proof(decision: dict[str, JsonValue], proof: Proof | None) -> dict[str, JsonValue]:
+    """Omit an empty proof, because workflows on earlier releases reject unknown fields."""
+    return {**decision, "proof": proof.model_dump()} if proof else decision
+
+
+def _build_stale_error(problem: str) -> Stopped:
+    return Stopped(f"{problem}. Nothing was sent. Review the current state below.", ExitCode.BAD_INPUT)

@@ -1,0 +1,122 @@
+"""What the decision forms offer and submit."""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from pydantic import BaseModel, Field
+from pydantic_core import to_json
+
+from rescind.approvals import Verdict
+from rescind.cli._reconciliation import get_step_name, list_suggested_verbs, suggest_commands
+from rescind.ledger import OpenEffect, OpenGate, OpenSaga
+from rescind.protocol._formatting import format_step_summary, mask_stored_request
+from rescind.protocol._operator_input import OperatorName, OperatorNote
+from rescind.protocol._states import RecordState
+from rescind.reconciliation import Action
+from rescind.reconciliation._payloads import format_unresolved_cause, get_suggested_action
+from rescind.recovery._preview_workflow import SagaUndoPreview
+
+_EXPLANATIONS: Mapping[Action, str] = {
+    Action.CONFIRM: "The step took effect. Undo it.",
+    Action.ABSENT: "The step had no effect.",
+    Action.RETRY: "The cause is fixed. Repeat the undo or the lookup.",
+    Action.RESOLVE: "I undid the step manually.",
+    Action.WAIVE: "The effect should stay. The saga is reported as not fully undone.",
+}
+
+
+class DecisionForm(BaseModel):
+    """A submitted decision.
+
+    Attributes:
+        action: The decision.
+        saga: The saga's ledger ID.
+        step: The step, if the decision is about one.
+        lock: The path of the lock to release.
+        seen: The fingerprint of what the page showed.
+        who: The operator's name. A login replaces whatever the form contains.
+        note: The reason.
+        result: For `confirm`, the step's result as JSON.
+    """
+
+    action: Verdict | Action | Literal["undo", "release"]
+    saga: str = Field(min_length=1)
+    step: str | None = None
+    lock: str | None = None
+    seen: str = ""
+    who: OperatorName
+    note: OperatorNote | None = None
+    result: str | None = None
+
+
+class PendingDecision(BaseModel):
+    """A decision that waits for the login that signs `statement`."""
+
+    form: DecisionForm
+    statement: str
+
+
+def compute_fingerprint(subject: OpenGate | OpenEffect | SagaUndoPreview) -> str:
+    """Hash what a decision depends on, to detect a stale page. Other votes and automatic retries do not count."""
+    facts: object
+    if isinstance(subject, OpenGate):
+        facts = (
+            subject.key,
+            subject.asked,
+        )  # the digest would let a log's reader test guesses at masked fields
+    elif isinstance(subject, OpenEffect):
+        facts = (subject.key, subject.state, subject.how)
+    else:
+        steps = [
+            (step.step, step.state, bool(step.left), step.stays, step.conflict) for step in subject.steps
+        ]
+        facts = (steps, subject.needs_approval)
+    return hashlib.sha256(to_json(facts)).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True)
+class UnresolvedCase:
+    """An unresolved step, in the wording of `rescind unresolved`."""
+
+    saga: OpenSaga
+    effect: OpenEffect
+
+    @property
+    def name(self) -> str:
+        """The step ID."""
+        return get_step_name(self.saga, self.effect)
+
+    @property
+    def summary(self) -> str:
+        """The tool and its masked request."""
+        return format_step_summary(
+            self.effect.tool, mask_stored_request(self.effect.request, self.effect.origin)
+        )
+
+    @property
+    def cause(self) -> str:
+        """Why the step is unresolved."""
+        return format_unresolved_cause(self.effect.how)
+
+    @property
+    def advice(self) -> str:
+        """The suggested next action."""
+        return get_suggested_action(self.effect.how)
+
+    @property
+    def actions(self) -> list[tuple[Action, str]]:
+        """The possible decisions with their explanations. The worker rejects one that the tool does not support."""
+        is_in_doubt = self.effect.state is RecordState.IN_DOUBT
+        verbs = list_suggested_verbs(self.effect)
+        return [(action, text) for action, text in _EXPLANATIONS.items() if is_in_doubt or action in verbs]
+
+    def list_commands(self, command: str) -> list[str]:
+        """Return the commands that make the suggested decisions."""
+        return suggest_commands(self.saga, self.effect, command)
+
+
+def describe_unresolved_steps(saga: OpenSaga) -> list[UnresolvedCase]:
+    """Return a saga's unresolved steps, newest first."""
+    return [UnresolvedCase(saga, effect) for effect in saga.effects]

@@ -1,0 +1,92 @@
+"""Rejects requests for other hosts, from other sites and of excessive size, and sets the security headers."""
+
+import secrets
+from urllib.parse import parse_qsl, urlsplit
+
+from starlette.datastructures import Headers, MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from rescind.console._config import ConsoleConfig, is_loopback
+from rescind.console._cookies import Session
+
+HEALTH_PATH = "/health"
+CODEC_PATH = "/codec"
+
+_MAX_FORM_BYTES = 64 * 1024
+_MAX_QUERY_BYTES = 16 * 1024
+
+_SECURITY_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; frame-ancestors 'none'; "
+        "base-uri 'none'"
+    ),
+    "X-Frame-Options": "DENY",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",  # with `no-referrer`, browsers send `Origin: null` with forms
+    "Cache-Control": "no-store",
+}
+
+
+class GuardMiddleware:
+    """Checks every request before it reaches a route."""
+
+    def __init__(self, app: ASGIApp, config: ConsoleConfig) -> None:
+        self._app, self._config = app, config
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass the request on, or reject it."""
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message).update(_SECURITY_HEADERS)
+            await send(message)
+
+        await (self._check(scope) or self._app)(scope, receive, send_with_headers)
+
+    def _check(self, scope: Scope) -> PlainTextResponse | None:
+        headers, path = Headers(scope=scope), scope["path"]
+        if path == HEALTH_PATH:  # orchestrators probe by IP address
+            return None
+        if not self._is_own_host(headers.get("host", "").lower()):
+            return PlainTextResponse(f"Unknown host. Open the console at {self._config.url}.", 400)
+        if len(scope["query_string"]) > _MAX_QUERY_BYTES:
+            return PlainTextResponse("The URL is too long. Nothing was changed.", 414)
+        if not path.startswith(f"{CODEC_PATH}/") and not self._is_own_request(scope["method"], headers):
+            return PlainTextResponse("The request came from another site. Nothing was changed.", 403)
+        return None
+
+    def _is_own_host(self, host: str) -> bool:
+        """Reject other names, through which a site could reach a loopback console by DNS rebinding."""
+        if self._config.has_login:
+            return host == urlsplit(self._config.url).netloc
+        name, _, port = host.rpartition(":")  # any port, for tunnels and published container ports
+        return is_loopback((name if port.isdigit() else host).strip("[]"))
+
+    def _is_own_request(self, method: str, headers: Headers) -> bool:
+        """Allow other sites only to link to a page."""
+        is_same_origin = headers.get("sec-fetch-site", "none") in ("same-origin", "none")
+        if method in ("GET", "HEAD"):
+            return is_same_origin or headers.get("sec-fetch-dest") == "document"
+        origin = f"{urlsplit(self._config.url).scheme}://{headers['host'].lower()}"
+        return is_same_origin and headers.get("origin", origin) == origin
+
+
+async def read_body(request: Request, limit: int) -> bytes:
+    """Return the request's body. Raise `HTTPException` as soon as it exceeds `limit` bytes."""
+    body = bytearray()
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > limit:
+            raise HTTPException(413, f"The request is larger than {limit // 1024} kB. Nothing was changed.")
+    return bytes(body)
+
+
+async def read_form(request: Request, session: Session) -> dict[str, str]:
+    """Return a submitted form. Raise `HTTPException` unless it carries the session's CSRF token."""
+    form = dict(parse_qsl((await read_body(request, _MAX_FORM_BYTES)).decode(errors="replace")))
+    if not secrets.compare_digest(form.pop("csrf_token", "").encode(), session.csrf_token.encode()):
+        raise HTTPException(403, "The form has expired. Nothing was sent. Open the page again and repeat it.")
+    return form

@@ -1,0 +1,165 @@
+"""The read-only pages: open cases, the list of sagas and one saga. They need only the ledger."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import cast
+from urllib.parse import quote
+
+from pydantic import AwareDatetime, BaseModel, Field, JsonValue
+from starlette.exceptions import HTTPException
+from starlette.responses import RedirectResponse, Response
+
+from rescind.cli._exit import Stopped
+from rescind.cli._find_saga import find_saga
+from rescind.cli._locks import explain_lock
+from rescind.cli._tables import format_outcome
+from rescind.console._forms import describe_unresolved_steps
+from rescind.console._timeline import build_timeline
+from rescind.console._visit import Visit
+from rescind.contract._models import Grade
+from rescind.ledger import EffectView, Ledger, OpenGate, SagaSummary, SagaView
+from rescind.ledger._browse import SagaScope
+from rescind.ledger._report import build_report_from_ledger, strip_namespace
+from rescind.protocol._formatting import mask_stored_request
+from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._report import Outcome, StepReport
+from rescind.reconciliation._alerts import format_saga_path
+
+_CASES_PER_PAGE = 50
+_SAGAS_PER_PAGE = 50
+_STEPS_PER_PAGE = 100
+_RECENT_SAGAS_SEARCHED = 1000
+_MAX_APPROVALS_READ = 1000
+
+
+async def show_open_cases(visit: Visit) -> Response:
+    """List the oldest pending approvals, unresolved steps and stalled sagas."""
+    ledger, limit = await visit.backend.open_ledger(), _CASES_PER_PAGE
+    approvals, sagas, stalls = await asyncio.gather(
+        ledger.gates(limit=limit + 1), ledger.desk(limit=limit + 1), ledger.list_stalls(limit=limit + 1)
+    )
+    return visit.render(
+        "cases.html",
+        approvals=approvals[:limit],
+        unresolved=[(saga, describe_unresolved_steps(saga)) for saga in sagas[:limit]],
+        stalls=stalls[:limit],
+        is_truncated=max(len(approvals), len(sagas), len(stalls)) > limit,
+        limit=limit,
+    )
+
+
+class _ListQuery(BaseModel):
+    q: str = Field(default="", max_length=1000)
+    scope: SagaScope = "all"
+    last_started: AwareDatetime | None = None
+    last_id: str = ""
+
+
+async def list_sagas(visit: Visit) -> Response:
+    """List the newest sagas, or those that match a search."""
+    query, ledger, limit = visit.parse(_ListQuery), await visit.backend.open_ledger(), _SAGAS_PER_PAGE
+    text, is_fallback, problem = query.q.strip(), False, None
+    if text:
+        sagas = await ledger.search_sagas(text, limit + 1, last_id=query.last_id)
+    else:
+        sagas = await ledger.page_sagas(
+            query.scope, limit + 1, last_started=query.last_started, last_id=query.last_id
+        )
+    if text and not sagas and not query.last_id:
+        try:
+            if view := await find_saga(ledger, text, None):
+                return RedirectResponse(format_saga_path(view.id), 303)
+        except Stopped as stopped:  # the saga was purged
+            problem = str(stopped)
+        sagas, is_fallback = await ledger.search_recent_sagas(text, limit, among=_RECENT_SAGAS_SEARCHED), True
+    return visit.render(
+        "sagas.html",
+        query=query,
+        sagas=sagas[:limit],
+        waiting=await _list_waiting_sagas(ledger, sagas),
+        has_more=len(sagas) > limit,
+        searched_among=_RECENT_SAGAS_SEARCHED if is_fallback else None,
+        problem=problem,
+    )
+
+
+async def _list_waiting_sagas(ledger: Ledger, sagas: list[SagaSummary]) -> set[str]:
+    return {approval.saga for approval in await ledger.gates(limit=_MAX_APPROVALS_READ)} if sagas else set()
+
+
+class _SagaQuery(BaseModel):
+    id: str = Field(min_length=1)
+    step_offset: int = Field(default=0, ge=0, lt=2**31)
+    last_entry: int | None = Field(default=None, ge=1, lt=2**31)
+
+
+@dataclass(frozen=True, slots=True)
+class _StepRow:
+    report: StepReport
+    request: JsonValue
+    result: JsonValue
+
+
+async def show_saga(visit: Visit) -> Response:
+    """Show a saga with the decisions that it needs. Any name that the CLI accepts redirects to the ledger ID."""
+    query, ledger = visit.parse(_SagaQuery), await visit.backend.open_ledger()
+    saga = await ledger.browse_saga(
+        query.id, _STEPS_PER_PAGE, step_offset=query.step_offset, last_entry=query.last_entry
+    )
+    if saga is None:
+        return RedirectResponse(format_saga_path(await _resolve_name(ledger, query.id)), 303)
+    report = build_report_from_ledger(saga.view)
+    rows = {
+        effect.key: _mask_step(effect, step)
+        for effect, step in zip(saga.view.effects, report.steps, strict=True)
+    }
+    residue = [step for step in report.steps if step.restoration and step.restoration.grade is Grade.RESIDUE]
+    return visit.render(
+        "saga.html",
+        saga=saga,
+        query=query,
+        page_size=_STEPS_PER_PAGE,
+        report=report,
+        headline=format_outcome(report)[0],
+        approvals=await list_saga_approvals(ledger, query.id),
+        unresolved=describe_unresolved_steps(saga.unresolved) if saga.unresolved else [],
+        steps=[rows[key] for key in saga.page_keys],
+        residue=residue[:_STEPS_PER_PAGE],
+        locks=[(lock, explain_lock(lock)) for lock in saga.locks],
+        timeline=build_timeline(saga.view),
+        can_undo_step=report.outcome is Outcome.COMPLETED,
+        web_ui=_build_web_ui_url(visit, saga.view),
+    )
+
+
+async def list_saga_approvals(ledger: Ledger, saga: str) -> list[OpenGate]:
+    """Return a saga's pending approvals, without those of keyed sagas whose IDs start with its own."""
+    return [approval for approval in await ledger.gates(saga, _MAX_APPROVALS_READ) if approval.saga == saga]
+
+
+async def _resolve_name(ledger: Ledger, name: str) -> str:
+    try:
+        view = await find_saga(ledger, name, None)
+    except Stopped as stopped:
+        raise HTTPException(404, str(stopped)) from None
+    if view is None:
+        raise HTTPException(
+            404, f"The ledger has no saga {name!r}. Check the ID, or search the list of sagas."
+        )
+    return view.id
+
+
+def _mask_step(effect: EffectView, step: StepReport) -> _StepRow:
+    """Mask the request and the result together, because each may quote the other's sensitive values."""
+    masked = mask_stored_request([effect.request, effect.result], effect.origin)
+    return _StepRow(step, *cast("tuple[JsonValue, JsonValue]", masked))
+
+
+def _build_web_ui_url(visit: Visit, view: SagaView) -> str | None:
+    """Link to the run of the last listed step: cron runs, retries and continued runs share a first run ID."""
+    saga = parse_saga_id(strip_namespace(view.id))
+    origins = (effect.origin or {} for effect in reversed(view.effects))
+    runs = (origin.get("run_id") for origin in origins if origin.get("workflow_id") == saga.workflow_id)
+    parts = (visit.backend.namespace, "workflows", saga.workflow_id, next(runs, None) or saga.first_run_id)
+    path = "/".join(quote(str(part), safe="") for part in parts)
+    return visit.config.web_ui and f"{visit.config.web_ui}/namespaces/{path}/history"

@@ -1,0 +1,83 @@
+"""Renders the templates. Every value is escaped, including invisible characters."""
+
+from datetime import UTC, datetime
+from typing import Any, cast
+from urllib.parse import quote, urlencode
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from markupsafe import Markup
+from pydantic import JsonValue
+from pydantic_core import to_json
+
+from rescind.cli._find_saga import get_short_name
+from rescind.cli._tables import format_saga_status, format_step_note, format_step_state
+from rescind.cli._terminal import format_command
+from rescind.console._forms import compute_fingerprint
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._formatting import escape_control_characters, format_approver_count
+from rescind.protocol._operator_input import MAX_NOTE_CHARS, MAX_OPERATOR_NAME_CHARS
+from rescind.protocol._system_workflows import format_undo_reason
+from rescind.reconciliation._alerts import format_saga_path
+from rescind.recovery._claim_activity import format_duration
+
+
+def build_url(path: str, **query: object) -> str:
+    """Return a path with those query parameters that have a value."""
+    pairs = {name: value for name, value in query.items() if value not in (None, "")}
+    return f"{path}?{urlencode(pairs, quote_via=quote)}" if pairs else path
+
+
+def _format_time(time: datetime) -> str:
+    return f"{time.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _format_relative_time(time: datetime) -> str:
+    seconds = (time - datetime.now(UTC)).total_seconds()
+    if abs(seconds) < 60:
+        return "in under a minute" if seconds > 5 else "just now"
+    duration = format_duration(abs(seconds) // 60 * 60)
+    return f"in {duration}" if seconds > 0 else f"{duration} ago"
+
+
+def _list_fields(value: JsonValue) -> list[tuple[str, str]]:
+    fields = value if isinstance(value, dict) else {"value": value}
+    return [
+        (name, item if isinstance(item, str) else to_json(item, indent=2).decode())
+        for name, item in fields.items()
+    ]
+
+
+def _escape_invisible(value: object) -> object:
+    return value if isinstance(value, Markup) else escape_control_characters(str(value))
+
+
+TEMPLATES = Environment(
+    loader=PackageLoader("rescind.console"),
+    autoescape=True,
+    undefined=StrictUndefined,
+    finalize=_escape_invisible,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    auto_reload=False,
+)
+cast("dict[str, Any]", TEMPLATES.globals).update(
+    url=build_url,
+    fingerprint=compute_fingerprint,
+    format_command=format_command,
+    format_undo_reason=format_undo_reason,
+    MAX_NOTE_CHARS=MAX_NOTE_CHARS,
+    MAX_NAME_CHARS=MAX_OPERATOR_NAME_CHARS,
+)
+TEMPLATES.filters.update(
+    approver_count=format_approver_count,
+    duration=format_duration,
+    fields=_list_fields,
+    relative_time=_format_relative_time,
+    saga_id=strip_namespace,
+    saga_path=format_saga_path,
+    saga_status=format_saga_status,
+    short_name=get_short_name,
+    step_note=format_step_note,
+    step_state=format_step_state,
+    utc=_format_time,
+)

@@ -1,0 +1,54 @@
+"""Runs the console on a socket until it is stopped."""
+
+import socket
+from dataclasses import replace
+
+import typer
+import uvicorn
+
+from rescind.cli._connection import ServerConnector, profile
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.console._app import create_app
+from rescind.console._backend import Backend
+from rescind.console._config import ConsoleConfig
+
+_SHUTDOWN_SECONDS = 5
+
+
+def listen(host: str, port: int) -> socket.socket:
+    """Return a listening socket, or raise `Stopped`."""
+    try:
+        return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError as error:
+        message = f"Cannot start the console on {host}, port {port}: {error.strerror}. Choose another --host or --port."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
+
+
+def create_server(config: ConsoleConfig, backend: Backend) -> uvicorn.Server:
+    """Return the HTTP server. It keeps no access log, because URLs contain login codes."""
+    options = uvicorn.Config(
+        create_app(config, backend),
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=False,
+        ws="none",
+        timeout_graceful_shutdown=_SHUTDOWN_SECONDS,
+    )
+    return uvicorn.Server(options)
+
+
+async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host: str, port: int) -> None:
+    """Serve until SIGINT or SIGTERM. An unreachable server is reported, and is tried again by each request."""
+    backend = Backend(connect, dsn, profile().namespace or "default")
+    try:
+        server = await backend.connect()
+        backend.namespace = server.client.namespace
+        config = replace(config, web_ui=config.web_ui or server.web_ui)
+    except Stopped as stopped:
+        problem = str(stopped).partition("\n")[0]
+        typer.echo(f"{problem}\nThe pages work without Temporal, but decisions do not.", err=True)
+    http, listener = create_server(config, backend), listen(host, port)
+    mode = "with a login" if config.has_login else "read-only" if config.is_read_only else "without a login"
+    typer.echo(f"The console is at {config.url} ({mode}).")
+    await http.serve([listener])

@@ -1,0 +1,109 @@
+"""Turns a saga's journal into a timeline. It reads no requests, results or before-images."""
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, cast
+
+from rescind.cli._find_saga import get_short_name
+from rescind.ledger import JournalLine, SagaView
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._proof import IdentityMethod
+
+_EVENT_LABELS = {
+    "begin": "started",
+    "undo_begin": "undo started",
+    "ask": "approval requested",
+    "approve": "approved",
+    "reject": "rejected",
+    "expire": "approval expired",
+    "claim": "undo requested",
+    "seal": "all steps finished",
+    "promote": "committed",
+    "lock": "locks acquired",
+    "lock_wait": "waiting for a lock",
+    "force_release": "lock released by force",
+    "mistrust": "marked in doubt after a restore",
+    "repair": "repaired after a failover",
+}
+_VERDICT_LABELS = {
+    "retry": "retry requested",
+    "done": "resolved",
+    "waive": "waived",
+    "confirm": "confirmed as applied",
+    "absent": "declared absent",
+}
+_SAGA_STATE_LABELS = {"unwinding": "rollback started", "closed": "saga closed"}
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineEntry:
+    """One event. `state` is the step's new state, and `identity` says how `who` was established."""
+
+    at: datetime
+    label: str
+    step: str = ""
+    state: str = ""
+    detail: str = ""
+    who: str = ""
+    identity: str = ""
+
+
+def build_timeline(view: SagaView) -> list[TimelineEntry]:
+    """Describe the journal's entries in order, omitting bookkeeping that changed no state."""
+    entries: list[TimelineEntry] = []
+    for line in view.journal:
+        body = cast("dict[str, Any]", line.body)
+        saga_label = _SAGA_STATE_LABELS.get(body.get("saga", {}).get("state"))
+        if entry := _describe_line(line, body, strip_namespace(view.id)):
+            entries.append(entry)
+        if saga_label:
+            entries.append(TimelineEntry(line.at, saga_label))
+    return entries
+
+
+def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> TimelineEntry | None:
+    effect: dict[str, Any] = body.get("effect", {})
+    state: str = effect.get("state", "")
+    label = _VERDICT_LABELS.get(body.get("verdict", "")) or _EVENT_LABELS.get(line.event)
+    if line.event == "undo_begin" and state == "undone":  # a step that changed nothing
+        label = None
+    label = label or state.replace("_", " ") or ("attempt failed" if effect.get("error") else "")
+    if not label:
+        return None
+    if label == "undone" and effect.get("restoration"):
+        label = f"undone: {effect['restoration']['grade']}"
+    author = _find_author(line.event, body)
+    return TimelineEntry(
+        at=line.at,
+        label=label,
+        step=str(body.get("key") or body.get("gate") or "").removeprefix(f"{saga}/"),
+        state=state,
+        detail=_format_detail(body, author),
+        who=author.get("who", ""),
+        identity=author.get("identity", IdentityMethod.UNVERIFIED.value) if "who" in author else "",
+    )
+
+
+def _find_author(event: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields `who`, `identity` and `note`. Earlier releases stored them only in the approval."""
+    if "who" in body or event not in ("approve", "reject"):
+        return body
+    vote: dict[str, Any] = (
+        body["approval"]["given"][-1] if event == "approve" else body["approval"]["refused"]
+    )
+    return vote
+
+
+def _format_detail(body: dict[str, Any], author: dict[str, Any]) -> str:
+    effect: dict[str, Any] = body.get("effect", {})
+    restoration: dict[str, Any] = {} if "who" in author else effect.get("restoration") or {}
+    lookup: dict[str, Any] = body.get("seen", {})
+    parts = (
+        body.get("forced"),
+        author.get("note") or str(body.get("why", "")).removeprefix(f"{author.get('who')}: "),
+        lookup.get("words") and f"lookup: {lookup['words']}",
+        restoration.get("detail"),
+        effect.get("error"),
+        body.get("blocked_by") and f"held by {get_short_name(body['blocked_by'])}",
+    )
+    return "; ".join(str(part) for part in parts if part)

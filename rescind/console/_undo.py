@@ -1,0 +1,84 @@
+"""The pages that preview an undo and wait for its result."""
+
+import asyncio
+import uuid
+
+from pydantic import BaseModel, Field
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+from rescind.cli._connection import Server, fetch_namespace_id
+from rescind.cli._exit import Stopped
+from rescind.cli._submit import UndoTarget, build_undo_target, fetch_undo_preview
+from rescind.cli._tables import format_undo_heading, render_undo_window
+from rescind.cli._undo import wait_for_undo_result
+from rescind.console._pages import list_saga_approvals
+from rescind.console._visit import Visit
+from rescind.ledger._report import strip_namespace
+from rescind.protocol._keys import make_foreign_saga_id
+from rescind.protocol._report import Outcome, SagaReport
+from rescind.protocol._system_workflows import undo_id
+from rescind.reconciliation._alerts import format_saga_path
+from rescind.recovery._payloads import MAX_PREVIEW_STEPS
+from rescind.recovery._preview_workflow import SagaUndoPreview
+
+_PROGRESS_WAIT_SECONDS = 2.0
+
+
+class _PreviewQuery(BaseModel):
+    saga: str = Field(min_length=1)
+    step: str | None = None
+
+
+class _ProgressQuery(BaseModel):
+    saga: str = Field(min_length=1)
+    run: uuid.UUID
+
+
+async def preview_undo(
+    visit: Visit, saga: str, step: str | None
+) -> tuple[Server, UndoTarget, SagaUndoPreview]:
+    """Have a worker preview an undo. Raise `Stopped` if Temporal or the workers are unavailable."""
+    view = await (await visit.backend.open_ledger()).show(saga)
+    if view is None:
+        raise HTTPException(404, "The ledger does not have this saga. Nothing was changed.")
+    server = await visit.backend.connect()
+    target = await build_undo_target(server, view, await fetch_namespace_id(server.client))
+    return server, target, await fetch_undo_preview(server, target, step)
+
+
+async def show_undo_preview(visit: Visit) -> Response:
+    """Show what an undo would do, with the form that starts exactly that."""
+    query = visit.parse(_PreviewQuery)
+    _, target, preview = await preview_undo(visit, query.saga, query.step)
+    return visit.render(
+        "undo.html",
+        saga=query.saga,
+        step=query.step,
+        preview=preview,
+        heading=format_undo_heading(preview),
+        rows=[(step, render_undo_window(step).plain) for step in preview.steps],
+        is_truncated=query.step is None and len(preview.steps) == MAX_PREVIEW_STEPS,
+        is_foreign=not query.saga.startswith(f"{target.namespace_id}/"),
+    )
+
+
+async def show_undo_progress(visit: Visit) -> Response:
+    """Reload until the undo ends or waits for approval. A rejected undo leaves no trace on the saga's page."""
+    query, server = visit.parse(_ProgressQuery), await visit.backend.connect()
+    is_local = query.saga.startswith(f"{await fetch_namespace_id(server.client)}/")
+    workflow_id = undo_id(strip_namespace(query.saga) if is_local else make_foreign_saga_id(query.saga))
+    handle = server.client.get_workflow_handle(workflow_id, run_id=str(query.run), result_type=SagaReport)
+    path = format_saga_path(query.saga)
+    try:
+        async with asyncio.timeout(_PROGRESS_WAIT_SECONDS):
+            report = (await wait_for_undo_result(server, handle)).report
+    except Stopped as stopped:
+        return visit.redirect(path, str(stopped))
+    except TimeoutError:
+        if await list_saga_approvals(await visit.backend.open_ledger(), query.saga):
+            return visit.redirect(path, "The undo is waiting for a second approver.", is_success=True)
+        return visit.render("undoing.html", saga=query.saga)
+    if report.outcome in (Outcome.INCOMPLETE, Outcome.LEFT):
+        return visit.redirect(path, "The undo has ended, but some effects remain.")
+    return visit.redirect(path, "The undo has finished.", is_success=True)

@@ -1,0 +1,60 @@
+"""One request to the console, with its session and the means to answer it."""
+
+from dataclasses import dataclass
+from typing import TypeVar
+
+from pydantic import BaseModel, ValidationError
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from rescind.console._backend import Backend
+from rescind.console._config import ConsoleConfig
+from rescind.console._cookies import NOTICE_COOKIE, Notice, Session
+from rescind.console._rendering import TEMPLATES
+from rescind.contract._errors import format_validation_errors, truncate_text
+from rescind.identity import LoginVerifier
+
+ModelT = TypeVar("ModelT", bound=BaseModel)
+
+_MAX_NOTICE_CHARS = 600
+
+
+@dataclass(frozen=True)
+class Visit:
+    """A request. `verifier` is None if the console has no login."""
+
+    request: Request
+    session: Session
+    config: ConsoleConfig
+    backend: Backend
+    verifier: LoginVerifier | None
+
+    def parse(self, model: type[ModelT], form: dict[str, str] | None = None) -> ModelT:
+        """Validate the query parameters together with a form's fields, or raise `HTTPException`."""
+        try:
+            return model.model_validate({**self.request.query_params, **(form or {})})
+        except ValidationError as error:
+            problems = "; ".join(format_validation_errors(error, "request"))
+            raise HTTPException(400, f"Invalid request: {problems}. Nothing was changed.") from None
+
+    def render(self, template: str, status: int = 200, **context: object) -> Response:
+        """Return a page, with the result of the previous decision if that has not been shown yet."""
+        notice = NOTICE_COOKIE.read(self.config, self.request)
+        common = {
+            "config": self.config,
+            "session": self.session,
+            "notice": notice,
+            "path": self.request.url.path,
+        }
+        response = HTMLResponse(TEMPLATES.get_template(template).render(common | context), status)
+        if notice:
+            NOTICE_COOKIE.delete(self.config, response)
+        return response
+
+    def redirect(self, path: str, notice: str, *, is_success: bool = False) -> Response:
+        """Redirect to a page that shows `notice`, so that reloading it repeats nothing."""
+        response = RedirectResponse(path, 303)
+        content = Notice(text=truncate_text(notice, _MAX_NOTICE_CHARS), is_success=is_success)
+        NOTICE_COOKIE.write(self.config, response, content)
+        return response

@@ -1,0 +1,303 @@
+"""The console's pages and decisions over HTTP, against real servers."""
+
+import re
+from collections.abc import AsyncIterator
+
+import httpx
+import psycopg
+import pytest
+
+from rescind.cli import ExitCode, Stopped
+from rescind.cli._tables import format_outcome
+from rescind.console._app import create_app
+from rescind.console._backend import Backend
+from rescind.identity import OperatorPolicy
+from rescind.ledger import Ledger, install
+from rescind.ledger._report import build_report_from_ledger, strip_namespace
+from tests.rescind.conftest import NewWorker
+from tests.rescind.console.conftest import KEYS, create_database
+from tests.rescind.console.site import (
+    Site,
+    connect_to,
+    find_link,
+    log_in,
+    open_client,
+    read_notice,
+    run_console,
+    submit,
+)
+from tests.rescind.console.workflows import RunSteps
+from tests.rescind.encryption import vault
+from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.toy_world import World
+
+pytestmark = pytest.mark.slow
+
+ANNA, BEN = "anna@example.com", "ben@example.com"
+
+
+@pytest.fixture
+async def web(site: Site) -> AsyncIterator[httpx.AsyncClient]:
+    """Anna's browser."""
+    async with open_client(site.config.url) as client:
+        await log_in(client, await client.get("/"), ANNA)
+        yield client
+
+
+async def test_login_is_required(site: Site, world: World) -> None:
+    """No page shows a saga before the login, to somebody who is no operator, or after another browser's login."""
+    case = await site.start(world, "tell_world PLANTED")
+    await case.wait_for_approval()
+    async with open_client(site.config.url) as web, open_client(site.config.url) as other:
+        for path in ("/", "/sagas", case.url, case.url.replace("/saga?id", "/undo?saga")):
+            page = await web.get(path)
+            assert case.handle.id not in page.text
+            assert "code_challenge_method=S256" in find_link(page, "Continue")
+        assert (await log_in(other, page, ANNA)).status_code == 400
+        assert (await log_in(web, page, "stranger@example.com")).status_code == 403
+        denied = await web.post(find_link(await web.get("/"), "Continue"), data={"action": "deny"})
+        assert denied.status_code >= 400
+        assert "PLANTED" in (await log_in(web, await web.get(case.url), ANNA)).text
+
+
+async def test_decision_is_not_confirmed(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    """Another person's login, and the login of an operator outside the tool's group, approve nothing."""
+    case = await site.start(world, "tell_world hello")
+    await case.wait_for_approval()
+    page = await log_in(web, await submit(web, await web.get(case.url), action="approve", who=BEN), BEN)
+    assert f"logged in as {ANNA}" in read_notice(page)[1]
+    async with open_client(site.config.url) as viewer:
+        page = await log_in(viewer, await viewer.get(case.url), "viewer@example.com")
+        page = await log_in(viewer, await submit(viewer, page, action="approve"), "viewer@example.com")
+    assert "needs the group oncall" in read_notice(page)[1]
+    assert await case.list_decisions() == []
+
+
+async def test_replicas(
+    site: Site, world: World, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A decision that one replica received returns from its login to another. It is applied only once."""
+    case = await site.start(world, "shout hello")
+    await case.wait_for_approval()
+    login = await submit(web, await web.get(case.url), action="approve")
+    back = await web.post(find_link(login, "Continue"), data={"sub": ANNA}, follow_redirects=False)
+    monkeypatch.setenv("RESCIND_KEYS", KEYS)
+    backend = Backend(connect_to(site.sagas.client), site.dsn, site.sagas.client.namespace)
+    transport, cookies = httpx.ASGITransport(create_app(site.config, backend)), dict(web.cookies)
+    for tone in ("good", "warn"):
+        async with httpx.AsyncClient(transport=transport, cookies=cookies, follow_redirects=True) as replica:
+            assert read_notice(await replica.get(back.headers["location"]))[0] == tone
+    await backend.close()
+    assert await case.list_decisions() == [("approve", ANNA, "login")]
+
+
+async def test_sensitive_fields(site: Site, web: httpx.AsyncClient) -> None:
+    """Requests, results, errors and previews are decrypted, and their sensitive values are masked."""
+    waiting, stuck, done = [
+        await site.track(await site.sagas.start(vault.Deposits.run, modes))
+        for modes in (["approved"], ["plain", "conflict", "rejected"], ["plain"])
+    ]
+    await waiting.wait_for_approval()
+    await site.sagas.failure(stuck.handle)
+    await done.handle.result()
+    expected = {
+        "/": ("request", "conflict", "error"),
+        waiting.url: ("request",),
+        stuck.url: ("request", "result", "conflict", "error", "restoration"),
+        find_link(await web.get(done.url), "Preview undo"): ("request",),
+    }
+    for url, kinds in expected.items():
+        text = (await web.get(url)).text
+        assert [kind for kind in kinds if f"PLANTED-{kind}" not in text] == []
+        assert "•••" in text
+        assert "HIDDEN" not in text
+
+
+async def test_undo_of_critical_step(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    """The undo waits for a second operator, and a repeated submission starts no other."""
+    case = await site.start(world, "make_dear vault")
+    await case.handle.result()
+    preview = await web.get(find_link(await web.get(case.url), "Preview undo"))
+    first = await submit(web, preview, note="refund")
+    assert read_notice(await log_in(web, first, ANNA)) == (
+        "good",
+        "The undo is waiting for a second approver.",
+    )
+    second = await log_in(web, await submit(web, preview, note="refund"), ANNA)
+    assert "already running" in read_notice(second)[1]
+    assert set(world.things) == {"vault"}
+    async with open_client(site.config.url) as ben:
+        page = await log_in(ben, await ben.get(case.url), BEN)
+        await log_in(ben, await submit(ben, page, action="approve"), BEN)
+    await eventually(lambda: not world.things, within=60)
+
+
+async def test_stale_preview(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    """If another operator undoes a step during the login, the previewed undo does not start."""
+    case = await site.start(world, "make_thing chair", "make_thing desk")
+    await case.handle.result()
+    page = await web.get(case.url)
+    whole = await web.get(find_link(page, "Preview undo"))
+    login = await submit(web, whole, note="all")
+    async with open_client(site.config.url) as ben:
+        part = await log_in(ben, await ben.get(find_link(page, "Preview undo of make_thing#1")), BEN)
+        await log_in(ben, await submit(ben, part, note="one"), BEN)
+    await eventually(lambda: "chair" not in world.things, within=60)
+    assert "changed since the preview" in read_notice(await log_in(web, login, ANNA))[1]
+    assert set(world.things) == {"desk"}
+
+
+async def test_release_and_retry(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    """A forced release needs a login of its own. A retry does not, and a second one finds nothing to do."""
+    world.plan["unmake desk"] = ["conflict"]
+    case = await site.start(world, "make_thing desk", fail=True, locks=[f"rooms/{world.name}"])
+    await site.sagas.failure(case.handle)
+    page = await web.get(case.url)
+    await log_in(web, await submit(web, page, form=1, note="safe"), ANNA)
+    assert await site.sagas.ledger.locks(name=f"rooms/{world.name}") == []
+    assert [read_notice(await submit(web, page, action="retry"))[0] for _ in range(2)] == ["good", "warn"]
+    assert world.things == {}
+    assert await case.list_decisions() == [("force_release", ANNA, "login"), ("retry", ANNA, "unverified")]
+
+
+async def test_keyed_saga(site: Site, world: World, web: httpx.AsyncClient) -> None:
+    """The names that the CLI accepts lead to the page, and an unknown one does not."""
+    case = await site.start(world, "tell_world hello", key="order-17")
+    await case.wait_for_approval()
+    for name in (case.handle.id, f"{case.handle.id}~order-17", strip_namespace(case.id)):
+        assert (await web.get("/saga", params={"id": name})).url == case.url
+    page = await web.get("/sagas", params={"q": f"{case.handle.id}~order-17"})
+    assert (await web.get("/saga", params={"id": "missing\0"})).status_code == 404
+    await log_in(web, await submit(web, page, action="approve"), ANNA)
+    await case.handle.result()
+
+
+@pytest.fixture
+async def local(sagas: Sagas, ledger_dsn: str, new_worker: NewWorker) -> AsyncIterator[Site]:
+    """A console and a worker without a policy."""
+    backend = Backend(connect_to(sagas.client), ledger_dsn, "default")
+    async with new_worker(workflows=[RunSteps]), run_console(backend) as config:
+        yield Site(config, sagas, ledger_dsn)
+
+
+@pytest.mark.parametrize("action", ["confirm", "absent"])
+async def test_in_doubt_without_login(local: Site, world: World, action: str) -> None:
+    """The form asks for a name, which the journal marks as unverified."""
+    world.plan["make desk"] = ["lose_reply" if action == "confirm" else "fail"]
+    case = await local.start(world, "make_blind desk")
+    await local.sagas.failure(case.handle)
+    fields = {"action": action, "result": '{"name": "desk"}' if action == "confirm" else ""}
+    async with open_client(local.config.url) as web:
+        page = await web.get(case.url)
+        assert (await submit(web, page, **fields)).status_code == 400
+        assert read_notice(await submit(web, page, **fields | {"who": "cleo", "result": "{"}))[0] == "warn"
+        assert read_notice(await submit(web, page, **fields, who="cleo"))[0] == "good"
+    assert world.things == {}
+    assert await case.list_decisions() == [(action, "cleo", "unverified")]
+
+
+async def test_policy_without_login(local: Site, world: World) -> None:
+    """The page shows commands instead of forms."""
+    case = await local.start(world, "tell_world hello")
+    await case.wait_for_approval()
+    backend, policy = (
+        Backend(connect_to(local.sagas.client), local.dsn, "default"),
+        OperatorPolicy(people={"anna": {}}),
+    )
+    async with run_console(backend, policy=policy) as config, open_client(config.url) as web:
+        page = await web.get("/saga", params={"id": case.id})
+    assert "<form" not in page.text
+    assert f"rescind approve {strip_namespace(case.id)} --step tell_world#1" in page.text
+    await case.handle.cancel()
+    await local.sagas.cancelled(case.handle)
+
+
+async def refuse_connection():
+    raise Stopped("Cannot reach the Temporal server.", ExitCode.UNREACHABLE)
+
+
+FILL_SQL = """
+set search_path = rescind;
+set session_replication_role = replica;
+insert into saga (id, state, started)
+select (array['one', 'two'])[n % 2 + 1] || '/Bulk-' || n || '/run', 'committed', '2026-01-01'::date + n / 40
+from generate_series(1, 120) as n;
+insert into saga (id, state, n) values ('one/large/run', 'closed', 10000);
+insert into effect (key, saga, seq, tool, state, restoration)
+select 'large/run/step#' || n, 'one/large/run', array[n], 'tool', case n when 7000 then 'resolved' else 'undone' end,
+    jsonb_build_object('grade', case n when 7000 then 'residue' else 'exact' end, 'detail', 'detail ' || n || '.')
+from generate_series(1, 10000) as n;
+insert into journal
+select saga, seq[1], now(), 'undo_finish', jsonb_build_object('key', key, 'effect', '{"state": "undone"}'::jsonb), ''
+from effect;
+insert into saga (id) values ('one/slow/run');
+insert into stall (saga, kind, problem, action) values ('one/slow/run', 'stalled', 'no worker polls', 'start one');
+insert into purged_saga values ('one/old/run', 'committed', true, now(), now(), 1, '');
+"""
+
+
+@pytest.fixture(scope="module")
+async def filled(stack_environment: dict[str, str]) -> AsyncIterator[tuple[httpx.AsyncClient, str]]:
+    """A console that started before its ledger was installed, and whose Temporal server is down."""
+    admin_dsn, dsn = create_database(stack_environment)
+    async with (
+        run_console(Backend(refuse_connection, dsn, "default")) as config,
+        open_client(config.url) as web,
+    ):
+        assert (await web.get("/")).status_code == 503
+        install(admin_dsn, workers=["rescind_ledger_worker"])
+        with psycopg.connect(admin_dsn) as admin:
+            admin.execute(FILL_SQL)
+        yield web, dsn
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ({"q": "Bulk-"}, {f"Bulk-{n}" for n in range(1, 121)}),
+        ({"q": " Bulk-12"}, {"Bulk-12", "Bulk-120"}),
+        ({"q": "LK-12"}, {"Bulk-12", "Bulk-120"}),
+        ({"q": "%"}, set()),
+        ({"scope": "all"}, {"large", "slow", *(f"Bulk-{n}" for n in range(1, 121))}),
+        ({"scope": "unfinished"}, {"slow"}),
+        ({"scope": "closed"}, {"large"}),
+    ],
+)
+async def test_listing(
+    filled: tuple[httpx.AsyncClient, str], query: dict[str, str], expected: set[str]
+) -> None:
+    """The pages list each match once, across namespaces and among sagas with the same start time."""
+    pages = [await filled[0].get("/sagas", params=query)]
+    while "Next page" in pages[-1].text:
+        pages.append(await filled[0].get(find_link(pages[-1], "Next page")))
+    names = [name for page in pages for name in re.findall(r'href="/saga\?[^"]*">([^<]*)', page.text)]
+    assert sorted(names) == sorted(expected)
+
+
+async def test_large_saga(filled: tuple[httpx.AsyncClient, str]) -> None:
+    """The page stays small, and agrees with `show` about an outcome that depends on a step it does not list."""
+    web, dsn = filled
+    page = await web.get("/saga?id=one/large/run")
+    async with Ledger(dsn) as ledger:
+        report = build_report_from_ledger(await ledger.show("one/large/run"))
+    assert report.outcome == "left"
+    assert format_outcome(report)[0] in page.text
+    assert "detail 7000." in page.text
+    assert len(page.text) < 150_000
+    assert "detail 10000." in (await web.get(find_link(page, "Last steps"))).text
+    assert ">step#9900<" not in page.text
+    assert ">step#9900<" in (await web.get(find_link(page, "Earlier events"))).text
+
+
+async def test_stalled_and_purged_sagas(filled: tuple[httpx.AsyncClient, str]) -> None:
+    web = filled[0]
+    for path in ("/", "/saga?id=slow"):
+        assert "no worker polls" in (await web.get(path)).text
+    for path in ("/saga?id=one/old/run", "/sagas?q=old"):
+        assert "was purged" in (await web.get(path)).text
+
+
+async def test_temporal_is_down(filled: tuple[httpx.AsyncClient, str]) -> None:
+    page = await filled[0].get("/undo?saga=one/Bulk-2/run")
+    assert page.status_code == 503
+    assert (await filled[0].get(find_link(page, "Back to the saga"))).status_code == 200
