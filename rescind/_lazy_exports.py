@@ -14,6 +14,8 @@ def defer_exports(namespace: dict[str, Any]) -> tuple[Callable[[str], Any], Call
     package = namespace["__name__"]
 
     def load() -> None:
+        if "__all__" in namespace:
+            return
         # Unlike importlib, `__import__` respects the passthrough list of Temporal's sandbox.
         exports = __import__(f"{package}._exports", fromlist=["__all__"])
         for name in (*exports.__all__, "__all__"):
