@@ -1,271 +1,223 @@
-"""Measure a saga's overhead over hand-written steps: `python -m benchmarks.saga_cost`.
+"""Compare Rescind's throughput with hand-written sagas and DBOS: `python -m benchmarks.saga_cost`.
 
-The variants alternate on one Temporal server and one PostgreSQL. Only the ratios are meaningful, since absolute
-times depend on the machine.
+The variants take turns in a shuffled order, and each is compared with its baseline in the same round. Only the ratios
+are meaningful, since absolute times depend on the machine. The output is Markdown for docs/performance.md.
 """
-
-from __future__ import annotations
 
 import argparse
 import asyncio
-import logging
+import itertools
 import os
+import random
 import statistics
 import sys
-import tempfile
 import time
-import uuid
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TypeAlias
 
 import psutil
-from temporalio.client import Client, WorkflowFailureError
-from temporalio.contrib.pydantic import pydantic_data_converter
-from temporalio.worker import Worker
 
+from benchmarks.variants import (
+    TemporalVariant,
+    Variant,
+    connect_with_plugin,
+    connect_without_plugin,
+    run_durable_servers,
+)
 from benchmarks.with_dbos import DbosVariant
-from benchmarks.workloads import WORK_TOOL, ByHand, WithSaga, WorkloadInput, bare_unwork, bare_work
-from rescind import RescindPlugin
-from rescind.ledger import install
-from rescind_dev import DevServers, settings
+from benchmarks.workloads import PROVIDER_CALLS, STEP_COUNT, ByHand, WithTools, WithUndoable, WorkloadInput
 
-SAGA_LENGTHS = (10, 1_000, 10_000)
+BY_HAND, BY_HAND_LOCAL = "Hand-written, activities", "Hand-written, local activities"
+TOOLS, QUICK = "Rescind, `Tool`", "Rescind, quick steps"
+LATENCIES_MS = (50, 0)
 CONCURRENCY = 16
 
-
-class Variant(Protocol):
-    """An implementation of the workload."""
-
-    @property
-    def title(self) -> str:
-        """The row label."""
-        ...
-
-    def run_workers(self) -> AbstractAsyncContextManager[object]:
-        """Run the variant's workers inside the block."""
-        ...
-
-    async def time_run(self, params: WorkloadInput) -> float:
-        """Run the workload once and return the elapsed seconds."""
-        ...
+# The variant, its baseline, the latency, whether the saga fails, and the minimum ratio.
+TARGETS = (
+    (TOOLS, BY_HAND, 50, False, 0.9),
+    (TOOLS, BY_HAND, 50, True, 0.85),
+    (QUICK, BY_HAND_LOCAL, 0, False, 0.7),
+    (QUICK, BY_HAND_LOCAL, 0, True, 0.7),
+)
 
 
 @dataclass(frozen=True)
-class TemporalVariant:
-    """A workflow with a dedicated worker. Variants with local activities use eager workflow start."""
+class Load:
+    """A column of the tables."""
 
-    title: str
-    client: Client
-    workflow: type[ByHand | WithSaga]
-    is_local: bool = False
-
-    def run_workers(self) -> Worker:
-        """Return a worker for this workflow only."""
-        by_hand = [bare_work, bare_unwork] if self.workflow is ByHand else []
-        return Worker(self.client, task_queue=self.title, workflows=[self.workflow], activities=by_hand)
-
-    async def time_run(self, params: WorkloadInput) -> float:
-        """Execute the workflow and return the elapsed seconds."""
-        started = time.perf_counter()
-        try:
-            await self.client.execute_workflow(
-                self.workflow.run,
-                params.model_copy(update={"local": self.is_local}),
-                id=f"cost-{uuid.uuid4()}",
-                task_queue=self.title,
-                request_eager_start=self.is_local,
-            )
-        except WorkflowFailureError:
-            if not params.fails:
-                raise
-        return time.perf_counter() - started
-
-
-@dataclass(frozen=True)
-class LoadProfile:
-    """The size and concurrency of a round, and whether its runs fail and are undone."""
-
+    latency_ms: int
     fails: bool
     concurrency: int
-    runs: int
+
+    @property
+    def sagas(self) -> int:
+        """The number of sagas in one turn."""
+        return self.concurrency if self.concurrency > 1 else 2 if self.latency_ms else 4
 
     def __str__(self) -> str:
-        """Return the column label."""
-        return f"{'undone' if self.fails else 'done'}, {self.concurrency} at a time"
-
-    async def measure_round(self, variant: Variant) -> tuple[float, float]:
-        """Run a round and return the runs per second and the median latency in seconds."""
-        slots = asyncio.Semaphore(self.concurrency)
-
-        async def run_limited() -> float:
-            async with slots:
-                return await variant.time_run(WorkloadInput(seconds=0, fails=self.fails))
-
-        started = time.perf_counter()
-        times = await asyncio.gather(*(run_limited() for _ in range(self.runs)))
-        return self.runs / (time.perf_counter() - started), statistics.median(times)
-
-
-@asynccontextmanager
-async def run_all_workers(variants: Sequence[Variant]) -> AsyncGenerator[None]:
-    """Run the workers of all variants inside the block."""
-    async with AsyncExitStack() as stack:
-        for variant in variants:
-            await stack.enter_async_context(variant.run_workers())
-        yield
-
-
-async def print_comparison(variants: Sequence[Variant], loads: Sequence[LoadProfile], rounds: int) -> None:
-    """Print each variant's throughput and median latency relative to the first."""
-    cells: dict[str, list[str]] = {variant.title: [] for variant in variants}
-    for load in loads:
-        # The first round is a warm-up.
-        samples = [[await load.measure_round(variant) for variant in variants] for _ in range(rounds + 1)][1:]
-        for index, variant in enumerate(variants):
-            rate = statistics.median(sample[index][0] / sample[0][0] for sample in samples)
-            latency = statistics.median(sample[index][1] / sample[0][1] for sample in samples)
-            cells[variant.title].append(f"{rate:.2f} / {latency:.2f}")
-    print(f"| rate / p50, relative to the first row | {' | '.join(map(str, loads))} |")
-    print(f"|---|{'---|' * len(loads)}")
-    for title, row in cells.items():
-        print(f"| {title} | {' | '.join(row)} |")
-
-
-async def print_cpu_times(variants: Sequence[Variant], servers: Mapping[str, int], load: LoadProfile) -> None:
-    """Print the CPU milliseconds per saga for each process."""
-    print(f"\n| CPU ms, {load} | workers and client | {' | '.join(servers)} |")
-    print(f"|---|---|{'---|' * len(servers)}")
-    for variant in variants:
-        before = [_get_cpu_seconds(value) for value in (os.getpid(), *servers.values())]
-        await load.measure_round(variant)
-        after = [_get_cpu_seconds(value) for value in (os.getpid(), *servers.values())]
-        elapsed = ((end - start) * 1000 / load.runs for start, end in zip(before, after, strict=True))
-        print(f"| {variant.title} | {' | '.join(f'{value:.0f}' for value in elapsed)} |", flush=True)
-
-
-def _get_cpu_seconds(pid: int) -> float:
-    """Return a process's CPU seconds, including running and exited children (PostgreSQL's backends)."""
-    process = psutil.Process(pid)
-    cpu = process.cpu_times()
-    children = (child.cpu_times() for child in process.children()) if pid != os.getpid() else ()
-    return (
-        cpu.user
-        + cpu.system
-        + cpu.children_user
-        + cpu.children_system
-        + sum(c.user + c.system for c in children)
-    )
-
-
-async def print_length_scaling(variant: Variant) -> None:
-    """Print time per step and memory by saga length, after subtracting the time of a two-step saga."""
-    print("\n| steps | ms per step (relative to the shortest) | worker's memory, MB |\n|---|---|---|")
-    async with variant.run_workers():
-        overhead = min([await variant.time_run(WorkloadInput(seconds=0, steps=2)) for _ in range(20)])
-        first = 0.0
-        for steps in SAGA_LENGTHS:
-            repeats = max(1, 200 // steps)
-            elapsed = statistics.median(
-                [await variant.time_run(WorkloadInput(seconds=0, steps=steps)) for _ in range(repeats)]
-            )
-            per_step = (elapsed - overhead) / (steps - 2)
-            first = first or per_step
-            memory = psutil.Process().memory_info().rss / 1_000_000
-            print(
-                f"| {steps:,} | {per_step * 1000:.1f} ({per_step / first:.2f}) | {memory:.0f} |", flush=True
-            )
+        return f"{'Rolled back' if self.fails else 'Committed'}, {self.concurrency}"
 
 
 @dataclass(frozen=True)
-class MultiprocessVariant(TemporalVariant):
-    """A variant whose workers run in separate processes."""
+class Sample:
+    """The cost of one saga in a turn: elapsed seconds, and CPU seconds by process."""
 
-    workers: int = 1
-
-    @asynccontextmanager
-    async def run_workers(self) -> AsyncGenerator[None]:  # type: ignore[override]
-        """Run the worker processes inside the block."""
-        command = (sys.executable, "-m", "benchmarks.saga_cost", "--work", self.title)
-        running = [
-            await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
-            for _ in range(self.workers)
-        ]
-        for process in running:
-            assert process.stdout
-            await process.stdout.readline()
-        yield
-        for process in running:
-            process.terminate()
-            await process.wait()
+    seconds: float
+    cpu_seconds: Sequence[float]
 
 
-async def connect_client(*, quick: bool) -> Client:
-    """Connect a client with the Rescind plugin."""
-    plugin = RescindPlugin([WORK_TOOL], sweeping=None, operations=False, quick_steps=quick)
-    return await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
+Samples: TypeAlias = dict[tuple[str, Load], list[Sample]]
+"""One sample per round, for each variant's title and load."""
 
 
-async def run_worker(queue: str) -> None:
-    """Run a worker with quick steps until the process is terminated."""
-    async with Worker(await connect_client(quick=True), task_queue=queue, workflows=[WithSaga]):
-        print("ready", flush=True)
-        await asyncio.Event().wait()
-
-
-async def run_benchmarks(servers: Mapping[str, int], runs: int, rounds: int) -> None:
-    """Print all tables."""
-    plain = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=pydantic_data_converter)
-    standard, quick = await connect_client(quick=False), await connect_client(quick=True)
-    variants = (
-        TemporalVariant("by hand", plain, ByHand),
-        TemporalVariant("by hand, local activities", plain, ByHand, is_local=True),
-        TemporalVariant("the same on a worker with Rescind's plugin", quick, ByHand, is_local=True),
-        TemporalVariant("Rescind", standard, WithSaga),
-        TemporalVariant("Rescind, quick steps", quick, WithSaga, is_local=True),
+async def create_variants() -> list[Variant]:
+    """Return the rows of the tables."""
+    return [
+        TemporalVariant(BY_HAND, await connect_without_plugin(), ByHand),
+        TemporalVariant(TOOLS, await connect_with_plugin(), WithTools),
+        TemporalVariant("Rescind, `undoable`", await connect_with_plugin(), WithUndoable),
+        TemporalVariant(f"{TOOLS} with a lock", await connect_with_plugin(), WithTools, lock=True),
+        TemporalVariant(f"{TOOLS} with encryption", await connect_with_plugin(encrypt=True), WithTools),
+        TemporalVariant(BY_HAND_LOCAL, await connect_without_plugin(), ByHand, local=True),
+        TemporalVariant(QUICK, await connect_with_plugin(quick=True), WithTools),
         DbosVariant(os.environ["RESCIND_LEDGER_ADMIN_DSN"]),
-    )
-    loads = [
-        LoadProfile(fails, count, runs * (3 if count > 1 else 1))
-        for fails in (False, True)
-        for count in (1, CONCURRENCY)
     ]
-    async with run_all_workers(variants):
-        await print_comparison(variants, loads, rounds)
-        await print_cpu_times(
-            variants, servers, LoadProfile(fails=False, concurrency=CONCURRENCY, runs=runs * 5)
-        )
-    await print_length_scaling(TemporalVariant("long sagas", quick, WithSaga, is_local=True))
-    print()
-    one_worker, two_workers = (
-        MultiprocessVariant(f"{count} worker{'s' * (count > 1)}", quick, WithSaga, workers=count)
-        for count in (1, 2)
+
+
+async def measure_turn(variant: Variant, load: Load, server_pids: Iterable[int] = ()) -> Sample:
+    """Run a load, and raise unless the provider received exactly the planned calls."""
+    params = WorkloadInput(seconds=load.latency_ms / 1000, fails=load.fails)
+
+    async def run_serially() -> None:
+        for _ in range(load.sagas // load.concurrency):
+            await variant.run_saga(params)
+
+    PROVIDER_CALLS.clear()
+    before, started = _read_cpu_seconds(server_pids), time.perf_counter()
+    await asyncio.gather(*(run_serially() for _ in range(load.concurrency)))
+    seconds, after = time.perf_counter() - started, _read_cpu_seconds(server_pids)
+    planned = Counter(forward=load.sagas * STEP_COUNT, undo=load.sagas * (STEP_COUNT - 1) * load.fails)
+    if planned != PROVIDER_CALLS:
+        raise RuntimeError(f"{variant.title} made the calls {PROVIDER_CALLS} instead of {planned}")
+    return Sample(
+        seconds / load.sagas, [(end - start) / load.sagas for start, end in zip(before, after, strict=True)]
     )
-    async with run_all_workers((one_worker, two_workers)):
-        await print_comparison(
-            (one_worker, two_workers),
-            [LoadProfile(fails=False, concurrency=2 * CONCURRENCY, runs=runs * 8)],
-            rounds,
-        )
+
+
+def _read_cpu_seconds(server_pids: Iterable[int]) -> list[float]:
+    return [time.process_time(), *(_read_server_cpu_seconds(psutil.Process(pid)) for pid in server_pids)]
+
+
+def _read_server_cpu_seconds(server: psutil.Process) -> float:
+    """Include running and exited children, which are PostgreSQL's backends."""
+    total = 0.0
+    for process in (server, *server.children()):
+        with suppress(psutil.NoSuchProcess):
+            cpu = process.cpu_times()
+            total += cpu.user + cpu.system + cpu.children_user + cpu.children_system
+    return total
+
+
+async def collect_samples(loads: Sequence[Load], seconds: float, servers: Mapping[str, int]) -> Samples:
+    """Warm up every variant, then measure each under each load once per round, while another round fits."""
+    deadline = time.monotonic() + seconds
+    variants, shuffler = await create_variants(), random.Random(0)
+    samples: Samples = {(variant.title, load): [] for variant in variants for load in loads}
+    async with AsyncExitStack() as stack:
+        for variant in variants:
+            await stack.enter_async_context(variant.run_worker())
+            await measure_turn(variant, Load(0, fails=True, concurrency=CONCURRENCY))
+        for number in itertools.count(1):
+            print(f"Round {number}", file=sys.stderr)
+            started = time.monotonic()
+            for load in loads:
+                for variant in shuffler.sample(variants, len(variants)):
+                    samples[variant.title, load].append(await measure_turn(variant, load, servers.values()))
+            if time.monotonic() + (time.monotonic() - started) > deadline:
+                break
+    return samples
+
+
+def list_ratios(samples: Samples, title: str, baseline: str, load: Load) -> list[float]:
+    """Return a variant's throughput relative to the baseline's in each round."""
+    pairs = zip(samples[title, load], samples[baseline, load], strict=True)
+    return [base.seconds / sample.seconds for sample, base in pairs]
+
+
+def print_table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> None:
+    """Print a Markdown table whose first column is text and whose others are figures."""
+    for cells in (header, ["---", *["---:"] * (len(header) - 1)], *rows):
+        print(f"| {' | '.join(map(str, cells))} |")
+    print()
+
+
+def print_throughput(samples: Samples, titles: Sequence[str], loads: Sequence[Load]) -> None:
+    """Print the median ratios to the hand-written activities, for loads of one latency."""
+    print_table(
+        [f"Provider latency {loads[0].latency_ms} ms", *loads],
+        (
+            [
+                title,
+                *(f"{statistics.median(list_ratios(samples, title, BY_HAND, load)):.2f}" for load in loads),
+            ]
+            for title in titles
+        ),
+    )
+
+
+def print_targets(samples: Samples) -> None:
+    """Print the median ratio for each target, and the range of the rounds."""
+    rows: list[list[object]] = []
+    for title, baseline, latency_ms, fails, target in TARGETS:
+        row: list[object] = [f"{title}, {latency_ms} ms, {'rolled back' if fails else 'committed'}", target]
+        for concurrency in (1, CONCURRENCY):
+            ratios = list_ratios(samples, title, baseline, Load(latency_ms, fails, concurrency))
+            median = statistics.median(ratios)
+            verdict = "met" if median >= target else "missed"
+            row.append(f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f}), {verdict}")
+        rows.append(row)
+    print_table(["Relative to the hand-written equivalent", "Target", "1 saga", f"{CONCURRENCY} sagas"], rows)
+
+
+def print_cpu(samples: Samples, titles: Sequence[str], servers: Iterable[str]) -> None:
+    """Print the median CPU time of each process per saga, without provider latency."""
+
+    def format_cell(title: str, process: int) -> str:
+        turns = (samples[title, Load(0, fails, CONCURRENCY)] for fails in (False, True))
+        medians = (statistics.median(sample.cpu_seconds[process] for sample in turn) for turn in turns)
+        return " / ".join(f"{seconds * 1000:.0f}" for seconds in medians)
+
+    processes = ["Worker and client", *servers]
+    print_table(
+        ["CPU ms, committed / rolled back", *processes],
+        ([title, *(format_cell(title, process) for process in range(len(processes)))] for title in titles),
+    )
 
 
 def main() -> None:
-    """Start temporary servers and run the benchmarks."""
+    """Start temporary servers and print the tables."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=20, help="workflows per sequential round")
-    parser.add_argument("--rounds", type=int, default=5, help="rounds per variant")
-    parser.add_argument("--work", metavar="QUEUE", help=argparse.SUPPRESS)
-    args = parser.parse_args()
-    logging.disable(logging.ERROR)  # each failure is logged with its traceback
-    if args.work:
-        asyncio.run(run_worker(args.work))
-        return
-    with tempfile.TemporaryDirectory(prefix="cost-") as folder, DevServers(folder, ui_port=0) as stack:
-        os.environ.update(settings(stack.description))
-        install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
-        servers = {name: service.process.pid for name, service in stack.description.services.items()}
-        asyncio.run(run_benchmarks(servers, args.runs, args.rounds))
+    parser.add_argument(
+        "--minutes", type=float, default=7, help="time limit; the first round always finishes"
+    )
+    seconds = parser.parse_args().minutes * 60
+    loads = [
+        Load(latency_ms, fails, concurrency)
+        for latency_ms in LATENCIES_MS
+        for fails in (False, True)
+        for concurrency in (1, CONCURRENCY)
+    ]
+    with run_durable_servers() as servers:
+        samples = asyncio.run(collect_samples(loads, seconds, servers))
+    titles = list(dict.fromkeys(title for title, _ in samples))
+    print(f"Medians of {len(samples[BY_HAND, loads[0]])} rounds on {os.cpu_count()} cores.\n")
+    for latency_ms in LATENCIES_MS:
+        print_throughput(samples, titles, [load for load in loads if load.latency_ms == latency_ms])
+    print_targets(samples)
+    print_cpu(samples, titles, servers)
 
 
 if __name__ == "__main__":

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any
 
 from dbos import DBOS, run_dbos_database_migrations
 
-from benchmarks.workloads import WorkloadInput, simulate_latency
+from benchmarks.workloads import WorkloadInput, call_provider
 
 
 class Refused(Exception):
@@ -20,7 +19,7 @@ class Refused(Exception):
 @DBOS.step()
 async def apply_step(seconds: float, *, fails: bool) -> float:
     """Apply one step."""
-    await simulate_latency(seconds)
+    await call_provider("forward", seconds)
     if fails:
         raise Refused
     return seconds
@@ -29,7 +28,7 @@ async def apply_step(seconds: float, *, fails: bool) -> float:
 @DBOS.step()
 async def undo_step(seconds: float) -> None:
     """Undo one step."""
-    await simulate_latency(seconds)
+    await call_provider("undo", seconds)
 
 
 @DBOS.workflow()
@@ -56,7 +55,7 @@ class DbosVariant:
         self._postgres = postgres.replace("postgresql://", "postgresql+psycopg://")
 
     @asynccontextmanager
-    async def run_workers(self) -> AsyncGenerator[None]:
+    async def run_worker(self) -> AsyncGenerator[None]:
         """Create the DBOS tables and run DBOS inside the block."""
         await asyncio.to_thread(run_dbos_database_migrations, self._postgres)
         config: Any = {"name": "cost", "system_database_url": self._postgres, "run_admin_server": False}
@@ -67,13 +66,11 @@ class DbosVariant:
         finally:
             await asyncio.to_thread(DBOS.destroy)
 
-    async def time_run(self, params: WorkloadInput) -> float:
-        """Run the workflow once and return the elapsed seconds."""
-        started = time.perf_counter()
+    async def run_saga(self, params: WorkloadInput) -> None:
+        """Run the workflow once."""
         handle = await DBOS.start_workflow_async(run_steps, params.seconds, params.steps, fails=params.fails)
         try:
             await handle.get_result()
         except Refused:
             if not params.fails:
                 raise
-        return time.perf_counter() - started

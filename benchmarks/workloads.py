@@ -1,6 +1,7 @@
-"""The cost benchmark's workload, as a saga and as a hand-written workflow without guarantees."""
+"""The cost benchmark's workload: a saga of tools, a saga of `undoable` activities, and a hand-written workflow."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any
@@ -8,11 +9,14 @@ from typing import Any
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-with workflow.unsafe.imports_passed_through():
-    from rescind import Call, Receipt, Repeat, Request, Restoration, Result, Saga, Tool
-    from rescind.evidence import Refused
+from rescind import Call, Receipt, Repeat, Request, Restoration, Result, Saga, Tool, undoable
+from rescind.evidence import Refused
 
-DEFAULT_STEP_COUNT = 5
+STEP_COUNT = 5
+_TIMEOUT = timedelta(seconds=10)
+
+PROVIDER_CALLS = Counter[str]()
+"""The calls of this process by kind, which show that every variant did the same work."""
 
 
 class WorkRequest(Request):
@@ -40,18 +44,24 @@ class WorkloadInput(WorkRequest):
         fails: Whether the last step is rejected.
         steps: The number of steps.
         local: Whether the hand-written workflow uses local activities.
+        lock: Whether the saga of tools declares a lock, which no other saga wants.
     """
 
-    steps: int = DEFAULT_STEP_COUNT
+    steps: int = STEP_COUNT
     local: bool = False
+    lock: bool = False
 
-    def build_request(self, number: int) -> WorkRequest:
-        """Return the request for a step, counting from 1."""
-        return WorkRequest(seconds=self.seconds, fails=self.fails and number == self.steps)
+    def build_requests(self) -> list[WorkRequest]:
+        """Return the request of each step."""
+        return [
+            WorkRequest(seconds=self.seconds, fails=self.fails and number == self.steps)
+            for number in range(1, self.steps + 1)
+        ]
 
 
-async def simulate_latency(seconds: float) -> None:
-    """Simulate the latency of an external service."""
+async def call_provider(kind: str, seconds: float) -> None:
+    """Count a call to the simulated provider and wait for its latency."""
+    PROVIDER_CALLS[kind] += 1
     if seconds:
         await asyncio.sleep(seconds)
 
@@ -59,7 +69,7 @@ async def simulate_latency(seconds: float) -> None:
 @activity.defn
 async def work(call: Call[WorkRequest]) -> WorkResult:
     """The tool's forward activity."""
-    await simulate_latency(call.request.seconds)
+    await call_provider("forward", call.request.seconds)
     if call.request.fails:
         raise Refused("refused")
     return WorkResult(seconds=call.request.seconds)
@@ -68,14 +78,14 @@ async def work(call: Call[WorkRequest]) -> WorkResult:
 @activity.defn
 async def unwork(receipt: Receipt[WorkRequest, WorkResult]) -> Restoration:
     """The tool's compensation."""
-    await simulate_latency(receipt.call.request.seconds)
+    await call_provider("undo", receipt.call.request.seconds)
     return Restoration.exact()
 
 
 @activity.defn
 async def bare_work(work: WorkRequest) -> WorkResult:
     """The hand-written forward activity."""
-    await simulate_latency(work.seconds)
+    await call_provider("forward", work.seconds)
     if work.fails:
         raise ApplicationError("refused", type="Refused", non_retryable=True)
     return WorkResult(seconds=work.seconds)
@@ -84,7 +94,7 @@ async def bare_work(work: WorkRequest) -> WorkResult:
 @activity.defn
 async def bare_unwork(work: WorkRequest) -> None:
     """The hand-written compensation."""
-    await simulate_latency(work.seconds)
+    await call_provider("undo", work.seconds)
 
 
 WORK_TOOL = Tool(
@@ -94,49 +104,54 @@ WORK_TOOL = Tool(
     compensate=unwork,
     is_reversible=True,
     repeat=Repeat.DEDUPLICATED,
-    timeout=timedelta(seconds=5),
-    undo_timeout=timedelta(seconds=5),
+    timeout=_TIMEOUT,
+    undo_timeout=_TIMEOUT,
     quick=True,
 )
+undoable(bare_work, undo=bare_unwork, idempotent=True, refused=["Refused"])
 
 
 @workflow.defn
-class WithSaga:
-    """The workload as a saga."""
+class WithTools:
+    """The workload as a saga of tools."""
 
     @workflow.run
-    async def run(self, params: WorkloadInput) -> float:
+    async def run(self, params: WorkloadInput) -> None:
         """Run the steps."""
-        total = 0.0
-        async with Saga() as saga:
-            for number in range(1, params.steps + 1):
-                total += (await saga.step(WORK_TOOL, params.build_request(number))).seconds
+        async with Saga(locks=[workflow.info().workflow_id] if params.lock else []) as saga:
+            for request in params.build_requests():
+                await saga.step(WORK_TOOL, request)
             await saga.commit()
-        return total
+
+
+@workflow.defn
+class WithUndoable:
+    """The workload as a saga of the hand-written activities."""
+
+    @workflow.run
+    async def run(self, params: WorkloadInput) -> None:
+        """Run the steps."""
+        async with Saga() as saga:
+            for request in params.build_requests():
+                await workflow.execute_activity(bare_work, request, start_to_close_timeout=_TIMEOUT)
+            await saga.commit()
 
 
 @workflow.defn
 class ByHand:
-    """The baseline: plain activities with saga-like summaries and a list of compensations."""
+    """The baseline: plain activities and a list of compensations."""
 
     @workflow.run
-    async def run(self, params: WorkloadInput) -> float:
+    async def run(self, params: WorkloadInput) -> None:
         """Run the steps."""
         run: Callable[..., Awaitable[Any]]
         run = workflow.execute_local_activity if params.local else workflow.execute_activity
-        options: dict[str, Any] = {"start_to_close_timeout": timedelta(seconds=8)}
         done: list[WorkRequest] = []
-        total = 0.0
         try:
-            for number in range(1, params.steps + 1):
-                request = params.build_request(number)
-                summary = f"benchmark.work seconds={params.seconds}"
-                total += (await run(bare_work, request, summary=summary, **options)).seconds
+            for request in params.build_requests():
+                await run(bare_work, request, start_to_close_timeout=_TIMEOUT)
                 done.append(request)
         except Exception:
             for request in reversed(done):
-                await run(
-                    bare_unwork, request, summary=f"undo: benchmark.work seconds={params.seconds}", **options
-                )
+                await run(bare_unwork, request, start_to_close_timeout=_TIMEOUT)
             raise
-        return total

@@ -1,0 +1,118 @@
+"""The Temporal variants of the cost benchmark, and the servers that they run on."""
+
+import logging
+import os
+import secrets
+import tempfile
+import uuid
+from collections.abc import Generator
+from contextlib import AbstractAsyncContextManager, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from temporalio.client import Client, WorkflowFailureError
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import Worker, WorkflowRunner
+from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
+
+from benchmarks.workloads import (
+    WORK_TOOL,
+    ByHand,
+    WithTools,
+    WithUndoable,
+    WorkloadInput,
+    bare_unwork,
+    bare_work,
+)
+from rescind import RescindPlugin
+from rescind.ledger import install
+from rescind.plugin._payload_converter import with_pydantic_support
+from rescind.plugin._sandbox import skip_serialization_context, with_passthrough
+from rescind_dev import settings
+from rescind_dev.durable import DurableServers
+
+
+class Variant(Protocol):
+    """An implementation of the workload."""
+
+    @property
+    def title(self) -> str:
+        """The row label."""
+        ...
+
+    def run_worker(self) -> AbstractAsyncContextManager[object]:
+        """Run the variant's worker inside the block."""
+        ...
+
+    async def run_saga(self, params: WorkloadInput) -> None:
+        """Run the workload once. Only the planned failure is suppressed."""
+        ...
+
+
+@dataclass(frozen=True)
+class TemporalVariant:
+    """A workflow with a worker of its own. All variants start workflows and activities eagerly."""
+
+    title: str
+    client: Client
+    workflow: type[ByHand | WithTools | WithUndoable]
+    local: bool = False
+    lock: bool = False
+
+    def run_worker(self) -> Worker:
+        """Return the worker. One with no activities of its own could not start Rescind's eagerly."""
+        runner: WorkflowRunner = SandboxedWorkflowRunner()
+        if self.workflow is ByHand:  # the same optimizations that the plugin applies
+            runner = with_passthrough(SandboxedWorkflowRunner(), [WORK_TOOL], [], strict=False)
+            runner = skip_serialization_context(runner, self.client.data_converter)
+        return Worker(
+            self.client,
+            task_queue=self.title,
+            workflows=[self.workflow],
+            activities=[bare_work, bare_unwork],
+            workflow_runner=runner,
+        )
+
+    async def run_saga(self, params: WorkloadInput) -> None:
+        """Execute the workflow."""
+        try:
+            await self.client.execute_workflow(
+                self.workflow.run,
+                params.model_copy(update={"local": self.local, "lock": self.lock}),
+                id=f"cost-{uuid.uuid4()}",
+                task_queue=self.title,
+                request_eager_start=True,
+            )
+        except WorkflowFailureError as error:
+            is_incomplete = (
+                isinstance(error.cause, ApplicationError) and error.cause.type == "RollbackIncomplete"
+            )
+            if is_incomplete or not params.fails:
+                raise
+
+
+async def connect_without_plugin() -> Client:
+    """Connect a client with the payload converter that the plugin would set."""
+    return await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=with_pydantic_support(None))
+
+
+async def connect_with_plugin(*, quick: bool = False, encrypt: bool = False) -> Client:
+    """Connect a client with the Rescind plugin and no system worker."""
+    keys = f"benchmark:{secrets.token_urlsafe(32)} digest:{secrets.token_urlsafe(32)}" if encrypt else ""
+    plugin = RescindPlugin([WORK_TOOL], operations=False, quick_steps=quick, keys=keys)
+    return await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
+
+
+@contextmanager
+def run_durable_servers() -> Generator[dict[str, int]]:
+    """Run Temporal and PostgreSQL, which both flush every commit to disk, and yield their process IDs."""
+    logging.disable(logging.ERROR)  # each planned failure is logged with its traceback
+    with (
+        tempfile.TemporaryDirectory(prefix="cost-") as folder,
+        DurableServers(Path(folder), retention_seconds=86_400, is_new=True) as servers,
+    ):
+        os.environ.update(settings(servers.description))
+        install(os.environ["RESCIND_LEDGER_ADMIN_DSN"], workers=["rescind_ledger_worker"])
+        services = servers.description.services
+        yield {"Temporal": services["temporal"].process.pid, "PostgreSQL": services["postgres"].process.pid}
