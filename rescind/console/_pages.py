@@ -151,7 +151,8 @@ async def _resolve_name(ledger: Ledger, name: str) -> str:
 
 def _mask_step(effect: EffectView, step: StepReport) -> _StepRow:
     """Mask the request and the result together, because each may quote the other's sensitive values."""
-    masked = mask_stored_request([effect.request, effect.result], effect.origin)
+    # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
+    masked = mask_stored_request([effect.request, effect.result if effect.version else None], effect.origin)
     return _StepRow(step, *cast("tuple[JsonValue, JsonValue]", masked))
 
 

@@ -1,7 +1,7 @@
 """Renders the templates. Every value is escaped, including invisible characters."""
 
 from datetime import UTC, datetime
-from typing import Any, cast
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -60,24 +60,25 @@ TEMPLATES = Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-cast("dict[str, Any]", TEMPLATES.globals).update(
-    url=build_url,
-    fingerprint=compute_fingerprint,
-    format_command=format_command,
-    format_undo_reason=format_undo_reason,
-    MAX_NOTE_CHARS=MAX_NOTE_CHARS,
-    MAX_NAME_CHARS=MAX_OPERATOR_NAME_CHARS,
-)
-TEMPLATES.filters.update(
-    approver_count=format_approver_count,
-    duration=format_duration,
-    fields=_list_fields,
-    relative_time=_format_relative_time,
-    saga_id=strip_namespace,
-    saga_path=format_saga_path,
-    saga_status=format_saga_status,
-    short_name=get_short_name,
-    step_note=format_step_note,
-    step_state=format_step_state,
-    utc=_format_time,
-)
+_GLOBALS: dict[str, Any] = {
+    "url": build_url,
+    "fingerprint": compute_fingerprint,
+    "format_command": format_command,
+    "format_undo_reason": format_undo_reason,
+    "MAX_NOTE_CHARS": MAX_NOTE_CHARS,
+    "MAX_NAME_CHARS": MAX_OPERATOR_NAME_CHARS,
+}
+_FILTERS: dict[str, Any] = {
+    "approver_count": format_approver_count,
+    "fields": _list_fields,
+    "relative_time": _format_relative_time,
+    "saga_id": strip_namespace,
+    "saga_path": format_saga_path,
+    "saga_status": format_saga_status,
+    "short_name": get_short_name,
+    "step_note": format_step_note,
+    "step_state": format_step_state,
+    "utc": _format_time,
+}
+TEMPLATES.globals.update(_GLOBALS)
+TEMPLATES.filters.update(_FILTERS)
