@@ -24,6 +24,7 @@ from rescind.ledger._results import (
     Finished,
     Go,
     LedgerRefusal,
+    OpenedUnwind,
     OutstandingEffectRow,
     RecordedStep,
     Replay,
@@ -67,6 +68,7 @@ _DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
 _DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
     list[OutstandingEffectRow]
 )
+_DECODE_OPENED_UNWIND: ResultDecoder[OpenedUnwind] = object_decoder(OpenedUnwind)
 _DECODE_UNDO_ORDERS: ResultDecoder[dict[str, UndoOrder]] = single_value_decoder(dict[str, UndoOrder])
 _DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
 
@@ -298,6 +300,14 @@ class Ledger(
         committed; claim it first.
         """
         return await self._call_function(_DECODE_OUTSTANDING, "unwind", saga, epoch, limit)
+
+    async def open_unwind(
+        self, saga: str, epoch: int, *, limit: int, expected: Iterable[str]
+    ) -> OpenedUnwind:
+        """Combine `unwind` with `missing` for the `expected` keys."""
+        return await self._call_function(
+            _DECODE_OPENED_UNWIND, "open_unwind", saga, epoch, limit, list(expected)
+        )
 
     async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[OutstandingEffectRow]:
         """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""

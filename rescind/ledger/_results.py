@@ -281,6 +281,15 @@ class OutstandingEffectRow:
 
 
 @dataclass(frozen=True, slots=True)
+class OpenedUnwind:
+    """The outstanding effects, newest first, the expected keys that have no record, and the saga's `min_version`."""
+
+    standing: list[OutstandingEffectRow]
+    missing: list[str]
+    min_version: int
+
+
+@dataclass(frozen=True, slots=True)
 class ApproverVote:
     """An approver's decision. `identity` tells how `who` was established."""
 

@@ -93,6 +93,16 @@ create or replace function missing(keys text[]) returns jsonb language sql stabl
     where not exists (select from effect where key = k)
 $$;
 
+-- `unwind`, `missing` and the saga's minimum version, in one round trip.
+create or replace function open_unwind(saga_id text, caller_epoch int, row_limit int, keys text[]) returns jsonb
+language plpgsql as $$
+declare
+    outstanding jsonb := unwind(saga_id, caller_epoch, row_limit);
+begin
+    return outstanding || missing(keys)
+        || jsonb_build_object('min_version', (select coalesce(min_version, 0) from saga where id = saga_id));
+end $$;
+
 create or replace function report(saga_id text, caller_epoch int, report_body jsonb) returns jsonb
 language plpgsql as $$
 declare
@@ -116,4 +126,4 @@ begin
         from effect where key = effect_key and saga = saga_id);
 end $$;
 
-select grant_to_workers('fetch_step');
+select grant_to_workers('fetch_step', 'open_unwind');

@@ -104,17 +104,16 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 def _create_unwind_openers(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=BEGIN_UNWIND_ACTIVITY.name)
     async def open_unwind(params: BeginUnwindInput) -> BeginUnwindResult:
+        saga, size = runtime.ledger_saga_id(params.saga), runtime.undo_page_size
+        expected = (make_effect_key(params.saga, step) for step in params.expected.changes())
         with _fail_on_takeover():
-            saga = runtime.ledger_saga_id(params.saga)
-            outstanding = await runtime.ledger.unwind(saga, params.epoch, limit=runtime.undo_page_size + 1)
-        lost = await _record_lost_steps(runtime, params)
-        [row] = await runtime.ledger.look_again([saga])
-        page = outstanding[: runtime.undo_page_size]
+            opened = await runtime.ledger.open_unwind(saga, params.epoch, limit=size + 1, expected=expected)
+        await _record_lost_steps(runtime, params, opened.missing)
         return BeginUnwindResult(
-            standing=[_to_outstanding_effect(runtime, params, effect) for effect in page],
-            more=len(outstanding) > runtime.undo_page_size,
-            lost=[_step_id_from_key(params, key) for key in lost],
-            min_version=row.min_version,
+            standing=[_to_outstanding_effect(runtime, params, effect) for effect in opened.standing[:size]],
+            more=len(opened.standing) > size,
+            lost=[_step_id_from_key(params, key) for key in opened.missing],
+            min_version=opened.min_version,
             shown=await has_state_attribute(activity.client()),
         )
 
@@ -177,17 +176,13 @@ async def _explain_stuck_step(runtime: WorkerRuntime, step: StepRef) -> str:
     return format_missing_tool(step.tool)
 
 
-async def _record_lost_steps(runtime: WorkerRuntime, params: BeginUnwindInput) -> list[str]:
-    """Record applied steps that have no row as in doubt, so that the saga cannot close as undone. Return their keys."""
-    lost = await runtime.ledger.missing(
-        make_effect_key(params.saga, step) for step in params.expected.changes()
-    )
+async def _record_lost_steps(runtime: WorkerRuntime, params: SagaRef, lost: Sequence[str]) -> None:
+    """Record applied steps that have no row as in doubt, so that the saga cannot close as undone."""
     for key in lost:
         address = EffectAddress(runtime.ledger_saga_id(params.saga), params.epoch, key, (0,))
         await runtime.ledger.mistrust(
             address, late=0, why="the step was applied, but the ledger lost its record"
         )
-    return lost
 
 
 def _step_id_from_key(params: SagaRef, key: str) -> str:
