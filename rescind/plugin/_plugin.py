@@ -39,7 +39,7 @@ from rescind.reconciliation._search_attributes import try_ensure_search_attribut
 from rescind.recovery._sweep_schedule import fetch_sweep_count
 from rescind.recovery._sweep_workflow import Sweeping
 from rescind.saga._forwarded_headers import ForwardedHeadersInterceptor
-from rescind.saga._interceptor import EnableQuickStepsInterceptor, SagaInterceptor
+from rescind.saga._interceptor import EnableLocalActivitiesInterceptor, SagaInterceptor
 from rescind.worker._heartbeats import StepHeartbeatInterceptor
 from rescind.worker._masking import MaskingInterceptor
 from rescind.worker._metrics import WorkerMetrics
@@ -194,9 +194,9 @@ class RescindPlugin(SimplePlugin):
         self._load_operator_policy()
         tools = self._select_tools(config)
         WorkerSetup(self._runtime, tools, self._alerting).configure(config)
-        has_cache = config.get("max_cached_workflows", 1) > 0  # without one the SDK drops local activities
-        if self._quick_steps and has_cache:
-            config["interceptors"] = [*config.get("interceptors", ()), EnableQuickStepsInterceptor()]
+        if config.get("max_cached_workflows", 1) > 0:  # without a cache the SDK drops local activities
+            enable_local = EnableLocalActivitiesInterceptor(quick_steps=self._quick_steps)
+            config["interceptors"] = [*config.get("interceptors", ()), enable_local]
         runner = self._with_passthrough(config.get("workflow_runner"), config.get("workflows", ()))
         config["workflow_runner"] = (
             skip_serialization_context(runner, client.data_converter) if client else runner

@@ -22,6 +22,8 @@ BEGIN_CHILD_UNWIND_ACTIVITY = ActivitySpec("rescind.open_part", BeginChildUnwind
 READ_UNDO_ORDER_ACTIVITY = ActivitySpec("rescind.read_undo_order", ReadUndoOrderInput, ReadUndoOrderResult)
 MARK_STUCK_ACTIVITY: ActivitySpec[UndoInput, None] = ActivitySpec("rescind.give_up", UndoInput, None)
 STORE_REPORT_ACTIVITY = ActivitySpec("rescind.report", StoreReportInput, FinalStepTable)
+STORE_REPORT_LOCALLY_ACTIVITY = ActivitySpec("rescind.report_locally", StoreReportInput, StoreReportInput)
+"""Returns its input, which the history of a local activity lacks, so that a failover repair can restore the report."""
 HAS_CHILD_CLOSED_ACTIVITY = ActivitySpec(
     "rescind.has_closed", ChildWorkflowRef, bool, wait_for_cancellation=False
 )

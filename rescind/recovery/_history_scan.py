@@ -22,6 +22,7 @@ from rescind.contract._errors import RescindError
 from rescind.encryption._context import get_workflow_converter
 from rescind.encryption._failures import decode_failure_messages
 from rescind.protocol._keys import get_foreign_namespace_id
+from rescind.protocol._saga_activities import STORE_REPORT_LOCALLY_ACTIVITY
 from rescind.recovery._sweep_workflow import SWEEP_WORKFLOW
 from rescind.worker._workflow_status import LOCAL_ACTIVITY_MARKER, is_unkeyed_seal
 
@@ -204,6 +205,8 @@ class _RunReader:
                 self._keep(event, activity, {**step, "request": None})
             case _ if undone := self._quick_steps.get(activity_id.rpartition("/undo")[0]):
                 self._keep(event, activity, {**undone, "whole": False})
+            case _ if name == STORE_REPORT_LOCALLY_ACTIVITY.name and activity.has_succeeded:
+                self._keep(event, activity, activity.result)
             case _ if is_unkeyed_seal(name, activity_id):
                 self._keep(event, activity, {"saga": f"{self._run.id}/{self._first_run_id}"})
             case _:

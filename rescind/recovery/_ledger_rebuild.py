@@ -170,7 +170,10 @@ class LedgerRebuilder:
                 )
             case _saga_activities.BEGIN_UNWIND_ACTIVITY.name:
                 return await ledger.restore_saga(saga, SagaState.UNWINDING)
-            case _saga_activities.STORE_REPORT_ACTIVITY.name if activity.saga in self.restored:
+            case (
+                _saga_activities.STORE_REPORT_ACTIVITY.name
+                | _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name
+            ) if activity.saga in self.restored:
                 await ledger.report(saga, REPAIR_EPOCH, params["report"])
                 return True
             case CLAIM_SAGA_ACTIVITY.name if epoch := activity.result["epoch"]:

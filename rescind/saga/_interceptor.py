@@ -28,7 +28,7 @@ from rescind.contract._catalogue import Catalogue
 from rescind.protocol._checkpoint import SAGA_HEADER
 from rescind.protocol._open_saga_query import OPEN_SAGA_HEADER_PREFIX, OPEN_SAGA_QUERY
 from rescind.saga._explicit_undo import ExplicitUndoInterceptor
-from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION
+from rescind.saga._local_activities import QUICK_STEPS_EXTERN_FUNCTION, WORKFLOW_CACHE_EXTERN_FUNCTION
 from rescind.saga._propagation import SagaHeaderInterceptor, run_with_inherited_saga
 from rescind.saga._registry import QUERY, find_registry, owns_saga
 from rescind.saga._remote_interceptor import RemoteCallInterceptor
@@ -110,15 +110,20 @@ class SagaInterceptor(worker.Interceptor):
         return _SagaInboundInterceptor
 
 
-class EnableQuickStepsInterceptor(worker.Interceptor):
-    """Enables running quick steps as local activities on this worker."""
+class EnableLocalActivitiesInterceptor(worker.Interceptor):
+    """Lets a worker with a workflow cache run reports, and optionally quick steps, as local activities."""
+
+    def __init__(self, *, quick_steps: bool) -> None:
+        self._quick_steps = quick_steps
 
     def workflow_interceptor_class(
         self,
         input: WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter name)
     ) -> None:
         """See base class."""
-        input.unsafe_extern_functions[QUICK_STEPS_EXTERN_FUNCTION] = lambda: True
+        input.unsafe_extern_functions[WORKFLOW_CACHE_EXTERN_FUNCTION] = lambda: True
+        if self._quick_steps:
+            input.unsafe_extern_functions[QUICK_STEPS_EXTERN_FUNCTION] = lambda: True
 
 
 class _SagaInboundInterceptor(WorkflowInboundInterceptor):

@@ -27,6 +27,9 @@ from rescind.saga._start_activity import make_activity_error
 QUICK_STEPS_EXTERN_FUNCTION = "rescind_quick_here"
 """Registered by workers that run quick steps as local activities."""
 
+WORKFLOW_CACHE_EXTERN_FUNCTION = "rescind_has_cache"
+"""Registered by workers with a workflow cache, without which the SDK can drop a local activity."""
+
 _QUICK_STEPS_PATCH = "rescind-quick-steps"
 
 _MAX_LOCAL_ACTIVITIES_PER_TASK = 200
@@ -74,6 +77,17 @@ class LocalActivityPolicy:
     def should_report_locally(self, queue: str | None) -> bool:
         """Return whether the report should be stored by a local activity, like the undos before it."""
         return self._is_enabled is True and _is_current_task_queue(queue) and self._can_run_locally()
+
+    def should_end_unwind_locally(self, *, can_receive_events: bool) -> bool:
+        """Return whether a saga of regular steps should store its report locally. Call it once per run.
+
+        That saves an activity task and a workflow task. Temporal may discard the task, but the history already has the
+        unwind and its results, so a repeated task only stores the report again.
+        """
+        is_possible = WORKFLOW_CACHE_EXTERN_FUNCTION in workflow.extern_functions() and not can_receive_events
+        # On replay only the marker counts, because workers and releases may differ in both conditions.
+        is_wanted = not self.was_used and (is_possible or workflow.unsafe.is_replaying())
+        return is_wanted and workflow.patched("rescind-local-report")
 
     def require_regular_activity(self) -> None:
         """Make the next activity a regular one, because its effect would break a retry of this workflow task."""

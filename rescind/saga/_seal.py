@@ -7,8 +7,7 @@ import asyncio
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind._temporal_compat import can_receive_events, has_runnable_tasks
-from rescind.approvals._decisions import Verdict
+from rescind._temporal_compat import has_runnable_tasks
 from rescind.contract._errors import SagaRefused, get_failure_type, raise_if_taken_over
 from rescind.protocol._keys import seal_digest
 from rescind.protocol._payloads import SealInput
@@ -59,12 +58,7 @@ def must_record_before_seal(context: SagaContext) -> bool:
     """
     if context.key:
         return True
-    has_own_handlers = not context.has_approval_handlers
-    is_needed = (
-        context.final
-        or context.local_activities.was_used
-        or can_receive_events(ignored_updates=() if has_own_handlers else tuple(Verdict))
-    )
+    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
     # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
     return (is_needed or workflow.unsafe.is_replaying()) and workflow.patched("rescind-records-before-seal")
 

@@ -15,6 +15,8 @@ from temporalio import workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.exceptions import ApplicationError
 
+from rescind._temporal_compat import can_receive_events
+from rescind.approvals._decisions import Verdict
 from rescind.contract._errors import SagaRefused
 from rescind.protocol import _report
 from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSagaPosition, SagaCheckpoint
@@ -208,6 +210,10 @@ class SagaContext:
     def parent(self) -> ChildSagaPosition | None:
         """The position in the root saga, or None if this is the root."""
         return self.inherited.under
+
+    def can_receive_events(self) -> bool:
+        """Return whether the workflow has a pending command, or a message handler other than those for approvals."""
+        return can_receive_events(ignored_updates=tuple(Verdict) if self.has_approval_handlers else ())
 
     def push_step(
         self,

@@ -6,6 +6,7 @@ Functions that run activities raise `SagaTakenOver` if this run no longer owns t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
@@ -18,6 +19,7 @@ from rescind.contract._errors import (
     raise_if_taken_over,
 )
 from rescind.contract._sensitive import find_secrets, mask_text
+from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._keys import prefix_with_saga_key
 from rescind.protocol._payloads import (
@@ -33,6 +35,7 @@ from rescind.protocol._saga_activities import (
     BEGIN_UNWIND_ACTIVITY,
     MARK_STUCK_ACTIVITY,
     STORE_REPORT_ACTIVITY,
+    STORE_REPORT_LOCALLY_ACTIVITY,
 )
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState
@@ -310,14 +313,7 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
         report=report.model_dump(mode="json"),
         table=context.render_table(headline),
     )
-    local = context.local_activities.should_report_locally(context.task_queue)
-    handle = start_internal_activity(
-        STORE_REPORT_ACTIVITY, params, "report", headline, queue=context.task_queue, local=local
-    )
-    try:
-        await context.local_activities.await_activity(handle, name=STORE_REPORT_ACTIVITY.name, local=local)
-    except ActivityError as failure:
-        raise SagaTakenOver(get_cause_message(failure)) from failure
+    await _store_report(context, params, headline)
     if outcome is Outcome.INCOMPLETE:
         await open_reconciliation(
             context.saga,
@@ -326,6 +322,24 @@ async def finish_unwind(context: SagaContext, error: BaseException) -> SagaRepor
             min_version=context.min_version,
         )
     return report
+
+
+async def _store_report(context: SagaContext, params: StoreReportInput, summary: str) -> None:
+    spec: ActivitySpec[StoreReportInput, Any] = STORE_REPORT_ACTIVITY
+    policy = context.local_activities
+    local = policy.should_report_locally(context.task_queue)
+    is_own_saga = context.task is not None and not context.key
+    if (
+        is_own_saga
+        and not local
+        and policy.should_end_unwind_locally(can_receive_events=context.can_receive_events())
+    ):
+        spec, local = STORE_REPORT_LOCALLY_ACTIVITY, True
+    handle = start_internal_activity(spec, params, "report", summary, queue=context.task_queue, local=local)
+    try:
+        await policy.await_activity(handle, name=spec.name, local=local)
+    except ActivityError as failure:
+        raise SagaTakenOver(get_cause_message(failure)) from failure
 
 
 def _build_unwind_report(context: SagaContext, error: BaseException) -> SagaReport:

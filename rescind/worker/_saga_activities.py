@@ -34,6 +34,7 @@ from rescind.protocol._saga_activities import (
     READ_UNDO_ORDER_ACTIVITY,
     SEAL_ACTIVITY_NAME,
     STORE_REPORT_ACTIVITY,
+    STORE_REPORT_LOCALLY_ACTIVITY,
 )
 from rescind.protocol._states import SagaState
 from rescind.protocol._step_queue import (
@@ -84,6 +85,11 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         await retry_cleared_conflicts(activity.client(), runtime, params.saga)
         return params.table
 
+    @activity.defn(name=STORE_REPORT_LOCALLY_ACTIVITY.name)
+    async def report_locally(params: StoreReportInput) -> StoreReportInput:
+        await report(params)
+        return params
+
     @activity.defn(name=HAS_CHILD_CLOSED_ACTIVITY.name)
     async def has_closed(params: ChildWorkflowRef) -> bool:
         owner = await describe_owner_workflow(activity.client(), params.child)
@@ -94,6 +100,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         give_up,
         seal,
         report,
+        report_locally,
         has_closed,
         *_create_queue_checks(runtime),
         *create_lock_activities(runtime),

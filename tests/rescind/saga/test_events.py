@@ -6,8 +6,11 @@ from datetime import timedelta
 import pytest
 from temporalio import workflow
 
+from rescind import SagaReport, SagaState
+from rescind.protocol._saga_activities import STORE_REPORT_LOCALLY_ACTIVITY
+from rescind.recovery._history_scan import _RunReader
 from tests.rescind.conftest import NewWorker
-from tests.rescind.saga.scripted import COMMIT, Script, ScriptedWithoutHandlers, saga, step
+from tests.rescind.saga.scripted import COMMIT, FAIL, Script, ScriptedWithoutHandlers, saga, step
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
@@ -79,3 +82,23 @@ async def test_the_seal_is_a_regular_activity_in_a_workflow_with_handlers(sagas:
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
     await handle.result()
     assert (await sagas.events(handle)).count("activity_task_scheduled") == 2
+
+
+@pytest.mark.parametrize(("cached", "extra_activities"), [(10, 1), (0, 2)])
+async def test_a_rollback_stores_its_report_locally_if_the_worker_has_a_cache(
+    sagas: Sagas, world: World, new_worker: NewWorker, cached: int, extra_activities: int
+) -> None:
+    """Either way the ledger has the report, and a failover repair finds it in the history."""
+    async with new_worker(workflows=[ScriptedWithoutHandlers], max_cached_workflows=cached):
+        script = Script(world=world.name, instructions=[saga(step("a"), step("b"), FAIL)])
+        handle = await sagas.start(ScriptedWithoutHandlers.run, script)
+        report = await sagas.report(handle)
+    assert world.things == {}
+    assert (await sagas.events(handle)).count("activity_task_scheduled") == 4 + extra_activities
+    view = await sagas.view(handle)
+    assert (view.state, SagaReport.model_validate(view.report)) == (SagaState.CLOSED, report)
+    last = (await _RunReader(sagas.client, await handle.describe()).read())[-1]
+    assert (last.name == STORE_REPORT_LOCALLY_ACTIVITY.name, last.params["report"]) == (
+        bool(cached),
+        view.report,
+    )
