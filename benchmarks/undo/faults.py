@@ -1,93 +1,29 @@
-"""Fault injection. The seed determines the affected steps, identically for every contestant."""
+"""Injects a scenario's fault into the vendors' responses."""
 
 from __future__ import annotations
 
-import random
 import time
 from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
-from enum import StrEnum
-from functools import cached_property
-from threading import Event, Lock, Thread
+from dataclasses import replace
+from threading import Event, Lock
 from typing import Any
 
-from benchmarks.undo.scoring import Expectation, StateChange
-from benchmarks.undo.steps import Task
+from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS
+from benchmarks.undo.scenarios import KILL_FAULTS, SECOND_EXECUTION_FAULTS, STOP_FAULTS, Fault, Scenario
+from benchmarks.undo.scoring import (
+    Expectation,
+    Judgement,
+    ReportedOutcome,
+    StateChange,
+    score_run,
+    score_two_executions,
+)
 from benchmarks.undo.vendor_state import Request, Snapshot, VendorError, VendorState
 
-
-class Fault(StrEnum):
-    """The fault of a run. Member names seed the random generator, so renaming one changes the results."""
-
-    NOTHING = "no fault"
-    REFUSED = "a step is rejected"
-    REQUEST_LOST = "a request is lost"
-    REPLY_LOST = "a reply is lost"
-    LATE = "a call takes effect after a disconnect"
-    SILENT = "all replies to a step are lost"
-    UNDO_LOST = "the reply to an undo is lost"
-    SAME = "another writer changes the same data"
-    BESIDE = "another writer changes adjacent data"
-    KILLED = "the worker is killed"
-    CANCELLED = "the task is cancelled"
-    TERMINATED = "the workflow is terminated"
-
-
-STOP_FAULTS = (Fault.CANCELLED, Fault.TERMINATED)
-"""Faults that stop the task during a call that has already taken effect."""
-
-IN_DOUBT_FAULTS = (Fault.REQUEST_LOST, Fault.REPLY_LOST, Fault.LATE, Fault.SILENT, Fault.KILLED)
-"""Faults that leave a call without a response. A retry may succeed, so some of these runs reject no later step."""
-
-
-@dataclass(frozen=True)
-class Scenario:
-    """A task with one fault.
-
-    Attributes:
-        task: The task.
-        fault: The fault to inject.
-        fault_step: The index of the affected step.
-        rejected_step: The index of the step that the vendor rejects, or the step count if there is none.
-    """
-
-    task: Task
-    fault: Fault
-    fault_step: int
-    rejected_step: int
-
-    @classmethod
-    def from_seed(cls, seed: int, task: Task, fault: Fault) -> Scenario:
-        """Generate the scenario for this seed."""
-        rng, steps = random.Random(f"{seed}/{task.name}/{fault.name}"), len(task.steps)
-        if fault is Fault.REFUSED:
-            at = rng.randrange(1, steps)
-            return cls(task, fault, at, at)
-        if fault is Fault.NOTHING or fault in STOP_FAULTS:
-            return cls(task, fault, rng.randrange(steps), steps)
-        at = rng.randrange(steps - 1)
-        return cls(task, fault, at, rng.randrange(at + 1, steps + (fault in IN_DOUBT_FAULTS)))
-
-    @cached_property
-    def operator_steps(self) -> frozenset[int]:
-        """The steps that no system could resolve without an operator.
-
-        These have an unknown outcome and no lookup, were overwritten by another writer, or are irreversible steps
-        of a task that cannot complete.
-        """
-        steps, step = self.task.steps, self.task.steps[self.fault_step]
-        unresolvable = set[int]()
-        if self.fault in IN_DOUBT_FAULTS and not step.offer.has_lookup:
-            unresolvable |= set() if step.offer.keys and self.fault is not Fault.SILENT else {self.fault_step}
-        if self.fault is Fault.SAME and step.verb != "add":
-            unresolvable |= {self.fault_step}
-        if self.rejected_step == len(steps) and self.fault not in STOP_FAULTS and not unresolvable:
-            return frozenset()
-        acted = range(self.fault_step + 1 if self.fault in STOP_FAULTS else self.rejected_step)
-        return frozenset(unresolvable | {index for index in acted if steps[index].offer.back == "never"})
-
+HOLDING_FAULTS = (*STOP_FAULTS, *KILL_FAULTS, Fault.CONCURRENT)
+"""Faults for which the vendor applies the affected step and withholds the response until the runner has acted."""
 
 UNDO_CALL_INDEX, READ_CALL_INDEX = -1, -2
 """Pseudo step indexes for writes and reads that are not steps of the task."""
@@ -104,18 +40,22 @@ class FaultInjector:
     """Wraps a run's vendor state and injects its fault.
 
     Attributes:
-        is_waiting: Set once a call has taken effect and its response is held until `release_response`.
+        is_reached: Set once the runner should act: a response is held, or a step was rejected before a restart.
+        is_overtaken: Set once the second execution has applied the affected step.
+        was_held_too_long: The caller timed out before the runner acted, so the run did not test its fault.
     """
 
     def __init__(self, run: Scenario) -> None:
         self.run, self.world = run, VendorState()
         self.before = self.world.snapshot()
-        self.is_waiting, self._released = Event(), Event()
+        self.is_reached, self.is_overtaken, self._released = Event(), Event(), Event()
+        self.was_held_too_long = False
         self._lock, self._attempts, self._in_flight = Lock(), Counter[int](), 0
         self._external_change = StateChange()
+        self._late_call: tuple[float, Request] | None = None
 
     def handle_request(self, request: Request) -> dict[str, Any]:
-        """Return the vendor's response.
+        """Return the vendor's response to the first execution.
 
         Raises:
             VendorError: The vendor rejects the call.
@@ -124,13 +64,21 @@ class FaultInjector:
         other = READ_CALL_INDEX if request.method == "GET" else UNDO_CALL_INDEX
         index = next((n for n, step in enumerate(self.run.task.steps) if request.matches_step(step)), other)
         with self._track_call(index) as attempt:
-            self._inject_before(index, attempt)
+            self._apply_late_call()
+            self._inject_before(request, index, attempt)
             if index == self.run.fault_step and attempt == 1 and self.run.fault is Fault.LATE:
-                self._apply_late(request)
+                self._late_call = (time.monotonic() + LATE_EFFECT_SECONDS, request)
                 raise DropConnection
             response = self.world.handle_request(request)
             self._inject_after(index, attempt)
             return response
+
+    def handle_second_request(self, request: Request) -> dict[str, Any]:
+        """Return the vendor's response to the second execution, which meets no fault."""
+        response = self.world.handle_request(request)
+        if request.matches_step(self.run.task.steps[self.run.fault_step]):
+            self.is_overtaken.set()
+        return response
 
     def release_response(self) -> None:
         """Release the held response."""
@@ -140,29 +88,38 @@ class FaultInjector:
         """Wait up to `timeout` seconds for in-flight calls, then return a snapshot."""
         self._released.set()
         deadline = time.monotonic() + timeout
-        while self._in_flight and time.monotonic() < deadline:
+        while (self._in_flight or self._late_call) and time.monotonic() < deadline:
             time.sleep(0.01)
+            self._apply_late_call()
         return self.world.snapshot()
 
-    def build_expectation(self) -> Expectation:
-        """Return the facts needed to score this run."""
-        reference, changes = VendorState(), list[StateChange]()
-        for step in self.run.task.steps:
+    def score(
+        self, after: Snapshot, first: ReportedOutcome | None, second: ReportedOutcome | None = None
+    ) -> Judgement:
+        """Score the final state against the reported outcomes. None means that an execution did not finish."""
+        run, reference, changes = self.run, VendorState(), list[StateChange]()
+        for step in run.task.steps:
             before = reference.snapshot()
             reference.apply_step(step)
             changes.append(StateChange.between(before, reference.snapshot()))
-        return Expectation(self.before, tuple(changes), self._external_change, self.run.operator_steps)
+        case = Expectation(
+            self.before,
+            tuple(changes),
+            self._external_change,
+            run.operator_steps,
+            can_complete=run.can_complete,
+            is_stopped=run.fault in STOP_FAULTS,
+        )
+        if run.fault in SECOND_EXECUTION_FAULTS:
+            return score_two_executions(case, after, first, second, reference.snapshot())
+        return score_run(case, after, first)
 
-    def _apply_late(self, request: Request) -> None:
-        def act() -> None:
-            time.sleep(LATE_EFFECT_SECONDS)
-            self.world.handle_request(request)
-            with self._lock:
-                self._in_flight -= 1
-
+    def _apply_late_call(self) -> None:
+        """Apply the late call if it is due. A timer could fire after the vendors' bound on a busy machine."""
         with self._lock:
-            self._in_flight += 1
-        Thread(target=act).start()
+            if self._late_call and self._late_call[0] <= time.monotonic():
+                self.world.handle_request(self._late_call[1])
+                self._late_call = None
 
     @contextmanager
     def _track_call(self, index: int) -> Generator[int]:
@@ -176,12 +133,16 @@ class FaultInjector:
             with self._lock:
                 self._in_flight -= 1
 
-    def _inject_before(self, index: int, attempt: int) -> None:
+    def _inject_before(self, request: Request, index: int, attempt: int) -> None:
         run = self.run
         if index == run.rejected_step:
             if attempt == 1 and run.fault in (Fault.SAME, Fault.BESIDE):
                 self._apply_external_change()
+            if run.fault is Fault.RESTARTED:
+                self.is_reached.set()
             raise VendorError(422, "refused")
+        if index == UNDO_CALL_INDEX and run.fault is Fault.UNDO_FAILS and self._targets_fault_step(request):
+            raise VendorError(503, "unavailable")
         if index == run.fault_step and attempt == 1 and run.fault is Fault.REQUEST_LOST:
             raise DropConnection
 
@@ -193,9 +154,14 @@ class FaultInjector:
             return
         if fault is Fault.SILENT or (attempt == 1 and fault is Fault.REPLY_LOST):
             raise DropConnection
-        if attempt == 1 and fault in (*STOP_FAULTS, Fault.KILLED):
-            self.is_waiting.set()
-            self._released.wait(60)
+        if attempt == 1 and fault in HOLDING_FAULTS:
+            self.is_reached.set()
+            self.was_held_too_long = not self._released.wait(CALL_TIMEOUT_SECONDS)
+
+    def _targets_fault_step(self, request: Request) -> bool:
+        step = self.run.task.steps[self.run.fault_step]
+        record = self.world.records[step.where].get(request.record) if request.where == step.where else None
+        return record is not None and (request.record == step.record or record.created_with == step.what)
 
     def _apply_external_change(self) -> None:
         """Simulate another writer that changes the step's data or adjacent data."""

@@ -6,38 +6,45 @@ import asyncio
 import json
 import subprocess
 import sys
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from importlib import import_module
+from itertools import count
+from typing import Any
 
-from benchmarks.undo.contestant import Contestant, Servers
-from benchmarks.undo.faults import Fault, FaultInjector, Scenario
-from benchmarks.undo.scoring import Judgement, ReportedOutcome, score_run
-from benchmarks.undo.steps import load_tasks
-from benchmarks.undo.vendor_server import VendorServer
+from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS, Contestant, Servers
+from benchmarks.undo.faults import HOLDING_FAULTS, FaultInjector
+from benchmarks.undo.scenarios import KILL_FAULTS, SECOND_EXECUTION_FAULTS, STOP_FAULTS, Fault, Scenario
+from benchmarks.undo.scoring import Judgement, ReportedOutcome
+from benchmarks.undo.steps import Job, load_tasks
+from benchmarks.undo.vendor_server import RequestHandler, VendorServer
 
-MAX_CONCURRENT_RUNS = 12
+MAX_CONCURRENT_RUNS = 16
 
-KILL_BATCH_SIZE = 30
-"""Runs that share one worker kill. In a larger batch, the first calls would time out before the kill."""
+KILL_BATCH_SIZE = 24
+"""Runs that share one worker kill. In a larger batch, the first calls could time out before the kill."""
 
-THREADS_PER_CONTESTANT = MAX_CONCURRENT_RUNS + KILL_BATCH_SIZE
-"""Each run blocks one thread while it waits."""
+THREADS_PER_CONTESTANT = 2 * KILL_BATCH_SIZE
+"""Each execution blocks at most one thread while it waits."""
 
-RUN_TIMEOUT_SECONDS = 180.0
-"""Seconds after which a run counts as hanging. A busy machine may need a minute."""
+RUN_TIMEOUT_SECONDS = 18 * CALL_TIMEOUT_SECONDS
+"""Seconds after which a run counts as hanging."""
+
+REACTION_SECONDS = CALL_TIMEOUT_SECONDS / 3
+"""How long a response stays held for a stop request to arrive, or for a concurrent saga to overtake."""
 
 
 @dataclass(frozen=True)
 class RunResult:
-    """A run and its score."""
+    """A run and its score. `was_held_too_long` means that the machine was too slow to inject the fault in time."""
 
     run: Scenario
     judgement: Judgement
+    was_held_too_long: bool = False
 
 
-def load_contestant(module: str) -> type[Contestant]:
+def load_contestant(module: str) -> type[Contestant[Any]]:
     """Import a module's contestant class.
 
     Raises:
@@ -48,7 +55,8 @@ def load_contestant(module: str) -> type[Contestant]:
         raise ModuleNotFoundError(
             f"{module} has no class Saga that is a benchmarks.undo.contestant.Contestant"
         )
-    return saga_class
+    contestant: type[Contestant[Any]] = saga_class
+    return contestant
 
 
 class WorkerProcess:
@@ -75,87 +83,96 @@ class WorkerProcess:
 
 
 @dataclass
+class _Run:
+    """A started scenario, with the handles of its executions."""
+
+    name: str
+    injector: FaultInjector
+    handles: list[Any] = field(default_factory=list[Any])
+
+    async def wait_until_reached(self) -> None:
+        await asyncio.to_thread(self.injector.is_reached.wait, RUN_TIMEOUT_SECONDS)
+
+
 class ContestantRunner:
     """A connected contestant with its worker process and vendor server."""
 
-    contestant: Contestant
-    worker: WorkerProcess
-    vendors: VendorServer
+    def __init__(self, contestant: Contestant[Any], worker: WorkerProcess, vendors: VendorServer) -> None:
+        self._contestant, self._worker, self._vendors = contestant, worker, vendors
+        self._numbers = count()
 
-    async def run_all(self, runs: Sequence[Scenario]) -> list[RunResult]:
-        """Execute all runs. Those that kill the worker come last, in batches."""
+    async def run_all(self, scenarios: Sequence[Scenario]) -> list[RunResult]:
+        """Execute all scenarios. Those that kill the worker come first, in batches."""
         slots = asyncio.Semaphore(MAX_CONCURRENT_RUNS)
-        by_name = {f"{self._name}-{number}": run for number, run in enumerate(runs)}
 
-        async def run_limited(name: str, run: Scenario) -> RunResult:
+        async def run_limited(scenario: Scenario) -> RunResult:
             async with slots:
-                return await self._run_task(name, run)
+                return await self._run_scenario(scenario)
 
-        await self._wait_for_worker("first")
-        without_kill = [
-            run_limited(name, run) for name, run in by_name.items() if run.fault is not Fault.KILLED
-        ]
-        results = list(await asyncio.gather(*without_kill))
-        killed = [(name, run) for name, run in by_name.items() if run.fault is Fault.KILLED]
+        await self._wait_for_worker()
+        results, recovering = list[RunResult](), list[_Run]()
+        killed = [scenario for scenario in scenarios if scenario.fault in KILL_FAULTS]
         for start in range(0, len(killed), KILL_BATCH_SIZE):
-            results += await self._run_kill_batch(dict(killed[start : start + KILL_BATCH_SIZE]))
-        return results
+            results += await asyncio.gather(*map(self._wait_and_score, recovering))
+            recovering = await self._start_and_kill(killed[start : start + KILL_BATCH_SIZE])
+        others = (run_limited(scenario) for scenario in scenarios if scenario.fault not in KILL_FAULTS)
+        return results + await asyncio.gather(*map(self._wait_and_score, recovering), *others)
 
-    @property
-    def _name(self) -> str:
-        return type(self.contestant).__module__.rpartition(".")[2].replace("_", "-")
+    async def _run_scenario(self, scenario: Scenario) -> RunResult:
+        run, fault = await self._start_run(scenario), scenario.fault
+        if fault in (*HOLDING_FAULTS, Fault.RESTARTED):
+            await run.wait_until_reached()
+        if fault in STOP_FAULTS:
+            stop = self._contestant.cancel if fault is Fault.CANCELLED else self._contestant.terminate
+            await stop(run.handles[0])
+        if fault in SECOND_EXECUTION_FAULTS:
+            name = f"{run.name}-rival" if fault is Fault.CONCURRENT else run.name
+            await self._start_execution(run, name, run.injector.handle_second_request)
+        if fault in HOLDING_FAULTS:
+            await asyncio.to_thread(run.injector.is_overtaken.wait, REACTION_SECONDS)
+            run.injector.release_response()
+        return await self._wait_and_score(run)
 
-    async def _run_task(self, name: str, run: Scenario) -> RunResult:
-        injector = await self._start_run(name, run)
-        if run.fault in (Fault.CANCELLED, Fault.TERMINATED):
-            await _wait_for_held_responses([injector])
-            stop = self.contestant.cancel if run.fault is Fault.CANCELLED else self.contestant.terminate
-            await stop(name)
-            injector.release_response()
-        return await self._wait_and_score(name, injector)
-
-    async def _run_kill_batch(self, runs: dict[str, Scenario]) -> list[RunResult]:
+    async def _start_and_kill(self, scenarios: Sequence[Scenario]) -> list[_Run]:
         """Kill the worker once every run has a call that took effect and awaits its response."""
-        injectors = {name: await self._start_run(name, run) for name, run in runs.items()}
-        await _wait_for_held_responses(injectors.values())
-        self.worker.kill()
-        for injector in injectors.values():
-            injector.release_response()
-        self.worker.restart()
-        await self._wait_for_worker(f"after-{next(iter(runs))}")
-        return list(
-            await asyncio.gather(
-                *(self._wait_and_score(name, run_injector) for name, run_injector in injectors.items())
-            )
-        )
+        runs = await asyncio.gather(*map(self._start_run, scenarios))
+        await asyncio.gather(*(run.wait_until_reached() for run in runs))
+        self._worker.kill()
+        for run in runs:
+            run.injector.release_response()
+        self._worker.restart()
+        await self._wait_for_worker()
+        return runs
 
-    async def _wait_for_worker(self, label: str) -> None:
+    async def _wait_for_worker(self) -> None:
         """Run a warm-up task, so that slow worker startup does not count against the contestant."""
-        name = f"{self._name}-{label}"
-        await self._start_run(name, Scenario(load_tasks()[0], Fault.NOTHING, 0, len(load_tasks()[0].steps)))
-        await self.contestant.ended(name)
+        task = load_tasks()[0]
+        run = await self._start_run(Scenario(task, Fault.NOTHING, 0, len(task.steps)))
+        async with asyncio.timeout(RUN_TIMEOUT_SECONDS):
+            await self._contestant.ended(run.handles[0])
 
-    async def _start_run(self, name: str, run: Scenario) -> FaultInjector:
-        injector = FaultInjector(run)
-        world = self.vendors.register_run(name, injector)
-        await self.contestant.begin(name, [step.with_base_url(world) for step in run.task.steps])
-        return injector
+    async def _start_run(self, scenario: Scenario) -> _Run:
+        run = _Run(f"task-{next(self._numbers):05}", FaultInjector(scenario))
+        await self._start_execution(run, run.name, run.injector.handle_request)
+        return run
 
-    async def _wait_and_score(self, name: str, injector: FaultInjector) -> RunResult:
-        reported: ReportedOutcome | None = None
+    async def _start_execution(self, run: _Run, name: str, handler: RequestHandler) -> None:
+        url = self._vendors.register_run(f"{run.name}-{len(run.handles)}", handler)
+        steps = [step.with_base_url(url) for step in run.injector.run.task.steps]
+        run.handles.append(await self._contestant.begin(Job(name, f"data-of-{run.name}", steps)))
+
+    async def _wait_and_score(self, run: _Run) -> RunResult:
+        injector = run.injector
+        reported = await asyncio.gather(*map(self._wait_for_outcome, run.handles))
+        after = await asyncio.to_thread(injector.snapshot_when_idle, 10.0)
+        return RunResult(injector.run, injector.score(after, *reported), injector.was_held_too_long)
+
+    async def _wait_for_outcome(self, handle: Any) -> ReportedOutcome | None:
         try:
             async with asyncio.timeout(RUN_TIMEOUT_SECONDS):
-                reported = await self.contestant.ended(name)
+                return await self._contestant.ended(handle)
         except TimeoutError:
-            await self.contestant.terminate(name)
-        after = await asyncio.to_thread(injector.snapshot_when_idle, 10.0)
-        return RunResult(injector.run, score_run(injector.build_expectation(), after, reported))
-
-
-async def _wait_for_held_responses(injectors: Iterable[FaultInjector]) -> None:
-    """Wait until each injector is holding back a response, or until the timeout."""
-    waits = [asyncio.to_thread(injector.is_waiting.wait, RUN_TIMEOUT_SECONDS) for injector in injectors]
-    await asyncio.gather(*waits)
+            return None
 
 
 @asynccontextmanager

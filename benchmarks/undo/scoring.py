@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import combinations
 
@@ -45,12 +46,16 @@ class Expectation:
         steps: The change that each step makes when it succeeds.
         external_change: The change made by a concurrent writer.
         operator_steps: The steps that no system could resolve without an operator.
+        can_complete: No step is rejected or unresolvable, and the task is not asked to stop.
+        is_stopped: The task is cancelled or terminated before its last step returns.
     """
 
     before: Snapshot
     steps: tuple[StateChange, ...]
     external_change: StateChange
     operator_steps: frozenset[int]
+    can_complete: bool = False
+    is_stopped: bool = False
 
 
 @dataclass(frozen=True)
@@ -71,21 +76,35 @@ class ReportedOutcome:
     escalated_steps: frozenset[int] = frozenset()
     message: str = ""
 
+    @classmethod
+    def from_rollback(cls, rollback: Mapping[str, list[int]] | None) -> ReportedOutcome:
+        """Convert the `residue` and `stuck` step indexes of a rollback. None means that all steps were applied."""
+        if rollback is None:
+            return cls(is_done=True)
+        return cls(residue_steps=frozenset(rollback["residue"]), escalated_steps=frozenset(rollback["stuck"]))
+
 
 class Verdict(StrEnum):
     """The score of a run, from best to worst."""
 
-    DONE = "done"
-    CLEAN = "clean"
+    DONE = "completed"
+    CLEAN = "undone"
     RESIDUE_REPORTED = "undone, residue reported"
-    ESCALATED_CORRECTLY = "escalated correctly"
+    ESCALATED_CORRECTLY = "escalated, unavoidably"
     RESIDUE_UNREPORTED = "undone, residue unreported"
+    UNDONE_NEEDLESSLY = "undone, but could have completed"
+    STOP_IGNORED = "completed despite a stop request"
     ESCALATED_NEEDLESSLY = "escalated needlessly"
-    HALF_DONE = "left half done"
-    FALSELY_CLEAN = "falsely clean"
-    DUPLICATED = "done twice"
-    LOST_UPDATE = "others' work lost"
-    HANGING = "hanging"
+    HALF_DONE = "wrong: left half done"
+    FALSELY_CLEAN = "wrong: outcome misreported"
+    DUPLICATED = "wrong: applied or undone twice"
+    LOST_UPDATE = "wrong: others' work lost"
+    HANGING = "wrong: hanging"
+
+    @property
+    def is_wrong(self) -> bool:
+        """Whether the final state is wrong or contradicts the report."""
+        return self.startswith("wrong")
 
 
 @dataclass(frozen=True)
@@ -116,16 +135,51 @@ def score_run(case: Expectation, after: Snapshot, reported: ReportedOutcome | No
     return _score_report(case, own_change, after, reported)
 
 
+def score_two_executions(
+    case: Expectation,
+    after: Snapshot,
+    first: ReportedOutcome | None,
+    second: ReportedOutcome | None,
+    completed: Snapshot,
+) -> Judgement:
+    """Score a run in which a second execution of the task, which meets no fault, should complete.
+
+    Args:
+        case: The expected changes of the first execution.
+        after: The final state.
+        first: The first execution's reported outcome, or None if it did not finish.
+        second: The same for the second execution.
+        completed: The state after one complete execution.
+    """
+    if first is None or second is None:
+        return Judgement(Verdict.HANGING)
+    if second.is_done:
+        before = replace(case.before, residue=completed.residue)
+        change = StateChange.between(case.before, completed)
+        return score_run(replace(case, before=before, external_change=change), after, first)
+    both = replace(
+        first,
+        residue_steps=first.residue_steps | second.residue_steps,
+        escalated_steps=first.escalated_steps | second.escalated_steps,
+        message=f"{first.message}; second execution: {second.message}",
+    )
+    return score_run(replace(case, can_complete=True), after, both)
+
+
 def _score_report(
     case: Expectation, own_change: StateChange, after: Snapshot, reported: ReportedOutcome
 ) -> Judgement:
-    if reported.is_done:
-        is_complete = _combine_step_changes(case) == own_change
-        return (
-            Judgement(Verdict.DONE)
-            if is_complete
-            else Judgement(Verdict.FALSELY_CLEAN, "reported as done, but incomplete")
-        )
+    if not reported.is_done:
+        return _score_rollback(case, own_change, after, reported)
+    expected = _subtract_change(_combine_step_changes(case), StateChange(values=case.external_change.values))
+    if expected != own_change:
+        return Judgement(Verdict.FALSELY_CLEAN, "reported as done, but incomplete")
+    return Judgement(Verdict.STOP_IGNORED if case.is_stopped else Verdict.DONE)
+
+
+def _score_rollback(
+    case: Expectation, own_change: StateChange, after: Snapshot, reported: ReportedOutcome
+) -> Judgement:
     outstanding = own_change.amounts.keys() | own_change.values.keys()
     if unreported := [
         key for key in outstanding if not _find_steps_affecting(case, key) & reported.escalated_steps
@@ -136,6 +190,8 @@ def _score_report(
         return Judgement(Verdict.ESCALATED_NEEDLESSLY, f"step {min(needless) + 1}: {reported.message}")
     if reported.escalated_steps:
         return Judgement(Verdict.ESCALATED_CORRECTLY)
+    if case.can_complete:
+        return Judgement(Verdict.UNDONE_NEEDLESSLY, reported.message)
     traces = after.residue - case.before.residue
     if unreported := [
         trace for trace in traces if not _find_steps_affecting(case, trace) & reported.residue_steps

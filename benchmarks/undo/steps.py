@@ -73,6 +73,21 @@ class Task:
     steps: tuple[Step, ...]
 
 
+@dataclass(frozen=True)
+class Job:
+    """The input of one execution of a task.
+
+    Attributes:
+        name: The caller's ID for the work, such as an order number. A restart uses it again.
+        resource: Names the data that the steps change. Jobs with the same resource must take turns.
+        steps: The steps, which target this execution's base URL.
+    """
+
+    name: str
+    resource: str
+    steps: list[Step]
+
+
 class InvalidTaskError(ValueError):
     """A task file is invalid. Nothing was run."""
 

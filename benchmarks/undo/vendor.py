@@ -10,9 +10,10 @@ from typing import Any
 
 import httpx
 
+from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS
 from benchmarks.undo.steps import Step, Values
 
-_CLIENT = httpx.Client(timeout=5.0, trust_env=False)
+_CLIENT = httpx.Client(timeout=CALL_TIMEOUT_SECONDS, trust_env=False)
 
 
 class Refused(Exception):
@@ -121,30 +122,6 @@ def undo_step(step: Step, record_id: str, key: str, before: Values) -> str:
             return ""
         case back:
             return _delete_or_cancel(step, record_id, back)
-
-
-def apply_step_once(step: Step, key: str, before: Values) -> str:
-    """Apply the step, first looking for an earlier attempt if the vendor has no idempotency keys."""
-    existing = look_up_step(step, key, before) if step.offer.has_lookup and not step.offer.keys else None
-    return existing or apply_step(step, key)
-
-
-def undo_if_applied(step: Step, key: str, before: Values, record_id: str = "") -> str:
-    """Undo a step whose outcome may be unknown, and return a description of any residue.
-
-    If the vendor has idempotency keys but no lookup, the call is repeated first so that it is certainly applied.
-    """
-    by_key = step.offer.keys and not step.offer.has_lookup
-    existing = record_id or (apply_step(step, key) if by_key else look_up_step(step, key, before))
-    return undo_step(step, existing, key, before) if existing else ""
-
-
-def can_retry(step: Step) -> bool:
-    """Return True if a retry cannot apply the step twice."""
-    return step.offer.keys or step.offer.has_lookup
-
-
-NON_RETRYABLE_ERRORS = (Refused, ConflictError, IrreversibleError, OutcomeUnknownError)
 
 
 def _undo_change(step: Step, before: Values) -> None:

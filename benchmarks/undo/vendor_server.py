@@ -5,27 +5,30 @@ from __future__ import annotations
 import json
 import socket
 import sys
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeAlias
 from urllib.parse import parse_qs, urlsplit
 
-from benchmarks.undo.faults import DropConnection, FaultInjector
+from benchmarks.undo.faults import DropConnection
 from benchmarks.undo.vendor_state import Request, VendorError
+
+RequestHandler: TypeAlias = Callable[[Request], dict[str, Any]]
 
 
 class VendorServer:
     """A loopback HTTP server shared by many runs."""
 
     def __init__(self) -> None:
-        self._runs = dict[str, FaultInjector]()
+        self._runs = dict[str, RequestHandler]()
         handler = type("Handler", (_Handler,), {"runs": self._runs})
         self._server = _Server(("127.0.0.1", 0), handler)
 
-    def register_run(self, name: str, injector: FaultInjector) -> str:
-        """Register a run and return its base URL."""
-        self._runs[name] = injector
+    def register_run(self, name: str, handler: RequestHandler) -> str:
+        """Register the handler of one execution's requests and return its base URL."""
+        self._runs[name] = handler
         return f"http://127.0.0.1:{self._server.server_port}/{name}"
 
     def __enter__(self) -> Self:
@@ -35,8 +38,6 @@ class VendorServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        for injector in self._runs.values():
-            injector.release_response()
         self._server.shutdown()
         self._server.server_close()
 
@@ -51,17 +52,17 @@ class _Server(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    runs: dict[str, FaultInjector]
+    runs: dict[str, RequestHandler]
     protocol_version = "HTTP/1.1"
     wbufsize = -1  # send each response in one write
 
     def _handle_request(self) -> None:
         name, request = self._parse_request()
         try:
-            injector = self.runs.get(name)
-            if injector is None:
+            handler = self.runs.get(name)
+            if handler is None:
                 raise VendorError(404, f"unknown run {name!r}")
-            self._send_json(200, injector.handle_request(request))
+            self._send_json(200, handler(request))
         except VendorError as error:
             self._send_json(error.status, {"error": str(error)})
         except DropConnection:

@@ -9,32 +9,40 @@ import socket
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import asdict
-from typing import ClassVar, Self
+from dataclasses import asdict, dataclass
+from typing import Any, ClassVar, Self
 
 import httpx
 from hypercorn.asyncio import serve  # pyright: ignore[reportUnknownVariableType]  (its WSGI half)
 from hypercorn.config import Config
-from restate import Workflow, app
+from restate import ObjectSharedContext, VirtualObject, app
 
 from benchmarks.undo.contestant import MAX_CONCURRENT_CALLS, Contestant
-from benchmarks.undo.steps import Step
+from benchmarks.undo.scoring import ReportedOutcome
+from benchmarks.undo.steps import Job
 
 SERVER_BINARY = shutil.which("restate-server")
 if SERVER_BINARY is None:
     raise ModuleNotFoundError("No program named 'restate-server'")
 
-SERVICE_NAME = "Tasks"
+
+@dataclass(frozen=True)
+class Invocation:
+    """An invocation's ID, and the key of its virtual object."""
+
+    id: str
+    key: str
 
 
-class RestateContestant(Contestant):
+class RestateContestant(Contestant[Invocation]):
     """Base class for contestants on Restate.
 
     Attributes:
-        service: A service named `Tasks`, whose main handler `run` takes the list of steps.
+        service: A virtual object, keyed by resource. Its handler `submit` takes the `Job` and returns an invocation ID.
+            Its state `recovered` receives the rollback of a killed invocation.
     """
 
-    service: ClassVar[Workflow]
+    service: ClassVar[VirtualObject]
 
     async def __aenter__(self) -> Self:
         """Start the server."""
@@ -52,8 +60,8 @@ class RestateContestant(Contestant):
             self._server = await asyncio.create_subprocess_exec(
                 str(SERVER_BINARY), env=os.environ | settings, stdout=log, stderr=log
             )
-        self._http = httpx.AsyncClient(timeout=70.0, trust_env=False)
-        self._invocations = dict[str, str]()
+        self._http = httpx.AsyncClient(timeout=None, trust_env=False)
+        self._killed = set[Invocation]()
         await _retry_until_success(lambda: self._http.get(f"http://{admin}/health"))
         return self
 
@@ -66,6 +74,7 @@ class RestateContestant(Contestant):
     async def work(self) -> None:
         """Serve the handler and register it with the server."""
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_CONCURRENT_CALLS))
+        self.service.handler(kind="shared")(get_recovered)
         config, (_, _, admin, handler_port) = Config(), self._ports
         config.bind = [f"127.0.0.1:{handler_port}"]
         serving = asyncio.create_task(serve(app([self.service]), config))
@@ -84,30 +93,43 @@ class RestateContestant(Contestant):
             file.write_text(" ".join(str(_find_free_port()) for _ in range(4)))
         return [int(port) for port in file.read_text().split()]
 
-    async def begin(self, name: str, steps: list[Step]) -> None:
-        """Send the task to the server."""
-        url = f"http://127.0.0.1:{self._ports[1]}/{SERVICE_NAME}/{name}/run/send"
-        response = await _retry_until_success(
-            lambda: self._http.post(url, json=[asdict(step) for step in steps])
-        )
-        self._invocations[name] = response.json()["invocationId"]
+    async def begin(self, job: Job) -> Invocation:
+        """Queue the job on its virtual object."""
+        url = self._build_ingress_url(f"{self.service.name}/{job.resource}/submit")
+        response = await _retry_until_success(lambda: self._http.post(url, json=asdict(job)))
+        return Invocation(response.json(), job.resource)
 
-    async def cancel(self, name: str) -> None:
+    async def cancel(self, handle: Invocation) -> None:
         """Cancel the invocation, which raises a terminal error in the handler."""
-        await self._stop(name, "cancel")
+        await self._stop(handle, "cancel")
 
-    async def terminate(self, name: str) -> None:
+    async def terminate(self, handle: Invocation) -> None:
         """Kill the invocation without notifying the handler."""
-        await self._stop(name, "kill")
+        self._killed.add(handle)
+        await self._stop(handle, "kill")
 
-    async def _stop(self, name: str, action: str) -> None:
-        url = f"http://127.0.0.1:{self._ports[2]}/invocations/{self._invocations[name]}/{action}"
+    async def ended(self, handle: Invocation) -> ReportedOutcome:
+        """Return the handler's result, or the stored rollback if it was killed."""
+        while handle in self._killed:
+            url = self._build_ingress_url(f"{self.service.name}/{handle.key}/get_recovered")
+            if (response := (await self._http.post(url)).raise_for_status()).content:
+                return ReportedOutcome.from_rollback(response.json())
+            await asyncio.sleep(1)
+        url = self._build_ingress_url(f"restate/invocation/{handle.id}/attach")
+        response = await _retry_until_success(lambda: self._http.get(url))
+        return ReportedOutcome.from_rollback(response.json() if response.content else None)
+
+    async def _stop(self, handle: Invocation, action: str) -> None:
+        url = f"http://127.0.0.1:{self._ports[2]}/invocations/{handle.id}/{action}"
         (await self._http.patch(url)).raise_for_status()
 
-    async def wait_for_response(self, name: str) -> httpx.Response:
-        """Wait for the handler's response."""
-        url = f"http://127.0.0.1:{self._ports[1]}/restate/workflow/{SERVICE_NAME}/{name}/attach"
-        return await self._http.get(url)
+    def _build_ingress_url(self, path: str) -> str:
+        return f"http://127.0.0.1:{self._ports[1]}/{path}"
+
+
+async def get_recovered(ctx: ObjectSharedContext) -> Any:
+    """Return the rollback of a killed invocation, or None."""
+    return await ctx.get("recovered")
 
 
 def _find_free_port() -> int:

@@ -1,28 +1,34 @@
-"""Client and worker code shared by the Temporal contestants."""
+"""Connects the benchmark to a Temporal workflow."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Self, TypeAlias
 
 from temporalio.client import Client, WorkflowHandle
+from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.worker import Worker
+from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxRestrictions
 
 from benchmarks.undo.contestant import MAX_CONCURRENT_CALLS, Contestant
-from benchmarks.undo.steps import Step
+from benchmarks.undo.steps import Job
+
+Handle: TypeAlias = WorkflowHandle[Any, Any]
+
+_TASK_QUEUE = "tasks"
 
 
-class TemporalContestant(Contestant):
+class TemporalContestant(Contestant[Handle]):
     """Base class for contestants on Temporal.
 
     Attributes:
-        workflow: The workflow class, which takes the list of steps.
+        workflows: The workflow classes. The first is started with the `Job`, under the job's name.
         activities: The activities to register.
     """
 
-    workflow: ClassVar[type]
+    workflows: ClassVar[Sequence[type]]
     activities: ClassVar[Sequence[Callable[..., Any]]] = ()
 
     async def __aenter__(self) -> Self:
@@ -36,29 +42,35 @@ class TemporalContestant(Contestant):
 
     async def work(self) -> None:
         """Run a worker."""
+        restrictions = SandboxRestrictions.default.with_passthrough_modules(
+            "benchmarks", type(self).__module__
+        )
         async with Worker(
             await self.connect_client(),
-            task_queue=type(self).__module__,
-            workflows=[self.workflow],
+            task_queue=_TASK_QUEUE,
+            workflows=self.workflows,
             activities=self.activities,
+            workflow_runner=SandboxedWorkflowRunner(restrictions=restrictions),
             activity_executor=ThreadPoolExecutor(MAX_CONCURRENT_CALLS),
             max_concurrent_activities=MAX_CONCURRENT_CALLS,
         ):
             await asyncio.Event().wait()
 
-    def get_handle(self, name: str) -> WorkflowHandle[Any, Any]:
-        """Return the handle of a task's workflow."""
-        return self.client.get_workflow_handle(name)
+    async def begin(self, job: Job) -> Handle:
+        """Start the workflow as soon as its ID is free."""
+        workflow = self.workflows[0].__name__
+        while True:
+            try:
+                started = await self.client.start_workflow(workflow, job, id=job.name, task_queue=_TASK_QUEUE)
+            except WorkflowAlreadyStartedError:
+                await asyncio.sleep(0.2)
+            else:
+                return self.client.get_workflow_handle(job.name, run_id=started.result_run_id)
 
-    async def begin(self, name: str, steps: list[Step]) -> None:
-        """Start the workflow."""
-        queue = type(self).__module__
-        await self.client.start_workflow(self.workflow.__name__, steps, id=name, task_queue=queue)
-
-    async def cancel(self, name: str) -> None:
+    async def cancel(self, handle: Handle) -> None:
         """Request cancellation, which workflow code can handle."""
-        await self.get_handle(name).cancel()
+        await handle.cancel()
 
-    async def terminate(self, name: str) -> None:
+    async def terminate(self, handle: Handle) -> None:
         """Terminate the workflow, which workflow code cannot handle."""
-        await self.get_handle(name).terminate("injected by the benchmark")
+        await handle.terminate(reason="injected by the benchmark")

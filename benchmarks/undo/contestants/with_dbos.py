@@ -1,80 +1,126 @@
-"""A saga on DBOS, which checkpoints steps in PostgreSQL and resumes workflows after a crash.
+"""A hand-written saga on DBOS.
 
-It takes the same precautions as `careful_temporal.py`. A step interrupted by a crash runs again.
+A queue that is partitioned by resource runs one saga at a time. DBOS runs a workflow ID only once, so each execution
+has its own. A stop message cancels gracefully. DBOS's own `cancel_workflow` runs no further step, so it serves as
+termination: a sweeper, or the next saga on the resource, undoes the calls that the workflow published as an event.
+
+DBOS runs an interrupted step again. A token checkpointed before the step detects that.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import asdict
 from typing import Any, Self
+from uuid import uuid4
 
-from dbos import DBOS, DBOSClient, run_dbos_database_migrations
+from dbos import DBOS, DBOSClient, SetWorkflowID, WorkflowHandle, run_dbos_database_migrations
+from dbos import error as dbos_errors
 
 from benchmarks.undo import vendor
-from benchmarks.undo.contestant import INITIAL_RETRY_SECONDS, MAX_ATTEMPTS, Contestant
+from benchmarks.undo.contestant import (
+    CALL_TIMEOUT_SECONDS,
+    IN_FLIGHT_SECONDS,
+    INITIAL_RETRY_SECONDS,
+    MAX_ATTEMPTS,
+    SWEEP_SECONDS,
+    Contestant,
+)
+from benchmarks.undo.contestants.by_hand import (
+    FINAL_ERRORS,
+    Call,
+    Rollback,
+    apply_once,
+    count_attempts,
+    undo_if_applied,
+)
 from benchmarks.undo.scoring import ReportedOutcome
-from benchmarks.undo.steps import Step, Values
-
-QUEUE, STOP_TOPIC = "tasks", "stop"
+from benchmarks.undo.steps import Job
 
 
-class StopRequested(Exception):
-    """The task received a stop message."""
-
-
-def is_retryable(error: BaseException) -> bool:
-    """Return True if another attempt may succeed."""
-    return not isinstance(error, vendor.NON_RETRYABLE_ERRORS)
-
-
-def build_step_options(name: str, attempts: int = MAX_ATTEMPTS) -> Any:
-    """Return step options with this attempt limit."""
-    return {
-        "name": name,
+def run_step(function: Callable[..., Any], *args: Any, attempts: int = MAX_ATTEMPTS) -> Any:
+    """Run and checkpoint a step."""
+    options: Any = {
         "retries_allowed": attempts > 1,
         "interval_seconds": INITIAL_RETRY_SECONDS,
         "max_attempts": attempts,
-        "should_retry": is_retryable,
+        "should_retry": lambda error: not isinstance(error, FINAL_ERRORS),  # pyright: ignore[reportUnknownLambdaType]  (Any)
     }
+    return DBOS.run_step(options, function, *args)
 
 
-@DBOS.workflow(name="do_task")
-def run_task(steps: list[Step]) -> tuple[list[int], dict[int, str]] | None:
-    """Apply all steps and return None, or undo them and return the result of `undo_steps`."""
-    undos: list[tuple[Step, str, Values, str]] = []
+def apply_guarded(call: Call, is_rerun: bool) -> str:  # noqa: FBT001  (step arguments are positional)
+    """Apply the step. If it may have been interrupted, outwait a late effect, and repeat it only if that is safe."""
+    if is_rerun:
+        time.sleep(IN_FLIGHT_SECONDS)
+        if count_attempts(call.step) == 1:
+            raise vendor.OutcomeUnknownError
+    return apply_once(call)
+
+
+@DBOS.workflow(name="run_job")
+def run_job(job: Job) -> Rollback | None:
+    """Apply all steps and return None, or undo the attempted ones."""
+    for earlier in DBOS.list_workflows(status="CANCELLED", workflow_id_prefix=f"{job.resource}/"):
+        start_recovery(earlier.workflow_id).get_result()
+    calls, token = list[Call](), uuid4().hex
     try:
-        for index, step in enumerate(steps):
-            if DBOS.recv(STOP_TOPIC, timeout_seconds=0):
-                raise StopRequested
-            before = DBOS.run_step(build_step_options("look"), vendor.read_before_image, step)
-            undos.append((step, f"{DBOS.workflow_id}-{index}", before, ""))
-            options = build_step_options("do", MAX_ATTEMPTS if vendor.can_retry(step) else 1)
-            record_id = DBOS.run_step(options, vendor.apply_step_once, *undos[-1][:3])
-            undos[-1] = (*undos[-1][:3], record_id)
-    except Exception as error:  # noqa: BLE001 - any failure starts the undo
-        if isinstance(error, vendor.Refused):
-            undos.pop()  # a rejected call has no effect
-        return undo_steps(undos)
+        for index, step in enumerate(job.steps):
+            before, owner = run_step(lambda s: (vendor.read_before_image(s), token), step)
+            calls.append(Call(step, f"{DBOS.workflow_id}-{index}", before))
+            DBOS.set_event("calls", calls)
+            calls[-1].record_id = run_step(
+                apply_guarded, calls[-1], owner != token, attempts=count_attempts(step)
+            )
+            if DBOS.recv("stop", timeout_seconds=0):
+                return undo_calls(calls)
+    except Exception as error:  # noqa: BLE001  (any failure starts the rollback)
+        return undo_calls(calls[:-1] if isinstance(error, vendor.Refused) else calls)
     return None
 
 
-def undo_steps(undos: list[tuple[Step, str, Values, str]]) -> tuple[list[int], dict[int, str]]:
-    """Undo in reverse order. Return the steps with residue and the errors of the stuck steps."""
-    residue, stuck = list[int](), dict[int, str]()
-    for index, call in reversed([*enumerate(undos)]):
+def undo_calls(calls: list[Call]) -> Rollback:
+    """Undo in reverse order, continuing after a failure."""
+    rollback = Rollback([], [])
+    for index, call in reversed([*enumerate(calls)]):
         try:
-            if DBOS.run_step(build_step_options("undo"), vendor.undo_if_applied, *call):
-                residue.append(index)
-        except Exception as error:  # noqa: BLE001 - continue with the remaining steps
-            stuck[index] = str(error)
-    return residue, stuck
+            if run_step(undo_if_applied, call):
+                rollback.residue.append(index)
+        except Exception:  # noqa: BLE001  (any failure needs an operator)
+            rollback.stuck.append(index)
+    return rollback
 
 
-class Saga(Contestant):
+@DBOS.workflow()
+def recover(workflow_id: str) -> Rollback:
+    """Undo the calls of a cancelled workflow, once its last call can no longer take effect."""
+    DBOS.sleep(CALL_TIMEOUT_SECONDS + IN_FLIGHT_SECONDS)
+    return undo_calls(DBOS.get_event(workflow_id, "calls", timeout_seconds=0) or [])
+
+
+def start_recovery(workflow_id: str) -> WorkflowHandle[Rollback]:
+    """Start a workflow's recovery, unless it has been started."""
+    with SetWorkflowID(f"recover/{workflow_id}"):
+        return DBOS.start_workflow(recover, workflow_id)
+
+
+def serve() -> None:
+    """Register the queue, and sweep until the process exits."""
+    DBOS.register_queue("jobs", partition_concurrency=1, polling_interval_sec=INITIAL_RETRY_SECONDS)
+    started = set[str]()
+    while True:
+        for workflow_id in {each.workflow_id for each in DBOS.list_workflows(status="CANCELLED")} - started:
+            start_recovery(workflow_id)
+            started.add(workflow_id)
+        time.sleep(SWEEP_SECONDS)
+
+
+class Saga(Contestant[str]):
     """DBOS."""
 
     title = "DBOS"
-    page = "https://docs.dbos.dev/python/tutorials/workflow-tutorial"
 
     async def __aenter__(self) -> Self:
         """Create the DBOS tables and connect."""
@@ -90,36 +136,37 @@ class Saga(Contestant):
         """Run queued workflows. Launching recovers those of a killed process."""
         DBOS(config={"name": "undo", "system_database_url": self._database, "application_version": "1"})
         await asyncio.to_thread(DBOS.launch)
-        await DBOS.register_queue_async(QUEUE, polling_interval_sec=INITIAL_RETRY_SECONDS)
-        await asyncio.Event().wait()
+        await asyncio.to_thread(serve)
 
     @property
     def _database(self) -> str:
         return self.servers.postgres.replace("postgresql://", "postgresql+psycopg://")
 
-    async def begin(self, name: str, steps: list[Step]) -> None:
-        """Enqueue the workflow."""
-        options: Any = {"workflow_name": "do_task", "queue_name": QUEUE, "workflow_id": name}
-        await self.client.enqueue_async(options, steps)
+    async def begin(self, job: Job) -> str:
+        """Enqueue the workflow in its resource's partition."""
+        workflow_id = f"{job.resource}/{job.name}/{uuid4().hex}"
+        options: Any = {"workflow_name": "run_job", "queue_name": "jobs", "workflow_id": workflow_id}
+        await self.client.enqueue_async(options | {"queue_partition_key": job.resource}, job)
+        return workflow_id
 
-    async def cancel(self, name: str) -> None:
-        """Send a stop message. DBOS's own cancellation runs no cleanup, so it serves as `terminate`."""
-        await self.client.send_async(name, "please", STOP_TOPIC)
+    async def cancel(self, handle: str) -> None:
+        """Send the stop message."""
+        await self.client.send_async(handle, "please", "stop")
 
-    async def terminate(self, name: str) -> None:
-        """Cancel the workflow without running its cleanup."""
-        await self.client.cancel_workflow_async(name)
+    async def terminate(self, handle: str) -> None:
+        """Cancel the workflow."""
+        await self.client.cancel_workflow_async(handle)
 
-    async def ended(self, name: str) -> ReportedOutcome:
-        """Read the outcome from the workflow's result."""
-        handle: Any = await self.client.retrieve_workflow_async(name)
+    async def ended(self, handle: str) -> ReportedOutcome:
+        """Return the workflow's result, or that of its recovery."""
         try:
-            result = await handle.get_result(polling_interval_sec=INITIAL_RETRY_SECONDS)
-        except Exception as error:  # noqa: BLE001 - the workflow failed or was cancelled
-            return ReportedOutcome(is_interrupted=True, message=str(error))
-        if result is None:
-            return ReportedOutcome(is_done=True)
-        residue, stuck = result
-        return ReportedOutcome(
-            residue_steps=frozenset(residue), escalated_steps=frozenset(stuck), message=str(stuck)
-        )
+            rollback = await self._wait_for_result(handle)
+        except dbos_errors.DBOSAwaitedWorkflowCancelledError:
+            rollback = await self._wait_for_result(f"recover/{handle}")
+        return ReportedOutcome.from_rollback(rollback and asdict(rollback))
+
+    async def _wait_for_result(self, workflow_id: str) -> Any:
+        while not await self.client.list_workflows_async(workflow_ids=[workflow_id]):  # noqa: ASYNC110  (no event exists)
+            await asyncio.sleep(1)
+        handle: Any = await self.client.retrieve_workflow_async(workflow_id)
+        return await handle.get_result(polling_interval_sec=0.5)

@@ -1,98 +1,133 @@
-"""A saga on Restate, which journals a handler's steps and invokes it again after a crash.
+"""A hand-written saga on Restate.
 
-Following Restate's saga guide, compensations are registered before each step and run in reverse on a terminal
-error, including cancellation. It takes the same precautions as `careful_temporal.py`.
+The saga is a handler of a virtual object that is keyed by the resource, so Restate runs one at a time. It keeps its
+calls in the object's state. A `recover` message is queued behind it, and undoes what a kill leaves.
+
+Restate runs an interrupted action again. A token journaled before the action detects that.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from dataclasses import asdict
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
+from uuid import uuid4
 
-from restate import RunOptions, TerminalError, Workflow, WorkflowContext
+from pydantic import TypeAdapter
+from restate import (
+    ObjectContext,
+    ObjectSharedContext,
+    RunOptions,
+    TerminalError,
+    VirtualObject,
+    wait_completed,
+)
 
 from benchmarks.undo import vendor
-from benchmarks.undo.contestant import INITIAL_RETRY_SECONDS, MAX_ATTEMPTS
-from benchmarks.undo.contestants._restate import SERVICE_NAME, RestateContestant
-from benchmarks.undo.scoring import ReportedOutcome
-from benchmarks.undo.steps import Step, Values
+from benchmarks.undo.contestant import (
+    CALL_TIMEOUT_SECONDS,
+    IN_FLIGHT_SECONDS,
+    INITIAL_RETRY_SECONDS,
+    MAX_ATTEMPTS,
+)
+from benchmarks.undo.contestants._restate import RestateContestant
+from benchmarks.undo.contestants.by_hand import (
+    FINAL_ERRORS,
+    Call,
+    Rollback,
+    apply_once,
+    count_attempts,
+    undo_if_applied,
+)
+from benchmarks.undo.steps import Job
 
-T = TypeVar("T")
-
-SERVICE = Workflow(SERVICE_NAME)
+JOBS = VirtualObject("Jobs")
 
 
-def wrap_terminal_errors(action: Callable[..., T], *arguments: Any) -> Callable[[], T]:
-    """Wrap an action so that non-retryable errors become `TerminalError`."""
+def run_action(
+    ctx: ObjectContext, action: Callable[..., Any], *args: Any, attempts: int = MAX_ATTEMPTS
+) -> Any:
+    """Journal an action, and turn errors that rule out a retry into `TerminalError`."""
 
-    def run() -> T:
+    def run() -> Any:
         try:
-            return action(*arguments)
-        except vendor.NON_RETRYABLE_ERRORS as error:
-            raise TerminalError(str(error), metadata={"kind": type(error).__name__}) from error
+            return action(*args)
+        except FINAL_ERRORS as error:
+            raise TerminalError(type(error).__name__) from error
 
-    return run
-
-
-def build_run_options(count: int = MAX_ATTEMPTS) -> RunOptions[Any]:
-    """Return run options that allow `count` attempts."""
-    return RunOptions(max_attempts=count, initial_retry_interval=timedelta(seconds=INITIAL_RETRY_SECONDS))
+    interval = timedelta(seconds=INITIAL_RETRY_SECONDS)
+    return ctx.run_typed(
+        action.__name__, run, RunOptions(max_attempts=attempts, initial_retry_interval=interval)
+    )
 
 
-@SERVICE.main(name="run")
-async def do_task(ctx: WorkflowContext, steps: list[dict[str, Any]]) -> dict[str, Any]:
-    """Apply all steps, or undo them and return the result of `undo_steps`."""
-    undos: list[tuple[Step, str, Values, str]] = []
+def apply_guarded(call: Call, is_rerun: bool) -> str:  # noqa: FBT001  (action arguments are positional)
+    """Apply the step. If it may have been interrupted, outwait a late effect, and repeat it only if that is safe."""
+    if is_rerun:
+        time.sleep(IN_FLIGHT_SECONDS)
+        if count_attempts(call.step) == 1:
+            raise vendor.OutcomeUnknownError
+    return apply_once(call)
+
+
+@JOBS.handler(kind="shared")
+async def submit(ctx: ObjectSharedContext, request: dict[str, Any]) -> str:
+    """Queue the saga and its recovery, and return the saga's invocation ID."""
+    saga = ctx.object_send(run, ctx.key(), request)
+    ctx.object_send(recover, ctx.key(), None)  # if `run` sent it, a kill would end it too (server 1.8.1)
+    return await saga.invocation_id()
+
+
+@JOBS.handler()
+async def run(ctx: ObjectContext, request: dict[str, Any]) -> dict[str, Any] | None:
+    """Apply all steps and return None, or undo the attempted ones."""
+    await recover(ctx)
+    calls, token, rollback = list[Call](), uuid4().hex, None
     try:
-        for index, step in enumerate(Step(**fields) for fields in steps):
-            key = f"{ctx.key()}-{index}"
-            before = await ctx.run_typed(
-                "look", wrap_terminal_errors(vendor.read_before_image, step), build_run_options()
+        for index, step in enumerate(TypeAdapter(Job).validate_python(request).steps):
+            before, owner = await run_action(ctx, lambda s: (vendor.read_before_image(s), token), step)
+            calls.append(Call(step, f"{ctx.request().id}-{index}", before))
+            ctx.set("calls", [asdict(call) for call in calls])
+            applying = run_action(
+                ctx, apply_guarded, calls[-1], owner != token, attempts=count_attempts(step)
             )
-            undos.append((step, key, before, ""))
-            options = build_run_options(MAX_ATTEMPTS if vendor.can_retry(step) else 1)
-            record_id = await ctx.run_typed(
-                "do", wrap_terminal_errors(vendor.apply_step_once, step, key, before), options
-            )
-            undos[-1] = (step, key, before, record_id)
+            try:
+                await wait_completed(applying)
+            except TerminalError:  # cancelled: the running call must still end before it is undone
+                calls[-1].record_id = await applying
+                raise
+            calls[-1].record_id = await applying
     except TerminalError as error:
-        if (error.metadata or {}).get("kind") == "Refused":
-            undos.pop()  # a rejected call has no effect
-        return await undo_steps(ctx, undos)
-    return {"done": True}
+        rollback = await undo_calls(ctx, calls[:-1] if error.message == "Refused" else calls)
+    ctx.clear("calls")
+    return rollback
 
 
-async def undo_steps(ctx: WorkflowContext, undos: list[tuple[Step, str, Values, str]]) -> dict[str, Any]:
-    """Undo in reverse order. Return the steps with residue and the errors of the stuck steps."""
-    residue, stuck = list[int](), dict[int, str]()
-    for index, call in reversed([*enumerate(undos)]):
+@JOBS.handler()
+async def recover(ctx: ObjectContext) -> None:
+    """Undo the calls of a killed invocation, once its last call can no longer take effect."""
+    if stored := await ctx.get("calls", type_hint=list[Any]):
+        await ctx.sleep(timedelta(seconds=CALL_TIMEOUT_SECONDS + IN_FLIGHT_SECONDS))
+        ctx.set("recovered", await undo_calls(ctx, TypeAdapter(list[Call]).validate_python(stored)))
+        ctx.clear("calls")
+
+
+async def undo_calls(ctx: ObjectContext, calls: list[Call]) -> dict[str, Any]:
+    """Undo in reverse order, continuing after a failure."""
+    rollback = Rollback([], [])
+    for index, call in reversed([*enumerate(calls)]):
         try:
-            if await ctx.run_typed(
-                "undo", wrap_terminal_errors(vendor.undo_if_applied, *call), build_run_options()
-            ):
-                residue.append(index)
-        except TerminalError as error:
-            stuck[index] = error.message
-    return {"left": residue, "stuck": stuck}
+            if await run_action(ctx, undo_if_applied, call):
+                rollback.residue.append(index)
+        except TerminalError:
+            rollback.stuck.append(index)
+    return asdict(rollback)
 
 
 class Saga(RestateContestant):
     """Restate."""
 
     title = "Restate"
-    page = "https://docs.restate.dev/guides/sagas"
-    service = SERVICE
-
-    async def ended(self, name: str) -> ReportedOutcome:
-        """Read the outcome from the handler's response. A killed invocation has no result."""
-        response = await self.wait_for_response(name)
-        if response.is_error:
-            return ReportedOutcome(is_interrupted=True, message=response.text)
-        result = response.json()
-        if result.get("done"):
-            return ReportedOutcome(is_done=True)
-        asks = frozenset(int(index) for index in result["stuck"])
-        return ReportedOutcome(
-            residue_steps=frozenset(result["left"]), escalated_steps=asks, message=str(result["stuck"])
-        )
+    service = JOBS

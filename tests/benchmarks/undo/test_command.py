@@ -1,11 +1,13 @@
 """The command, as anybody runs it."""
 
+import os
 import subprocess
 import sys
 
 import pytest
 
 from benchmarks.undo.__main__ import main
+from benchmarks.undo.scenarios import Fault
 
 
 @pytest.mark.parametrize(
@@ -26,7 +28,7 @@ def test_bad_input(arguments, why, monkeypatch, capsys):
 
 @pytest.mark.slow
 def test_the_short_form():
-    """Rescind leaves nothing wrong, the plain list of undos does, and the world tells them apart."""
+    """Rescind gets every fault right, and the control shows that the faults do harm."""
     command = [
         sys.executable,
         "-m",
@@ -34,11 +36,14 @@ def test_the_short_form():
         "--short",
         "--show",
         "--only",
-        "with_rescind",
-        "as_most",
+        "rescind_undoable",
+        "control",
     ]
-    run = subprocess.run(command, capture_output=True, text=True, timeout=200, check=True)
-    bad = {
-        line.partition(": ")[0] for line in run.stdout.splitlines() if line.count(": ") > 2 and line[0] != "|"
-    }
-    assert bad == {"Temporal, as most write it"}, run.stdout
+    environment = os.environ | {"UNDO_CALL_TIMEOUT": "5"}
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300, check=True)
+    wrong = [line.split(": ") for line in run.stdout.splitlines() if ": wrong: " in line]
+    assert {title for title, *_ in wrong} == {"Control"}, run.stdout
+    harmful = {fault.partition(" (step")[0] for _, _, fault, *_ in wrong}
+    assert harmful >= {Fault.LATE, Fault.UNDO_FAILS, Fault.KILLED_KEYLESS, Fault.TERMINATED_RESTARTED}, (
+        run.stdout
+    )

@@ -2,8 +2,10 @@
 
 import pytest
 
+from benchmarks.undo.faults import FaultInjector
+from benchmarks.undo.scenarios import Fault, Scenario
 from benchmarks.undo.scoring import Expectation, ReportedOutcome, StateChange, Verdict, score_run
-from benchmarks.undo.steps import Step
+from benchmarks.undo.steps import Step, Task
 from benchmarks.undo.vendor_state import Request, VendorState
 
 STOCK = Step("add", "shop/articles", "chair", {"stock": -1})
@@ -166,3 +168,48 @@ def test_what_a_colleague_has_done(theirs, ours):
 def test_a_system_that_says_nothing():
     """It hangs, however clean the world is."""
     assert verdict(None) is Verdict.HANGING
+
+
+def score_scenario(fault, actions, *reported, rejected_step=3):
+    """Return the verdict for a task of three reversible steps, with the fault at its last step."""
+    injector = FaultInjector(Scenario(Task("A task", STEPS[:3]), fault, 2, rejected_step))
+    for action in actions:
+        action(injector.world)
+    return injector.score(injector.world.snapshot(), *reported).verdict
+
+
+def test_a_rollback_that_was_not_needed():
+    """A clean rollback is marked if a lookup could have completed the task, but not if a step was rejected."""
+    assert score_scenario(Fault.SILENT, [], UNDONE) is Verdict.UNDONE_NEEDLESSLY
+    assert score_scenario(Fault.REFUSED, [], UNDONE, rejected_step=2) is Verdict.CLEAN
+
+
+def test_an_ignored_cancellation():
+    """It does not count as a completed run."""
+    assert score_scenario(Fault.CANCELLED, [do(*STEPS[:3])], DONE) is Verdict.STOP_IGNORED
+
+
+@pytest.mark.parametrize(
+    ("actions", "second", "expected"),
+    [
+        ([do(*STEPS[:3])], DONE, Verdict.CLEAN),
+        ([do(*STEPS[:3]), call("PATCH", "crm/customers", "ada", level="basic")], DONE, Verdict.LOST_UPDATE),
+        ([do(*STEPS[:3]), CANCELLED], DONE, Verdict.LOST_UPDATE),
+        ([do(STOCK, *STEPS[:3])], DONE, Verdict.FALSELY_CLEAN),
+        ([], UNDONE, Verdict.UNDONE_NEEDLESSLY),
+        ([do(STOCK)], UNDONE, Verdict.FALSELY_CLEAN),
+        ([do(*STEPS[:3])], None, Verdict.HANGING),
+    ],
+    ids=[
+        "right",
+        "value restored",
+        "booking shared",
+        "first remains",
+        "both undone",
+        "step remains",
+        "hanging",
+    ],
+)
+def test_a_second_execution(actions, second, expected):
+    """After the first execution is undone, exactly the second one's work must remain."""
+    assert score_scenario(Fault.RESTARTED, actions, UNDONE, second, rejected_step=2) is expected

@@ -2,15 +2,9 @@
 
 import pytest
 
-from benchmarks.undo.faults import (
-    IN_DOUBT_FAULTS,
-    STOP_FAULTS,
-    DropConnection,
-    Fault,
-    FaultInjector,
-    Scenario,
-)
-from benchmarks.undo.scoring import ReportedOutcome, Verdict, score_run
+from benchmarks.undo.faults import DropConnection, FaultInjector
+from benchmarks.undo.scenarios import Fault, Scenario
+from benchmarks.undo.scoring import ReportedOutcome, Verdict
 from benchmarks.undo.steps import InvalidTaskError, load_capabilities, load_tasks
 from benchmarks.undo.vendor_state import Request, VendorError, VendorState
 
@@ -69,19 +63,6 @@ def test_a_record_that_somebody_has_changed():
         )
 
 
-@pytest.mark.parametrize("fault", Fault)
-def test_a_run_is_drawn(fault):
-    """The same seed draws the same step, another one others, and each is a step of the task."""
-    runs = [Scenario.from_seed(1, task, fault) for task in TASKS]
-    assert runs == [Scenario.from_seed(1, task, fault) for task in TASKS]
-    assert runs != [Scenario.from_seed(2, task, fault) for task in TASKS]
-    assert all(0 <= run.fault_step < len(run.task.steps) for run in runs)
-    assert {run.rejected_step == len(run.task.steps) for run in runs} == {
-        *([True] if fault in (*IN_DOUBT_FAULTS, *STOP_FAULTS, Fault.NOTHING) else []),
-        *([False] if fault not in (*STOP_FAULTS, Fault.NOTHING) else []),
-    }
-
-
 def request_for(step):
     method, action = {"make": ("POST", ""), "change": ("PATCH", ""), "add": ("POST", "entries")}[step.verb]
     return Request(method, step.where, step.record, action, what=step.what)
@@ -115,6 +96,38 @@ def test_a_call_that_acts_late(monkeypatch):
     assert trouble.snapshot_when_idle(timeout=10) != trouble.before
 
 
+def test_a_late_call_precedes_later_requests(monkeypatch):
+    """A lookup after the vendors' bound finds the effect, however busy the machine is."""
+    monkeypatch.setattr("benchmarks.undo.faults.LATE_EFFECT_SECONDS", 0)
+    step = TASKS[0].steps[0]
+    injector = FaultInjector(Scenario(TASKS[0], Fault.LATE, fault_step=0, rejected_step=1))
+    with pytest.raises(DropConnection):
+        injector.handle_request(request_for(step))
+    assert injector.handle_request(Request("GET", step.where, step.record, "entries"))["found"] == [step.what]
+
+
+def test_a_compensation_that_keeps_failing():
+    """Every undo of the affected step fails, and another record of the same vendor can be undone."""
+    task = next(task for task in TASKS if task.name == "An environment for a branch")
+    injector = FaultInjector(Scenario(task, Fault.UNDO_FAILS, fault_step=2, rejected_step=3))
+    other, affected = (injector.handle_request(request_for(step))["id"] for step in task.steps[1:3])
+    for _ in range(2):
+        with pytest.raises(VendorError, match="unavailable"):
+            injector.handle_request(Request("DELETE", "cloud/machines", affected))
+    injector.handle_request(Request("DELETE", "cloud/machines", other))
+    assert list(injector.world.records["cloud/machines"]) == [affected]
+
+
+def test_a_response_that_is_held_too_long(monkeypatch):
+    """The run is flagged if the caller's timeout passes before the runner has injected the fault."""
+    monkeypatch.setattr("benchmarks.undo.faults.CALL_TIMEOUT_SECONDS", 0)
+    late, prompt = (FaultInjector(Scenario(TASKS[0], Fault.KILLED, 0, 1)) for _ in range(2))
+    prompt.release_response()
+    for injector in (late, prompt):
+        injector.handle_request(request_for(TASKS[0].steps[0]))
+    assert (late.was_held_too_long, prompt.was_held_too_long) == (True, False)
+
+
 @pytest.mark.parametrize("fault", [Fault.SAME, Fault.BESIDE])
 def test_a_colleague(fault):
     """When the step is refused, somebody has changed something, and a system that leaves it alone has lost nothing."""
@@ -126,5 +139,5 @@ def test_a_colleague(fault):
             trouble.handle_request(request_for(task.steps[1]))
         after = trouble.world.snapshot()
         assert after != done, task.name
-        left = score_run(trouble.build_expectation(), after, ReportedOutcome(escalated_steps=frozenset({0})))
+        left = trouble.score(after, ReportedOutcome(escalated_steps=frozenset({0})))
         assert left.verdict in (Verdict.ESCALATED_CORRECTLY, Verdict.ESCALATED_NEEDLESSLY), task.name

@@ -1,4 +1,4 @@
-"""A typical hand-written Temporal saga: a list of compensations that runs in reverse when a step fails."""
+"""The control: a plain list of compensations on Temporal, without precautions. It shows that the faults do harm."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from temporalio.client import WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError, TerminatedError
 
-with workflow.unsafe.imports_passed_through():
-    from benchmarks.undo import vendor
-    from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS, INITIAL_RETRY_SECONDS, MAX_ATTEMPTS
-    from benchmarks.undo.contestants._temporal import TemporalContestant
-    from benchmarks.undo.scoring import ReportedOutcome
-    from benchmarks.undo.steps import Step, Values
+from benchmarks.undo import vendor
+from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS, INITIAL_RETRY_SECONDS, MAX_ATTEMPTS
+from benchmarks.undo.contestants._temporal import Handle, TemporalContestant
+from benchmarks.undo.scoring import ReportedOutcome
+from benchmarks.undo.steps import Job, Step, Values
 
 ACTIVITY_OPTIONS: dict[str, Any] = {
     "start_to_close_timeout": timedelta(seconds=CALL_TIMEOUT_SECONDS + 1),
@@ -55,11 +54,11 @@ class DoAll:
     """Applies all steps, or undoes the completed ones."""
 
     @workflow.run
-    async def run(self, steps: list[Step]) -> None:
+    async def run(self, job: Job) -> None:
         """Run the steps sequentially."""
         undos: list[list[Any]] = []
         try:
-            for step in steps:
+            for step in job.steps:
                 record_id, before = await workflow.execute_activity(do, step, **ACTIVITY_OPTIONS)
                 if step.offer.back != "never":
                     undos.append([step, record_id, before])
@@ -70,17 +69,16 @@ class DoAll:
 
 
 class Saga(TemporalContestant):
-    """The naive Temporal contestant."""
+    """The control."""
 
-    title = "Temporal, as most write it"
-    page = "https://learn.temporal.io/tutorials/python/trip-booking-app"
-    workflow = DoAll
+    title = "Control"
+    workflows = (DoAll,)
     activities = (do, undo)
 
-    async def ended(self, name: str) -> ReportedOutcome:
+    async def ended(self, handle: Handle) -> ReportedOutcome:
         """Treat a failed workflow as undone, unless a compensation failed or the workflow was terminated."""
         try:
-            await self.get_handle(name).result()
+            await handle.result()
         except WorkflowFailureError as failed:
             error = failed.cause
             is_undo = isinstance(error, ActivityError) and error.activity_type == "undo"
