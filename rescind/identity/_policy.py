@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import base64
+import hashlib
+import json
 import os
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from itertools import combinations
 from pathlib import Path
 from typing import Annotated, Self
 from urllib.parse import urlsplit
@@ -37,7 +40,11 @@ def _normalize_public_key(line: str) -> str:
         blob = base64.b64decode(encoded, validate=True)
     except ValueError:
         blob = b""
-    if not kind or not blob.startswith(len(kind).to_bytes(4) + kind.encode()) or "-cert-" in kind:
+    has_kind = bool(kind) and blob.startswith(len(kind).to_bytes(4) + kind.encode())
+    end = 0
+    while end < len(blob):  # a key is a sequence of fields, each preceded by its length
+        end += 4 + int.from_bytes(blob[end : end + 4])
+    if not has_kind or end != len(blob) or "-cert-" in kind:
         raise ValueError("expected the line of a .pub file, such as `ssh-ed25519 AAAA...`")
     return f"{kind} {base64.b64encode(blob).decode()}"
 
@@ -112,7 +119,9 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         if source is None:
             return None
         try:
-            return cls.model_validate(tomllib.loads(Path(source).read_text(encoding="utf-8-sig")))
+            return cls.model_validate(
+                tomllib.loads(Path(source).expanduser().read_text(encoding="utf-8-sig"))
+            )
         except ValidationError as error:
             problem = "; ".join(format_validation_errors(error, "policy"))
         except (OSError, ValueError) as error:
@@ -141,6 +150,26 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         if empty := self._list_rule_groups().difference(*(person.groups for person in self.people.values())):
             raise ValueError(f"no person is in the group {min(empty)!r}, which a rule names")
         return self
+
+    @model_validator(mode="after")
+    def _require_reachable_rules(self) -> Self:
+        for earlier, later in combinations((rule.tools for rule in self.rules), 2):
+            has_only_stars = {"?", "["}.isdisjoint(earlier)  # these two could match a wildcard literally
+            if earlier == later or (has_only_stars and fnmatchcase(later, earlier)):
+                raise ValueError(
+                    f"the rule for {later!r} never applies; move it before the rule for {earlier!r}"
+                )
+        return self
+
+    @property
+    def digest(self) -> str:
+        """A short hash of the settings, for the journal."""
+        text = json.dumps(self.model_dump(), sort_keys=True, default=sorted)
+        return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+    def list_unused_patterns(self, tools: Collection[str]) -> list[str]:
+        """Return the rules' patterns that match none of the tools."""
+        return [rule.tools for rule in self.rules if not any(fnmatchcase(tool, rule.tools) for tool in tools)]
 
     def find_operator(self, name: str, login_groups: Iterable[str] = ()) -> Operator:
         """Return the operator with a verified name. Raise `ProofRejected` if the policy does not admit the person."""

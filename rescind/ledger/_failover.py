@@ -10,8 +10,10 @@ from pydantic import BaseModel, JsonValue
 from rescind.contract._models import Repeat
 from rescind.ledger._connection import LedgerConnection
 from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
+from rescind.ledger._identity import dump_author
 from rescind.ledger._results import EffectAddress
 from rescind.ledger._values import JsonDocument, StoredJson, encode_jsonb, encode_optional_jsonb
+from rescind.protocol._proof import Identity
 from rescind.protocol._states import RecordState, SagaState
 
 REPAIR_EPOCH = -1
@@ -140,10 +142,18 @@ class FailoverCalls(LedgerConnection):
         epoch: int = 0,
         owner: str | None = None,
         part: Iterable[str] = (),
+        requester: Identity | None = None,
     ) -> bool:
         """Restore a seal, a commit or the start of an unwind, or a claim by `owner`."""
         return await self._call_function(
-            _DECODE_CHANGED, "restore_saga", saga, state.value, epoch, owner, list(part)
+            _DECODE_CHANGED,
+            "restore_saga",
+            saga,
+            state.value,
+            epoch,
+            owner,
+            list(part),
+            dump_author(requester) if requester else "{}",
         )
 
     async def list_incomplete(

@@ -29,11 +29,12 @@ def to_identity(who: str | Identity) -> Identity:
 
 
 def dump_author(who: str | Identity) -> JsonDocument:
-    """Return the journal fields `who`, `identity` and `proof` of a decision."""
+    """Return the journal fields `who`, `identity`, `proof` and `policy` of a decision."""
     author = to_identity(who)
     fields: dict[str, JsonValue] = {
         "who": author.name,
         "identity": author.method.value,
         "proof": author.proof.model_dump() if author.proof else None,
+        "policy": author.policy,
     }
     return JsonDocument(fields, encrypt=["proof.statement", "proof.signature"])

@@ -278,16 +278,18 @@ begin
     return jsonb_build_object('changed', (e.state, e.attempt) is distinct from (was.state, was.attempt));
 end $$;
 
--- Restore a seal, a commit or the start of an unwind (`wanted`), or a claim with a higher epoch.
-create or replace function restore_saga(saga_id text, wanted text, claim_epoch int, claimant text, keys text[])
-returns jsonb language plpgsql as $$
+-- Restore a seal, a commit or the start of an unwind (`wanted`), or a claim with a higher epoch and its `author`.
+drop function if exists restore_saga(text, text, int, text, text[]);
+create or replace function restore_saga(
+    saga_id text, wanted text, claim_epoch int, claimant text, keys text[], author jsonb
+) returns jsonb language plpgsql as $$
 declare
     entered saga;
     this saga;
 begin
     select * into entered from saga where id = saga_id for no key update;
     if entered.state = 'open' and wanted = 'committed' then
-        perform restore_saga(saga_id, 'sealed', 0, null, null);
+        perform restore_saga(saga_id, 'sealed', 0, null, null, '{}');
         entered := enter(saga_id, -1);
     end if;
     this := entered;
@@ -302,7 +304,7 @@ begin
               and not is_no_op(e) order by seq, key);
     end if;
     if this is distinct from entered then
-        perform store('repair', entered, this, null, null);
+        perform store('repair', entered, this, null, null, author);
     end if;
     return jsonb_build_object('changed', this is distinct from entered);
 end $$;

@@ -111,15 +111,15 @@ begin
 end $$;
 
 -- Record a decision once per ID (`word`). A resend after a lost response returns the current status and never applies
--- to a later request. `author` has the journal fields `who`, `identity` and `proof`.
+-- to a later request. `author` has the journal fields `who`, `identity`, `proof` and `policy`.
 create or replace function decide(
     saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text,
     author jsonb
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
-    said jsonb := jsonb_strip_nulls(jsonb_build_object(
-        'who', who, 'identity', author -> 'identity', 'note', note, 'word', word, 'at', clock_timestamp()));
+    said jsonb := jsonb_strip_nulls(
+        (author - 'proof') || jsonb_build_object('note', note, 'word', word, 'at', clock_timestamp()));
     detail jsonb := author || jsonb_build_object('note', note);
     was gate;
     become gate;
@@ -141,8 +141,8 @@ begin
         become.state := 'rejected';
         become.refused := said;
         return store_gate('reject', entered, entered, was, become, detail);
-    elsif author ->> 'identity' <> 'unverified' then  -- a name typed before there was a policy may be the same person
-        become.given := jsonb_path_query_array(was.given, '$[*] ? (@.identity != "unverified")');
+    elsif said ? 'policy' then  -- under another policy, or none, the same person may have had another name
+        become.given := jsonb_path_query_array(was.given, '$[*] ? (@.policy == $policy)', said);
     end if;
     if exists (
         select from jsonb_array_elements(become.given) as g where lower(trim(g ->> 'who')) = lower(trim(who))

@@ -41,7 +41,8 @@ $$;
 -- The author of the decision that consumed a proof.
 create or replace function find_proof(saga_id text, proof_id text) returns jsonb language sql stable as $$
     select jsonb_build_object('identity', (
-        select jsonb_build_object('name', body -> 'who', 'method', body -> 'identity', 'proof', body -> 'proof')
+        select jsonb_build_object(
+            'name', body -> 'who', 'method', body -> 'identity', 'proof', body -> 'proof', 'policy', body -> 'policy')
         from journal where saga = saga_id and body -> 'proof' ->> 'id' = proof_id order by n limit 1))
 $$;
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any, cast
@@ -32,6 +33,8 @@ from rescind.worker._runtime import WorkerRuntime
 from rescind.worker._saga_activities import create_saga_activities
 from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
 from rescind.worker._undo import create_undo_activity
+
+_LOG = logging.getLogger(__name__)
 
 Activities = Sequence[Callable[..., Any]]
 
@@ -98,6 +101,8 @@ class WorkerSetup(Interceptor):
             has_application_tools=bool(self._application_tools) and not self._declines_activities,
             has_policy=self._runtime.proof_verifier is not None,
         )
+        if route.has_application_tools and worker.task_queue not in OPERATIONS_QUEUES:
+            self._warn_about_unused_rules(route)
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._failover.watch(worker.client, worker.task_queue))
             await stack.enter_async_context(router.register(route, _list_names(self._generic)))
@@ -108,6 +113,17 @@ class WorkerSetup(Interceptor):
                 await run_with_companion(worker, create_companion(worker, route, activities), run)
             else:
                 await run(worker)
+
+    def _warn_about_unused_rules(self, route: WorkerRoute) -> None:
+        verifier = self._runtime.proof_verifier
+        if verifier and (patterns := verifier.policy.list_unused_patterns(route.tools)):
+            _LOG.warning(
+                "The operator policy's rules for %s match no tool on task queue %r. Unless those tools run elsewhere, "
+                "correct the rules. The tools here are: %s",
+                ", ".join(patterns),
+                route.task_queue,
+                ", ".join(route.tools),
+            )
 
     def _list_activities(self) -> Activities:
         return [*self._generic, *(function for functions in self._by_tool.values() for function in functions)]

@@ -40,8 +40,9 @@ class AcceptedProof(FrozenModel):
 
 
 class Identity(FrozenModel):
-    """The author of a decision, as the journal records it."""
+    """The author of a decision, as the journal records it. `policy` is the digest of the policy that verified them."""
 
     name: str
     method: IdentityMethod = IdentityMethod.UNVERIFIED
     proof: AcceptedProof | None = None
+    policy: str | None = None

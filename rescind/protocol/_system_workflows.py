@@ -141,6 +141,9 @@ def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
     return make_system_workflow_id("rescind-undo", saga, longest)
 
 
+SWEEPER_NAME = "the sweeper"
+"""The `who` of an automatic undo."""
+
 REQUESTED_UNDO_PREFIX = "undone after the fact, "
 """Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
 

@@ -22,7 +22,7 @@ from rescind.protocol._proof import Identity, IdentityMethod
 from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.protocol._step_record import Record, has_no_outstanding_effect
-from rescind.protocol._system_workflows import UndoSagaInput, undo_id
+from rescind.protocol._system_workflows import SWEEPER_NAME, UndoSagaInput, undo_id
 from rescind.recovery._payloads import ClaimSagaResult, undo_rejected_error
 from rescind.recovery._undo_workflow import summarize_critical_steps, undo_approval_digest
 from rescind.saga._saga import QUERY
@@ -59,7 +59,7 @@ class SagaClaimer:
             ApplicationError: Type `UndoRefused` if the undo is not allowed, or `SagaTakenOver` if the claim was lost.
         """
         result = await self._claim_and_list()
-        result = result.model_copy(update={"requester": self._requester and self._requester.name})
+        result = result.model_copy(update={"requester": self._requester})
         if result.epoch is None or result.more or self.params.steps is not None:
             return result
         return result.model_copy(
@@ -111,7 +111,12 @@ class SagaClaimer:
     def _is_requested(self, outline: SagaOutline) -> bool:
         """Return whether the undo is a decision, rather than what the sweeper would do. The input alone cannot tell."""
         params = self.params
-        if params.committed or params.let_stand or get_foreign_namespace_id(params.saga):
+        if (
+            params.who != SWEEPER_NAME
+            or params.committed
+            or params.let_stand
+            or get_foreign_namespace_id(params.saga)
+        ):
             return True
         if outline.state is SagaState.SEALED:  # its workflow may have completed
             return self._is_owner_gone and not parse_saga_id(params.saga).key

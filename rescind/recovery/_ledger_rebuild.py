@@ -34,7 +34,7 @@ from rescind.reconciliation._payloads import OperatorActionInput, OperatorAction
 from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
 from rescind.recovery._history import root_failure_message
 from rescind.recovery._history_scan import SagaActivity
-from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY
+from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind.worker._approvals import record_approval_request
 
 _INTERNAL_STEP_ACTIVITIES = (
@@ -180,7 +180,12 @@ class LedgerRebuilder:
                 state = SagaState.UNWINDING if params["steps"] is None else SagaState.COMMITTED
                 part = [make_effect_key(activity.saga, step) for step in params["steps"] or ()]
                 return await ledger.restore_saga(
-                    saga, state, epoch=epoch, owner=undo_id(activity.saga), part=part
+                    saga,
+                    state,
+                    epoch=epoch,
+                    owner=undo_id(activity.saga),
+                    part=part,
+                    requester=ClaimSagaResult.model_validate(activity.result).requester,
                 )
             case _:
                 return False

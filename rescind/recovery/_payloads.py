@@ -9,6 +9,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._models import FrozenModel
 from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._proof import Identity
 from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import UndoSagaInput
 
@@ -39,7 +40,7 @@ class ClaimSagaResult(FrozenModel):
         beside: Untracked calls in the saga's block, if its workflow can still be queried.
         shown: Whether the `RescindState` search attribute is available.
         min_version: The saga's minimum ledger version.
-        requester: The requester's name as it was recorded, or None if the undo is automatic.
+        requester: Who requested the undo, or None if the undo is automatic.
     """
 
     epoch: int | None
@@ -52,7 +53,7 @@ class ClaimSagaResult(FrozenModel):
     beside: list[str] = Field(default=[])
     shown: bool = False
     min_version: int = 0
-    requester: str | None = None
+    requester: Identity | None = None
 
 
 CLAIM_SAGA_ACTIVITY = ActivitySpec(

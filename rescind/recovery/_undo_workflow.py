@@ -98,6 +98,8 @@ def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[
         "why": params.why,
         "critical": "\n".join(critical),
         "steps": ", ".join(params.steps) if params.steps else "all of it",
+        # A signed request needs its own approvals, the first of which records its proof.
+        **({"request": params.request_id} if params.proof else {}),
     }
 
 
@@ -147,7 +149,8 @@ class UndoSagaWorkflow:
         origin = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
         params = params.model_copy(update=origin)
         claim = await run_shielded(_claim_saga(params, self._queues))
-        params = params.model_copy(update={"who": claim.requester or params.who})
+        if claim.requester:
+            params = params.model_copy(update={"who": claim.requester.name})
         while claim.critical:
             await self._wait_for_approval(params, claim)
             claim = await run_shielded(_claim_saga(params, self._queues))

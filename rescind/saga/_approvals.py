@@ -205,7 +205,8 @@ class ApprovalCoordinator:
         if not self._context.has_approval_handlers:
             raise SagaRefused(
                 f"{tool} needs approval, but the workflow defines its own Update handler named approve or reject. "
-                "Nothing was done. Rename that handler, or list the tool in Saga(approved=...)"
+                "Nothing was done. Rename that handler, or list the tool in Saga(approved=...) if no operator "
+                "policy forbids that"
             )
 
     @property

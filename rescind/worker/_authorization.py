@@ -10,13 +10,19 @@ from collections.abc import Iterable
 
 from temporalio import activity
 
+from rescind.approvals._decisions import approvals_for
+from rescind.contract._catalogue import AnyTool
+from rescind.evidence import REFUSED
 from rescind.identity._errors import ProofRejected
 from rescind.identity._statement import Statement, parse_matching_statement
 from rescind.ledger import EffectOutline, SagaOutline
+from rescind.protocol._approval_reason import StepNeedsApproval
 from rescind.protocol._keys import make_effect_key
+from rescind.protocol._payloads import ForwardInput
 from rescind.protocol._proof import AcceptedProof, Identity, Proof
-from rescind.protocol._states import OUTSTANDING_STATES
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind.protocol._system_workflows import UndoSagaInput
+from rescind.worker._failures import to_application_error
 from rescind.worker._runtime import WorkerRuntime
 
 
@@ -60,7 +66,7 @@ async def identify_author(
     operator, method = await verifier.verify(proof, statement, activity.info().scheduled_time)
     verifier.policy.require_permission(operator, tools)
     accepted = AcceptedProof(id=statement.nonce, use=use, **proof.model_dump())
-    return Identity(name=operator.name, method=method, proof=accepted)
+    return Identity(name=operator.name, method=method, proof=accepted, policy=verifier.policy.digest)
 
 
 async def _require_no_policy_in_namespace(runtime: WorkerRuntime, saga: str) -> None:
@@ -95,3 +101,20 @@ def select_outstanding_effects(outline: SagaOutline, undo: UndoSagaInput) -> lis
         for effect in outline.effects
         if effect.state in OUTSTANDING_STATES and not effect.no_op and (keys is None or effect.key in keys)
     ]
+
+
+async def reject_forbidden_pre_approval(runtime: WorkerRuntime, tool: AnyTool, params: ForwardInput) -> None:
+    """Fail a forward activity before its attempt begins, so that the workflow requests approval and runs it again.
+
+    If a worker without the policy has already begun the step, the workflow settles it instead.
+    """
+    verifier = runtime.proof_verifier
+    if verifier is None or params.asked or verifier.policy.allows_pre_approval(tool.name):
+        return
+    if params.approval is None and not approvals_for(tool, params.request):
+        return
+    recorded = await runtime.ledger.fetch_step(runtime.effect_address(params))
+    state = recorded.state if recorded else RecordState.ABSENT
+    if state in (RecordState.ABSENT, RecordState.INTENDED):  # in any other state, no new attempt can begin
+        reason = "the operator policy forbids pre-approval of this tool"  # hashed: do not reword
+        raise to_application_error(StepNeedsApproval(reason), REFUSED, state)

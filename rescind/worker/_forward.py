@@ -19,7 +19,6 @@ from rescind.adapters._activity_info import override_info
 from rescind.adapters._declaration import get_adapter
 from rescind.adapters._idempotency_key import collect_provided_keys
 from rescind.adapters._lookup import Baseline, dump_baseline, parse_baseline
-from rescind.approvals._decisions import approvals_for
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
 from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
@@ -39,7 +38,7 @@ from rescind.ledger import (
     TakenOver,
 )
 from rescind.ledger._results import Blocked, StepIsolation
-from rescind.protocol._approval_reason import StepNeedsApproval, add_approval_reason
+from rescind.protocol._approval_reason import add_approval_reason
 from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
 from rescind.protocol._payloads import (
     MAX_PAYLOAD_BYTES,
@@ -53,6 +52,7 @@ from rescind.protocol._states import RecordState
 from rescind.worker import _duplicates, _failures, _receipts, _runtime
 from rescind.worker._admission import admit_step, build_step_isolation
 from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._authorization import reject_forbidden_pre_approval
 from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
 from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
 from rescind.worker._cancellation import CallCancelled, CancellationRelay
@@ -112,6 +112,7 @@ class ForwardAttempt:
         call = build_call_from_input(self.tool, self.params)
         if self._is_intercepted:
             await self._raise_if_timed_out()
+        await reject_forbidden_pre_approval(self.runtime, self.tool, self.params)
         async with self.runtime.reserve_thread(self.tool):
             return await self._begin_and_execute(call)
 
@@ -141,25 +142,8 @@ class ForwardAttempt:
             case Refused():
                 raise _failures.ledger_rejection_error(admission, self.params.step)
             case Go():
-                if admission.proven and self._has_forbidden_pre_approval():
-                    await self._request_approval(admission)
                 return await self._execute_and_record(call, admission)
         assert_never(admission)
-
-    def _has_forbidden_pre_approval(self) -> bool:
-        verifier, params = self.runtime.proof_verifier, self.params
-        if verifier is None or params.asked or verifier.policy.allows_pre_approval(self.tool.name):
-            return False
-        return params.approval is not None or approvals_for(self.tool, params.request) > 0
-
-    async def _request_approval(self, admission: Go) -> NoReturn:
-        """End the attempt without a call, so that the workflow requests approval and runs the step again."""
-        self.attempt_number = admission.attempt
-        error = StepNeedsApproval(
-            "the operator policy forbids pre-approval of this tool"
-        )  # hashed: do not reword
-        finished = await self._record_outcome(AttemptOutcome.REFUSED, error=str(error))
-        raise _failures.to_application_error(error, REFUSED, finished.state)
 
     async def _record_begin(self, call: Call[Any]) -> Go | Replay | Busy | Refused:
         params = self.params

@@ -18,6 +18,7 @@ from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import (
     REFRESH_SIGNAL,
     RETRY_NOW_SIGNAL,
+    SWEEPER_NAME,
     ReconcileInput,
     UndoSagaInput,
     reconciliation_id,
@@ -31,8 +32,6 @@ from rescind.worker._workflow_status import OwnerWorkflowStatus, SagaWorkflowSta
 _LOG = logging.getLogger(__name__)
 
 DEFAULT_GRACE = timedelta(minutes=10)
-
-_SWEEPER_ACTOR_NAME = "the sweeper"
 
 
 class RecoveryOutcome(Enum):
@@ -144,7 +143,7 @@ class SagaRecovery:
         step_ids = tuple(key.removeprefix(f"{name}/") for key in saga.part)
         params = UndoSagaInput(
             saga=name,
-            who=_SWEEPER_ACTOR_NAME,
+            who=SWEEPER_NAME,
             why=f"its workflow is {owner.status_text}",
             steps=step_ids if saga.state is SagaState.COMMITTED else None,
             task_queue=choose_application_queue(owner.task_queue, saga.task_queues),
@@ -154,7 +153,7 @@ class SagaRecovery:
         return RecoveryOutcome.UNDOING
 
     async def _close(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> RecoveryOutcome:
-        reason = f"{_SWEEPER_ACTOR_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
+        reason = f"{SWEEPER_NAME}: its workflow is {owner.status_text}, and no step is outstanding"
         try:
             claim = await self.ledger.claim(
                 saga.saga, saga.epoch, undo_id(strip_namespace(saga.saga)), why=reason

@@ -1,6 +1,7 @@
 """Decisions sent straight to Temporal and through the commands, with a worker that has an operator policy."""
 
 import asyncio
+import functools
 import json
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -19,12 +20,13 @@ from rescind.identity import OperatorPolicy, Proof, ProofRejected, Statement
 from rescind.identity._verifier import ProofVerifier
 from rescind.ledger import OpenGate
 from rescind.ledger._report import strip_namespace
+from rescind.protocol._system_workflows import SWEEPER_NAME
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.forked import CommandResult, run
 from tests.rescind.identity.conftest import ENCRYPTION_KEYS, People
 from tests.rescind.identity.workflows import RunScript, Script, UndoChanges
-from tests.rescind.sagas import Handle, Sagas, until
+from tests.rescind.sagas import Handle, Sagas, eventually, until
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.login_provider import run_login_provider
 
@@ -184,6 +186,7 @@ async def test_forbidden_pre_approval(sagas: Sagas, people: People, world: World
         await send(handle, "approve", "shout#1", people.sign(name, describe(gate)))
     await handle.result()
     assert world.makes == {"tell_world": 1, "shout": 1}
+    assert [effect.attempt for effect in (await sagas.view(handle)).effects] == [1, 1]
 
 
 @pytest.mark.parametrize(
@@ -248,6 +251,7 @@ async def test_undo_needs_a_proof_of_itself(sagas: Sagas, people: People, world:
     assert "no proof" in await explain_rejection(undo(whole))
     assert "no proof" in await explain_rejection(undo(whole, has_parent=True))
     assert "no proof" in await explain_rejection(undo(partial, committed=False))
+    assert "no proof" in await explain_rejection(undo(partial, committed=False, who=SWEEPER_NAME))
     assert "another request" in await explain_rejection(undo(whole, proof=proof))
     assert "group" in await explain_rejection(
         undo(whole, proof=people.sign("cleo", Statement.for_undo(saga, whole)))
@@ -281,6 +285,37 @@ async def test_critical_undo(sagas: Sagas, people: People, world: World, rescind
     ]
 
 
+async def test_repeated_critical_undo(sagas: Sagas, people: People, world: World) -> None:
+    """Each request records its own proof at once, so that the proof cannot expire while the undo waits."""
+    handle = await start(sagas, world, "make_dear")
+    await handle.result()
+    saga = await sagas.saga_id(handle)
+    params = UndoSagaInput(saga=strip_namespace(saga), who="x", why="y", committed=True, min_version=5)
+    for _ in range(2):
+        statement = Statement.for_undo(saga, params)
+        signed = params.model_copy(update={"proof": people.sign("anna", statement)})
+        undo = await start_undo(sagas.client, signed, join=False)
+        await until(functools.partial(sagas.ledger.find_proof, saga, statement.nonce), within=30)
+        await undo.terminate()
+
+
+async def test_undo_of_a_terminated_saga(sagas: Sagas, world: World) -> None:
+    """The sweeper needs no proof, but an undo in a person's name does."""
+    handle = await start(sagas, world, "make_thing", hold=True)
+    await eventually(lambda: bool(world.things))
+    await handle.terminate()
+    params = UndoSagaInput(
+        saga=strip_namespace(await sagas.saga_id(handle)), who="ben", why="y", min_version=5
+    )
+    assert "no proof" in await explain_rejection(
+        (await start_undo(sagas.client, params, join=False)).result()
+    )
+    await (
+        await start_undo(sagas.client, params.model_copy(update={"who": SWEEPER_NAME}), join=False)
+    ).result()
+    assert (world.things, await list_authors(sagas, handle)) == ({}, [])
+
+
 async def test_undo_by_the_application(sagas: Sagas, world: World) -> None:
     """A workflow's own undo needs no proof, and is recorded as such."""
     handle = await start(sagas, world, "make_thing")
@@ -296,7 +331,7 @@ async def test_forced_lock_release(sagas: Sagas, world: World, rescind: Any) -> 
     """A worker verifies the operator, who needs permission for the holder's tools."""
     resource = f"account/{world.name}"
     handle = await start(sagas, world, "make_blind", locks=[resource], hold=True)
-    await until(lambda: asyncio.sleep(0, bool(world.things)))
+    await eventually(lambda: bool(world.things))
     release = ("locks", resource, "--release", handle.id, "--note", "abandoned")
     for name in ("stranger", "cleo"):
         assert (await rescind(name, *release)).code == 2

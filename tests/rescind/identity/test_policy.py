@@ -46,6 +46,8 @@ def make_policy(people: People, **login: str) -> OperatorPolicy:
         ('[people.anna]\ngroup = ["x"]', "people.anna.group"),
         ('[people.anna]\nkeys = ["~/.ssh/id_ed25519.pub"]', "people.anna.keys"),
         (f'[people.anna]\nkeys = ["{KEY} laptop"]\n[people.ben]\nkeys = ["{KEY}"]', "same name or key"),
+        (f'[people.anna]\nkeys = ["{KEY[:-8]}"]', "people.anna.keys"),
+        ('[people.anna]\n[[rules]]\ntools = "pay*"\n[[rules]]\ntools = "payments.*"', "never applies"),
         ("[people.anna]\n[people.Anna]", "same name or key"),
         (f'{LOGIN}[people.anna]\nkeys = ["{KEY}"]', "email address"),
         (f'{LOGIN.replace("https", "http")}[people."a@b"]', "login.issuer"),
@@ -76,6 +78,8 @@ def test_tool_without_a_rule(people: People) -> None:
     """Permission is needed for every tool, and no operator has it for a tool that no rule matches."""
     policy, anna = make_policy(people), Operator("anna@example.com", frozenset({"finance"}))
     policy.require_permission(anna, ["payments.refund"])
+    assert policy.list_unused_patterns(["payment.refund"]) == ["payments.*"]
+    assert policy.digest == make_policy(people).digest != make_policy(people, name_claim="sub").digest
     for tools in (["payments.refund", "mail.send"], []):
         with pytest.raises(ProofRejected, match="no rule"):
             policy.require_permission(anna, tools)

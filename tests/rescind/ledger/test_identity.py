@@ -10,19 +10,21 @@ from rescind.protocol._proof import Identity, IdentityMethod
 from tests.rescind.ledger.test_approvals import At, ask, say
 
 
-async def test_typed_name_is_not_a_second_approver(ledger: Ledger, address: At) -> None:
-    """It is recorded as unverified, and stops counting once a verified approver decides."""
+async def test_another_name_is_not_a_second_approver(ledger: Ledger, address: At) -> None:
+    """A typed name is recorded as unverified. Neither it nor a name from an earlier policy keeps counting."""
     at = address()
     await ask(ledger, at, people=2)
-    await say(ledger, at, "anna")
-    anna = Identity(name="anna@example.com", method=IdentityMethod.SSH)
-    status = await ledger.decide(at, digest="seen", verdict="approve", who=anna, note=None, word="second")
-    assert (status.state, [(vote.who, vote.identity) for vote in status.given]) == (
-        GateState.WAITING,
-        [("anna@example.com", IdentityMethod.SSH)],
-    )
+    await say(ledger, at, "me")
+    for name, policy in (("anna", "first"), ("anna@example.com", "second")):
+        anna = Identity(name=name, method=IdentityMethod.SSH, policy=policy)
+        status = await ledger.decide(at, digest="seen", verdict="approve", who=anna, note=None, word=name)
+        assert (status.state, [vote.who for vote in status.given]) == (GateState.WAITING, [name])
     journal = (await ledger.show(at.saga)).journal
-    assert [line.body["identity"] for line in journal if line.event == "approve"] == ["unverified", "ssh"]
+    assert [line.body["identity"] for line in journal if line.event == "approve"] == [
+        "unverified",
+        "ssh",
+        "ssh",
+    ]
 
 
 async def test_requirement_ends_when_workers_without_a_policy_replace_the_others(

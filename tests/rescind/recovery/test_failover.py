@@ -78,6 +78,8 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
             assert await wait_for_outcome(asking) == "completed"
             assert (await resume(imaged), list_charges(imaged)) == ("UndoIncomplete", ["us"])
             await eventually(lambda: bank.pager.was_alerted(imaged), within=60)
+        authors = "select body ->> 'who' from rescind.journal where event = 'repair' and body ? 'identity'"
+        assert ("anna",) in pair.standby.sql(authors)
         await _verify_journal(pair.dsn)
 
 
@@ -87,7 +89,7 @@ async def test_locks_order_and_approvers_are_restored(stack_environment: dict[st
         bank = await Deployment.create(stack_environment, pair.dsn)
         async with bank.run_worker(quick_steps=True):
             await bank.start_and_wait("wait", locks=["released"])
-            pair.primary.sql("select rescind.force_release(saga, path, 'anna', 'hung') from rescind.locks")
+            pair.primary.sql("select rescind.force_release(saga, path, '{}', 'hung') from rescind.locks")
             await asyncio.to_thread(pair.stop_replication)
             overwritten = await bank.start_and_wait("hold", "wait", "fail")
             await bank.start_and_wait("claim", key="k")
