@@ -55,8 +55,7 @@ def load_contestant(module: str) -> type[Contestant[Any]]:
         raise ModuleNotFoundError(
             f"{module} has no class Saga that is a benchmarks.undo.contestant.Contestant"
         )
-    contestant: type[Contestant[Any]] = saga_class
-    return contestant
+    return saga_class  # pyright: ignore[reportUnknownVariableType]  (issubclass cannot narrow HandleT)
 
 
 class WorkerProcess:

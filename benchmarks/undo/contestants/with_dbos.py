@@ -16,7 +16,7 @@ from dataclasses import asdict
 from typing import Any, Self
 from uuid import uuid4
 
-from dbos import DBOS, DBOSClient, SetWorkflowID, WorkflowHandle, run_dbos_database_migrations
+from dbos import DBOS, DBOSClient, SetWorkflowID, StepOptions, WorkflowHandle, run_dbos_database_migrations
 from dbos import error as dbos_errors
 
 from benchmarks.undo import vendor
@@ -42,11 +42,11 @@ from benchmarks.undo.steps import Job
 
 def run_step(function: Callable[..., Any], *args: Any, attempts: int = MAX_ATTEMPTS) -> Any:
     """Run and checkpoint a step."""
-    options: Any = {
+    options: StepOptions = {
         "retries_allowed": attempts > 1,
         "interval_seconds": INITIAL_RETRY_SECONDS,
         "max_attempts": attempts,
-        "should_retry": lambda error: not isinstance(error, FINAL_ERRORS),  # pyright: ignore[reportUnknownLambdaType]  (Any)
+        "should_retry": lambda error: not isinstance(error, FINAL_ERRORS),
     }
     return DBOS.run_step(options, function, *args)
 
@@ -68,7 +68,7 @@ def run_job(job: Job) -> Rollback | None:
     calls, token = list[Call](), uuid4().hex
     try:
         for index, step in enumerate(job.steps):
-            before, owner = run_step(lambda s: (vendor.read_before_image(s), token), step)
+            before, owner = run_step(lambda: (vendor.read_before_image(step), token))  # noqa: B023  (runs in this iteration)
             calls.append(Call(step, f"{DBOS.workflow_id}-{index}", before))
             DBOS.set_event("calls", calls)
             calls[-1].record_id = run_step(

@@ -87,7 +87,7 @@ async def run(ctx: ObjectContext, request: dict[str, Any]) -> dict[str, Any] | N
     calls, token, rollback = list[Call](), uuid4().hex, None
     try:
         for index, step in enumerate(TypeAdapter(Job).validate_python(request).steps):
-            before, owner = await run_action(ctx, lambda s: (vendor.read_before_image(s), token), step)
+            before, owner = await run_action(ctx, lambda: (vendor.read_before_image(step), token))  # noqa: B023  (runs in this iteration)
             calls.append(Call(step, f"{ctx.request().id}-{index}", before))
             ctx.set("calls", [asdict(call) for call in calls])
             applying = run_action(
