@@ -17,8 +17,9 @@ from rescind.console._forms import describe_unresolved_steps
 from rescind.console._timeline import build_timeline
 from rescind.console._visit import Visit
 from rescind.contract._models import Grade
-from rescind.ledger import EffectView, Ledger, OpenGate, SagaSummary, SagaView
-from rescind.ledger._browse import SagaScope
+from rescind.ledger import EffectView, Ledger, LedgerKeyUnavailable, OpenGate, OpenSaga, SagaView
+from rescind.ledger._browse import SagaScope, UnreadableCase
+from rescind.ledger._recovery import StalledSaga
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import parse_saga_id
@@ -36,13 +37,17 @@ async def show_open_cases(visit: Visit) -> Response:
     """List the oldest pending approvals, unresolved steps and stalled sagas."""
     ledger, limit = await visit.backend.open_ledger(), _CASES_PER_PAGE
     approvals, sagas, stalls = await asyncio.gather(
-        ledger.gates(limit=limit + 1), ledger.desk(limit=limit + 1), ledger.list_stalls(limit=limit + 1)
+        ledger.browse_approvals("", limit + 1),
+        ledger.browse_unresolved(limit + 1),
+        ledger.browse_stalls(limit + 1),
     )
+    cases = (*sagas[:limit], *approvals[:limit], *stalls[:limit])
     return visit.render(
         "cases.html",
-        approvals=approvals[:limit],
-        unresolved=[(saga, describe_unresolved_steps(saga)) for saga in sagas[:limit]],
-        stalls=stalls[:limit],
+        approvals=[case for case in cases if isinstance(case, OpenGate)],
+        unresolved=[(case, describe_unresolved_steps(case)) for case in cases if isinstance(case, OpenSaga)],
+        stalls=[case for case in cases if isinstance(case, StalledSaga)],
+        unreadable={case.saga: case.problem for case in cases if isinstance(case, UnreadableCase)},
         is_truncated=max(len(approvals), len(sagas), len(stalls)) > limit,
         limit=limit,
     )
@@ -76,15 +81,10 @@ async def list_sagas(visit: Visit) -> Response:
         "sagas.html",
         query=query,
         sagas=sagas[:limit],
-        waiting=await _list_waiting_sagas(ledger, sagas),
         has_more=len(sagas) > limit,
         searched_among=_RECENT_SAGAS_SEARCHED if is_fallback else None,
         problem=problem,
     )
-
-
-async def _list_waiting_sagas(ledger: Ledger, sagas: list[SagaSummary]) -> set[str]:
-    return {approval.saga for approval in await ledger.gates(limit=_MAX_APPROVALS_READ)} if sagas else set()
 
 
 class _SagaQuery(BaseModel):
@@ -134,7 +134,14 @@ async def show_saga(visit: Visit) -> Response:
 
 async def list_saga_approvals(ledger: Ledger, saga: str) -> list[OpenGate]:
     """Return a saga's pending approvals, without those of keyed sagas whose IDs start with its own."""
-    return [approval for approval in await ledger.gates(saga, _MAX_APPROVALS_READ) if approval.saga == saga]
+    approvals: list[OpenGate] = []
+    for case in await ledger.browse_approvals(saga, _MAX_APPROVALS_READ):
+        if case.saga != saga:
+            continue
+        if isinstance(case, UnreadableCase):
+            raise LedgerKeyUnavailable(case.problem)
+        approvals.append(case)
+    return approvals
 
 
 async def _resolve_name(ledger: Ledger, name: str) -> str:

@@ -3,10 +3,27 @@
 -- Only a saga that closes is written to this index, by an update that already changes the other indexes.
 create index if not exists saga_closed on saga (started) where state = 'closed';
 
--- Summaries of the given sagas, in the given order.
+-- Summaries of the given sagas, in the given order. They contain nothing encrypted.
 create or replace function summarize_sagas(ids text[]) returns jsonb language sql stable as $$
-    select jsonb_build_object('sagas', coalesce(jsonb_agg(summary order by array_position(ids, summary ->> 'id')), '[]'))
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(summary || jsonb_build_object(
+        'has_pending_approval', exists (
+            select from gate as g join saga as s on s.id = g.saga
+            where g.saga = summary ->> 'id' and g.state = 'waiting' and g.until > clock_timestamp()
+              and may_be_asked(s, g.key)),
+        'has_unresolved_step', exists (
+            select from effect where saga = summary ->> 'id' and state in ('stuck', 'in_doubt'))
+    ) order by array_position(ids, summary ->> 'id')), '[]'))
     from jsonb_array_elements(listed(ids, cardinality(ids)) -> 'sagas') as summary
+$$;
+
+-- The oldest open cases of one kind. Each is in Base64, so that the client can decrypt it separately from the others.
+create or replace function pack_cases(kind text, prefix text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('cases', coalesce(jsonb_agg(jsonb_build_array(
+        coalesce(body ->> 'saga', body ->> 'id'), encode(convert_to(body::text, 'UTF8'), 'base64')) order by n), '[]'))
+    from jsonb_array_elements(case kind
+        when 'approvals' then gates(prefix, row_limit) -> 'gates'
+        when 'unresolved' then desk(prefix, row_limit) -> 'sagas'
+        when 'stalls' then list_stalls(prefix, row_limit) -> 'stalls' end) with ordinality as cases (body, n)
 $$;
 
 -- The newest sagas, starting after the one with the given start time and ID. `scope` is all, unfinished or closed.
@@ -16,13 +33,16 @@ declare
     ids text[];
 begin
     execute format(
-        'with matching as %s (select id, started from saga where %s) '
+        'with matching as %s (%s) '
         'select array(select id from matching where started <= $1 and (started < $1 or id < $2) '
         'order by started desc, id desc limit $3)',
         -- The unfinished sagas are few, and a scan by start time could pass all the others to find them.
         case scope when 'unfinished' then 'materialized' else 'not materialized' end,
-        case scope when 'unfinished' then $q$state in ('open', 'unwinding')$q$
-                   when 'closed' then $q$state = 'closed'$q$ else 'true' end)
+        'select id, started from saga ' || case scope
+            -- A committed saga has unresolved steps if the undo of some of its steps failed.
+            when 'unfinished' then $q$where state in ('open', 'unwinding') union select id, started from saga
+                where id = any (array(select saga from effect where state in ('stuck', 'in_doubt')))$q$
+            when 'closed' then $q$where state = 'closed'$q$ else '' end)
     into ids using coalesce(last_started, 'infinity'), last_id, row_limit;
     return summarize_sagas(ids);
 end $$;
@@ -93,4 +113,4 @@ language sql stable as $$
         from saga as s where s.id = saga_id))
 $$;
 
-select grant_to_workers('page_sagas', 'search_sagas', 'search_recent_sagas', 'browse_saga');
+select grant_to_workers('pack_cases', 'page_sagas', 'search_sagas', 'search_recent_sagas', 'browse_saga');

@@ -12,7 +12,7 @@ from rescind.cli._tables import format_outcome
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.identity import OperatorPolicy
-from rescind.ledger import Ledger, install
+from rescind.ledger import EffectAddress, Ledger, install
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from tests.rescind.conftest import NewWorker
 from tests.rescind.console.conftest import KEYS, create_database
@@ -230,6 +230,11 @@ from generate_series(1, 10000) as n;
 insert into journal
 select saga, seq[1], now(), 'undo_finish', jsonb_build_object('key', key, 'effect', '{"state": "undone"}'::jsonb), ''
 from effect;
+insert into saga (id, state, n) values ('one/partly/run', 'committed', 1);
+insert into effect (key, saga, seq, tool, state, error)
+values ('partly/run/step#1', 'one/partly/run', '{1}', 'tool', 'stuck', 'Zoë''s now');
+insert into journal
+values ('one/partly/run', 1, now(), 'undo_finish', '{"key": "partly/run/step#1", "effect": {"state": "stuck"}}', '');
 insert into saga (id) values ('one/slow/run');
 insert into stall (saga, kind, problem, action) values ('one/slow/run', 'stalled', 'no worker polls', 'start one');
 insert into purged_saga values ('one/old/run', 'committed', true, now(), now(), 1, '');
@@ -258,8 +263,8 @@ async def filled(stack_environment: dict[str, str]) -> AsyncIterator[tuple[httpx
         ({"q": " Bulk-12"}, {"Bulk-12", "Bulk-120"}),
         ({"q": "LK-12"}, {"Bulk-12", "Bulk-120"}),
         ({"q": "%"}, set()),
-        ({"scope": "all"}, {"large", "slow", *(f"Bulk-{n}" for n in range(1, 121))}),
-        ({"scope": "unfinished"}, {"slow"}),
+        ({"scope": "all"}, {"large", "partly", "slow", *(f"Bulk-{n}" for n in range(1, 121))}),
+        ({"scope": "unfinished"}, {"partly", "slow"}),
         ({"scope": "closed"}, {"large"}),
     ],
 )
@@ -271,7 +276,9 @@ async def test_listing(
     while "Next page" in pages[-1].text:
         pages.append(await filled[0].get(find_link(pages[-1], "Next page")))
     names = [name for page in pages for name in re.findall(r'href="/saga\?[^"]*">([^<]*)', page.text)]
-    assert sorted(names) == sorted(expected)
+    assert sorted(name for name in names if name != "slow~secret") == sorted(
+        expected
+    )  # test_missing_key adds it
 
 
 async def test_large_saga(filled: tuple[httpx.AsyncClient, str]) -> None:
@@ -287,6 +294,27 @@ async def test_large_saga(filled: tuple[httpx.AsyncClient, str]) -> None:
     assert "detail 10000." in (await web.get(find_link(page, "Last steps"))).text
     assert ">step#9900<" not in page.text
     assert ">step#9900<" in (await web.get(find_link(page, "Earlier events"))).text
+
+
+async def test_stuck_partial_undo(filled: tuple[httpx.AsyncClient, str]) -> None:
+    """The list does not call a committed saga done while one of its steps needs an operator."""
+    assert ">needs a person<" in (await filled[0].get("/sagas?q=partly")).text
+
+
+async def test_missing_key(filled: tuple[httpx.AsyncClient, str]) -> None:
+    """A case that cannot be decrypted is named, and hides neither other cases nor the saga that shares its prefix."""
+    web, dsn = filled
+    saga = "one/slow/run~secret"
+    shown = {"step": "pay#1", "workflow": "slow", "tool": "pay", "request": "PLANTED"}
+    async with Ledger(dsn, keys=KEYS) as ledger:
+        at = EffectAddress(saga=saga, epoch=0, key="slow/run~secret/pay#1", seq=(1,))
+        await ledger.ask(at, run="run", digest="digest", people=1, seconds=600, shown=shown)
+    start = (await web.get("/")).text
+    for expected in ("slow~secret", "key &#39;console&#39;", "no worker polls", "Zoë&#39;s now"):
+        assert expected in start
+    assert "waits for approval" in (await web.get("/sagas?q=slow")).text
+    assert (await web.get("/saga?id=one/slow/run")).status_code == 200
+    assert (await web.get("/saga", params={"id": saga})).status_code == 503
 
 
 async def test_stalled_and_purged_sagas(filled: tuple[httpx.AsyncClient, str]) -> None:
