@@ -1,5 +1,6 @@
 """The console's routes: sessions, error pages, and the path of a decision through its login."""
 
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -34,6 +35,12 @@ from rescind.reconciliation._alerts import format_saga_path
 
 _Handler: TypeAlias = Callable[[Visit], Awaitable[Response]]
 
+_LOG = logging.getLogger(__name__)
+
+_UNEXPECTED_ERROR = (
+    "The console failed unexpectedly, and has logged the error. If you submitted a decision, it may have been applied. "
+    "Check the saga before you repeat it."
+)
 _CHECK_SAGA_PAGE = "A decision that had reached it is still applied. The saga's page works without Temporal."
 
 
@@ -101,6 +108,9 @@ async def _run_handler(handler: _Handler, visit: Visit) -> Response:
         status, text = 503, f"The request to Temporal failed: {error.message}. {_CHECK_SAGA_PAGE}"
     except ProofRejected as error:
         status, text = 403, f"Cannot log in: {error}. Nothing was sent."
+    except Exception:  # noqa: BLE001  (logged below)
+        _LOG.exception("The request for %s failed", visit.request.url.path)
+        status, text = 500, _UNEXPECTED_ERROR
     saga = visit.request.query_params.get("saga")
     link, link_text = (format_saga_path(saga), "Back to the saga") if saga else ("/", "Open cases")
     title = HTTPStatus(status).phrase.capitalize()

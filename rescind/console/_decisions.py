@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from pydantic import JsonValue
 from starlette.responses import RedirectResponse, Response
+from temporalio.client import WorkflowUpdateRPCTimeoutOrCancelledError
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 
 from rescind.approvals import Verdict
@@ -30,6 +31,10 @@ from rescind.recovery._release_locks import ReleaseLocksInput
 
 _MAX_ITEMS_READ = 100
 _RESULT_TIMEOUT_SECONDS = 40.0  # below the usual timeout of a proxy
+_NO_RESULT_YET = (
+    "No worker returned a result in time. The decision may still be applied. Refresh to see its result, and check "
+    "that a worker is running."
+)
 
 _Sender: TypeAlias = Callable[[Proof | None], Awaitable[Response]]
 
@@ -100,10 +105,8 @@ async def _prepare_resolution(visit: Visit, form: DecisionForm, action: Action) 
         try:
             async with asyncio.timeout(_RESULT_TIMEOUT_SECONDS):
                 answer = await _submit.send_resolution(server, saga.view, action, _add_proof(decision, proof))
-        except TimeoutError:
-            return visit.redirect(
-                path, "A worker is still processing the decision. Refresh to see its result."
-            )
+        except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):  # the SDK converts the cancellation
+            return visit.redirect(path, _NO_RESULT_YET)
         disagreement = (
             f" Accepted, but {answer.disagreement}; this was also recorded." if answer.disagreement else ""
         )
@@ -139,6 +142,8 @@ async def _prepare_release(visit: Visit, form: DecisionForm, note: str) -> Prepa
     locks = tuple(lock for lock in saga.locks if lock.path == form.lock and lock.state != "waiting")
     if not locks:
         raise _build_stale_error("The saga no longer holds this lock")
+    if compute_fingerprint(locks[0]) != form.seen:
+        raise _build_stale_error("The lock's state has changed")
     params = ReleaseLocksInput(saga=form.saga, locks=locks, who=form.who, note=note)
     server = await _connect_to_namespace_of(visit, form.saga)
 

@@ -11,6 +11,7 @@ from pydantic_core import to_json
 from rescind.approvals import Verdict
 from rescind.cli._reconciliation import get_step_name, list_suggested_verbs, suggest_commands
 from rescind.ledger import OpenEffect, OpenGate, OpenSaga
+from rescind.ledger._locks import LockEntry
 from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._operator_input import OperatorName, OperatorNote
 from rescind.protocol._states import RecordState
@@ -58,14 +59,14 @@ class PendingDecision(BaseModel):
     statement: str
 
 
-def compute_fingerprint(subject: OpenGate | OpenEffect | SagaUndoPreview) -> str:
+def compute_fingerprint(subject: OpenGate | OpenEffect | LockEntry | SagaUndoPreview) -> str:
     """Hash what a decision depends on, to detect a stale page. Other votes and automatic retries do not count."""
     facts: object
     if isinstance(subject, OpenGate):
-        facts = (
-            subject.key,
-            subject.asked,
-        )  # the digest would let a log's reader test guesses at masked fields
+        # The digest would let a log's reader test guesses at masked fields.
+        facts = (subject.key, subject.asked)
+    elif isinstance(subject, LockEntry):
+        facts = (subject.path, subject.state, subject.since.timestamp())
     elif isinstance(subject, OpenEffect):
         facts = (subject.key, subject.state, subject.how)
     else:

@@ -153,6 +153,7 @@ async def test_release_and_retry(site: Site, world: World, web: httpx.AsyncClien
     case = await site.start(world, "make_thing desk", fail=True, locks=[f"rooms/{world.name}"])
     await site.sagas.failure(case.handle)
     page = await web.get(case.url)
+    assert "has changed" in read_notice(await submit(web, page, form=1, note="safe", seen="earlier"))[1]
     await log_in(web, await submit(web, page, form=1, note="safe"), ANNA)
     assert await site.sagas.ledger.locks(name=f"rooms/{world.name}") == []
     assert [read_notice(await submit(web, page, action="retry"))[0] for _ in range(2)] == ["good", "warn"]
@@ -194,6 +195,38 @@ async def test_in_doubt_without_login(local: Site, world: World, action: str) ->
         assert read_notice(await submit(web, page, **fields, who="cleo"))[0] == "good"
     assert world.things == {}
     assert await case.list_decisions() == [(action, "cleo", "unverified")]
+
+
+async def test_no_result_in_time(local: Site, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the worker is slow or dead, the page says that the decision may still be applied."""
+    world.plan["unmake desk"] = ["conflict", "slow"]
+    case = await local.start(world, "make_thing desk", fail=True)
+    await local.sagas.failure(case.handle)
+    async with open_client(local.config.url) as web:
+        page = await web.get(case.url)
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                "rescind.console._decisions._RESULT_TIMEOUT_SECONDS", 0.9
+            )  # the undo takes a second
+            assert (
+                "may still be applied" in read_notice(await submit(web, page, action="retry", who="cleo"))[1]
+            )
+        await submit(web, page, action="retry", who="cleo")  # on a busy machine, the first was not sent
+    await eventually(lambda: not world.things, within=60)
+
+
+async def test_unexpected_error(caplog: pytest.LogCaptureFixture) -> None:
+    """The operator gets a page that explains the state, and only the log has the error."""
+
+    async def fail():
+        raise RuntimeError("PLANTED")
+
+    async with run_console(Backend(fail, "", "default")) as config, open_client(config.url) as web:
+        page = await web.get("/undo/progress", params={"saga": "one/a/run", "run": "0" * 32})
+    assert page.status_code == 500
+    assert "may have been applied" in page.text
+    assert "PLANTED" not in page.text
+    assert "PLANTED" in caplog.text
 
 
 async def test_policy_without_login(local: Site, world: World) -> None:
