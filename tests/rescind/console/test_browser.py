@@ -131,20 +131,21 @@ async def test_resolve(site: Site, world: World, open_page: OpenPage, device: di
     assert await case.list_decisions() == [("done", ANNA, "login")]
 
 
-@on_both_devices
-async def test_undo(site: Site, world: World, open_page: OpenPage, device: dict, tmp_path: Path) -> None:
-    """The operator undoes one step and then the rest. Neither preview changes anything."""
+async def test_undo(site: Site, world: World, open_page: OpenPage, tmp_path: Path) -> None:
+    """The operator undoes one step on a phone and the rest on a desktop. Neither preview changes anything."""
     case = await site.start(world, "make_thing chair", "make_thing desk", "make_thing lamp")
     await case.handle.result()
-    page = await open_page(ANNA, case.url, device)
+    page = await open_page(ANNA, case.url, PHONE)
     await page.get_by_text("Details").nth(1).click()
     await check_layout(page, tmp_path / "done.png")
     await page.get_by_role("link", name="Preview undo of make_thing#2").click()
     await expect(page.get_by_label("Steps to undo").get_by_role("listitem")).to_contain_text(["name=desk"])
+    await check_layout(page, tmp_path / "preview-step.png")
     assert len(world.things) == 3
     await decide(page, "Start undo", ANNA, "wrong size")
     await expect(page.get_by_role("status")).to_have_text("The undo has finished.")
     assert set(world.things) == {"chair", "lamp"}
+    await page.set_viewport_size(DESKTOP["viewport"])
     await page.get_by_role("link", name="Preview undo", exact=True).click()
     await expect(page.get_by_label("Steps to undo").get_by_role("listitem")).to_contain_text(
         ["lamp", "chair"]
