@@ -12,7 +12,7 @@ begin
         return null;
     end if;
     paths := used_paths(e);
-    if (paths is null and coalesce(e.detects_conflicts, e.before is not null)) or length(paths::text) > 2000 then
+    if (paths is null and (e.detects_conflicts or e.before is not null)) or length(paths::text) > 2000 then
         return null;
     end if;
     return jsonb_build_object('concurrent_steps', e.origin -> 'concurrent_steps', 'paths', coalesce(paths, '{}'));

@@ -13,25 +13,29 @@ from rescind.protocol._states import UndoOutcome
 from tests.rescind.ledger.steps import EXACT, undoing
 
 
+async def begin_step(ledger: Ledger, at: EffectAddress, concurrent: Any, isolation: StepIsolation) -> None:
+    admission = await ledger.begin(
+        at,
+        tool="test.tool",
+        version=1,
+        repeat=Repeat.NEVER,
+        digest=at.key,
+        request={},
+        ttl=30,
+        owner="run",
+        origin={"concurrent_steps": concurrent},
+        isolation=isolation,
+    )
+    assert isinstance(admission, Go)
+
+
 async def apply_steps(ledger: Ledger, *steps: tuple[str, Any, tuple[str, ...]]) -> list[EffectAddress]:
     """Record one saga. Each step is a name, the concurrent steps and the resources."""
     saga = f"{uuid.uuid4()}/run"
     addresses = []
     for number, (name, concurrent, resources) in enumerate(steps):
         addresses.append(at := EffectAddress(f"{saga[:8]}/{saga}", 0, f"{saga}/{name}", (number,)))
-        admission = await ledger.begin(
-            at,
-            tool="test.tool",
-            version=1,
-            repeat=Repeat.NEVER,
-            digest=name,
-            request={},
-            ttl=30,
-            owner="run",
-            origin={"concurrent_steps": concurrent},
-            isolation=StepIsolation(resources),
-        )
-        assert isinstance(admission, Go)
+        await begin_step(ledger, at, concurrent, StepIsolation(resources))
         await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={})
     return addresses
 
@@ -65,6 +69,18 @@ async def test_an_undo_waits_only_for_dependent_steps(
         assert (await undoing(ledger, first)).attempt == 1
     verified = await ledger.verify(first.saga)
     assert (verified.effects, verified.differences) == (2, [])
+
+
+@pytest.mark.parametrize("detects_conflicts", [None, False])
+async def test_a_before_image_of_unknown_resources_is_restored_on_its_own(
+    ledger: Ledger, detects_conflicts: bool | None
+) -> None:
+    """Turning off conflict detection between sagas does not make the compensation commute."""
+    at = EffectAddress(saga := f"namespace/{uuid.uuid4()}/run", 0, f"{saga}/b#1", (1,))
+    await begin_step(ledger, at, ["a#1"], StepIsolation((), detects_conflicts=detects_conflicts))
+    assert at.key in await ledger.undo_orders([at.key])
+    await ledger.remember(at, 1, {"owner": "anna"})
+    assert await ledger.undo_orders([at.key]) == {}
 
 
 async def test_the_wait_ends_at_the_in_flight_deadline(ledger: Ledger) -> None:
