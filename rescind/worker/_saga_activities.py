@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from pydantic_core import to_json
 from temporalio import activity
 
 from rescind.ledger import EffectAddress, IllegalTransition, OutstandingEffectRow, Refused, TakenOver
 from rescind.protocol._checkpoint import BeginUnwindInput
 from rescind.protocol._keys import make_effect_key
 from rescind.protocol._payloads import (
+    MAX_PAYLOAD_BYTES,
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,
@@ -117,7 +119,7 @@ def _create_unwind_openers(runtime: WorkerRuntime) -> Sequence[Any]:
             opened = await runtime.ledger.open_unwind(saga, params.epoch, limit=size + 1, expected=expected)
         await _record_lost_steps(runtime, params, opened.missing)
         return BeginUnwindResult(
-            standing=[_to_outstanding_effect(runtime, params, effect) for effect in opened.standing[:size]],
+            standing=_list_outstanding_effects(runtime, params, opened.standing[:size]),
             more=len(opened.standing) > size,
             lost=[_step_id_from_key(params, key) for key in opened.missing],
             min_version=opened.min_version,
@@ -130,7 +132,7 @@ def _create_unwind_openers(runtime: WorkerRuntime) -> Sequence[Any]:
             saga_id = runtime.ledger_saga_id(params.saga)
             outstanding = await runtime.ledger.part(saga_id, params.epoch, params.place)
         return BeginUnwindResult(
-            standing=[_to_outstanding_effect(runtime, params, effect) for effect in outstanding],
+            standing=_list_outstanding_effects(runtime, params, outstanding),
             shown=await has_state_attribute(activity.client()),
         )
 
@@ -194,6 +196,24 @@ async def _record_lost_steps(runtime: WorkerRuntime, params: SagaRef, lost: Sequ
 
 def _step_id_from_key(params: SagaRef, key: str) -> str:
     return key.removeprefix(make_effect_key(params.saga, ""))
+
+
+def _list_outstanding_effects(
+    runtime: WorkerRuntime, params: SagaRef, newest_first: Sequence[OutstandingEffectRow]
+) -> list[OutstandingEffect]:
+    return drop_oversized_orders([_to_outstanding_effect(runtime, params, row) for row in newest_first])
+
+
+def drop_oversized_orders(newest_first: Sequence[OutstandingEffect]) -> list[OutstandingEffect]:
+    """Drop the `undo_order` of the oldest effects until all fit in one payload. Those are undone one at a time."""
+    effects = list(newest_first)
+    excess = len(to_json(effects)) - MAX_PAYLOAD_BYTES
+    for index in reversed(range(len(effects))):
+        if excess <= 0:
+            break
+        excess -= len(to_json(effects[index].undo_order)) - len("null")
+        effects[index] = effects[index].model_copy(update={"undo_order": None})
+    return effects
 
 
 def _to_outstanding_effect(
