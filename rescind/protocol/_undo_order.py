@@ -20,6 +20,11 @@ class UndoOrder(FrozenModel):
         ran_concurrently = earlier_step in self.concurrent_steps or earlier_step.startswith(
             tuple(f"{step}/" for step in self.concurrent_steps)
         )
-        return ran_concurrently and not any(
-            own.startswith(other) or other.startswith(own) for own in self.paths for other in earlier.paths
+        return ran_concurrently and not (
+            _has_prefix_in(self.paths, earlier.paths) or _has_prefix_in(earlier.paths, self.paths)
         )
+
+
+def _has_prefix_in(paths: tuple[str, ...], prefixes: tuple[str, ...]) -> bool:
+    # A Python loop over all pairs could reach the time limit of a workflow task.
+    return any(path.startswith(prefixes) for path in paths)
