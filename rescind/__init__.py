@@ -3,9 +3,8 @@
 import sys
 from typing import TYPE_CHECKING
 
-if (
-    type(sys.modules) is not dict
-):  # Temporal's sandbox replaces it. Other programs need not import Temporal yet.
+# Temporal's sandbox replaces `sys.modules`. Other programs need not import Temporal yet.
+if type(sys.modules) is not dict:
     from temporalio.workflow import unsafe
 
     if unsafe.in_sandbox() and not unsafe.is_imports_passed_through():

@@ -165,9 +165,7 @@ def _get_union_members(annotation: Any) -> set[Any]:
 _SECRET_TYPES = (Secret, SecretBytes, SecretStr)
 
 
-@functools.lru_cache(
-    maxsize=512
-)  # bounded, because the sandbox can create new model classes for each workflow
+@functools.lru_cache(maxsize=512)  # bounded: the sandbox can create new model classes for each workflow
 def _check_payload_model(model: type[BaseModel], role: str) -> tuple[str, ...]:
     """Return the reasons why a request or result model cannot be used as a payload."""
     return tuple(_find_payload_problems(model, role))

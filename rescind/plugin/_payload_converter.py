@@ -122,9 +122,7 @@ class _MixedJsonConverter(EncodingPayloadConverter):
             raise
 
     def from_payload(self, payload: Payload, type_hint: type | None = None) -> Any:
-        if _is_model(
-            type_hint
-        ):  # the model's own validator saves each workflow from building a `TypeAdapter`
+        if _is_model(type_hint):  # its own validator saves each workflow from building a `TypeAdapter`
             return cast("type[BaseModel]", type_hint).__pydantic_validator__.validate_json(payload.data)
         try:
             return self._temporal.from_payload(payload, type_hint)

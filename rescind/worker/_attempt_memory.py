@@ -63,9 +63,8 @@ class RememberingLedger(Ledger):
                 name: options.get(name)
                 for name in ("tool", "version", "repeat", "digest", "request", "origin")
             }
-            if origin := columns[
-                "origin"
-            ]:  # a restored step may lack its resources, so it is undone on its own
+            # A restored step may lack its resources, so it is undone on its own.
+            if origin := columns["origin"]:
                 columns["origin"] = {**origin, "concurrent_steps": None}
             step = RestoredStep.model_validate({**columns, "attempt": result.attempt})
             before: list[JsonValue] = [] if result.before is None else [result.before]
