@@ -126,5 +126,7 @@ async def load_saga_report(dsn: str | None, named: str) -> SagaReport | None:
 
 
 def needs_operator(summary: SagaSummary) -> bool:
-    """Return True if the saga is unwinding and has outstanding effects."""
-    return summary.state is SagaState.UNWINDING and summary.standing > 0
+    """Return True if the saga is unwinding and has outstanding effects, or an undo after its commit has failed."""
+    if summary.state is SagaState.UNWINDING:
+        return summary.standing > 0
+    return summary.has_unresolved_step and summary.state is not SagaState.OPEN

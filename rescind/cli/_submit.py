@@ -100,12 +100,6 @@ async def send_resolution(
         return await (await _start_decision_update(server.client, view, verb, decision)).result()
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
-    except TimeoutError:
-        raise Stopped(
-            f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
-            "applied: check with `unresolved`.",
-            ExitCode.UNREACHABLE,
-        ) from None
     except RPCError as error:
         raise build_decision_rpc_error(server, error) from None
 
@@ -133,14 +127,21 @@ async def _start_decision_update(
         id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         static_summary=format_reconciliation_summary(params),
     )
-    async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
-        return await client.start_update_with_start_workflow(
-            verb.value,
-            dict(decision),
-            start_workflow_operation=start_operation,
-            wait_for_stage=WorkflowUpdateStage.ACCEPTED,
-            result_type=Answer,
-        )
+    try:
+        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
+            return await client.start_update_with_start_workflow(
+                verb.value,
+                dict(decision),
+                start_workflow_operation=start_operation,
+                wait_for_stage=WorkflowUpdateStage.ACCEPTED,
+                result_type=Answer,
+            )
+    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+        raise Stopped(
+            f"No worker responded within {_UPDATE_TIMEOUT_SECONDS:.0f} seconds. The decision may have been "
+            "applied: check with `unresolved`.",
+            ExitCode.UNREACHABLE,
+        ) from None
 
 
 def build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:

@@ -16,7 +16,6 @@ from rescind.console._forms import compute_fingerprint
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._formatting import escape_control_characters, format_approver_count
 from rescind.protocol._operator_input import MAX_NOTE_CHARS, MAX_OPERATOR_NAME_CHARS
-from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._system_workflows import format_undo_reason
 from rescind.reconciliation._alerts import format_saga_path
 from rescind.recovery._claim_activity import format_duration
@@ -66,7 +65,6 @@ _GLOBALS: dict[str, Any] = {
     "fingerprint": compute_fingerprint,
     "format_command": format_command,
     "format_undo_reason": format_undo_reason,
-    "NEEDS_OPERATOR": StateAttributeValue.NEEDS_PERSON,
     "MAX_NOTE_CHARS": MAX_NOTE_CHARS,
     "MAX_NAME_CHARS": MAX_OPERATOR_NAME_CHARS,
 }

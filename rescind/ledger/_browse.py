@@ -28,7 +28,6 @@ class ListedSaga(SagaSummary):
     """A saga's summary, and whether it waits for an operator."""
 
     has_pending_approval: bool = False
-    has_unresolved_step: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,6 +71,7 @@ class SagaSummary:
     standing: int
     started: datetime
     left_standing: int = 0
+    has_unresolved_step: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,7 @@ create or replace function summarize_sagas(ids text[]) returns jsonb language sq
         'has_pending_approval', exists (
             select from gate as g join saga as s on s.id = g.saga
             where g.saga = summary ->> 'id' and g.state = 'waiting' and g.until > clock_timestamp()
-              and may_be_asked(s, g.key)),
-        'has_unresolved_step', exists (
-            select from effect where saga = summary ->> 'id' and state in ('stuck', 'in_doubt'))
+              and may_be_asked(s, g.key))
     ) order by array_position(ids, summary ->> 'id')), '[]'))
     from jsonb_array_elements(listed(ids, cardinality(ids)) -> 'sagas') as summary
 $$;

@@ -55,7 +55,7 @@ end $$;
 create or replace function listed(ids text[], row_limit int) returns jsonb language sql stable as $$
     select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.started desc), '[]'))
     from (
-        select id, state, epoch, owner, effects, standing, left_standing, started
+        select id, state, epoch, owner, effects, standing, left_standing, needs_person > 0 as has_unresolved_step, started
         from sagas where id = any (ids) order by started desc limit row_limit
     ) as found
 $$;

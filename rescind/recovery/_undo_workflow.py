@@ -99,7 +99,11 @@ def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[
         "critical": "\n".join(critical),
         "steps": ", ".join(params.steps) if params.steps else "all of it",
         # A signed request needs its own approvals, the first of which records its proof.
-        **({"request": params.request_id} if params.proof else {}),
+        **(
+            {"request": params.request_id, "waived": ", ".join(params.let_stand) or "none"}
+            if params.proof
+            else {}
+        ),
     }
 
 
