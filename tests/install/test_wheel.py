@@ -21,6 +21,7 @@ MODULES_BY_EXTRA = {
     "http": ["rescind.evidence.http", "rescind.tools.webhook"],
     "langgraph": ["rescind.agents.langgraph"],
     "mcp": ["rescind.mcp", "rescind.mcp._proxy", "rescind.mcp._catalogue_source", "rattler"],
+    "oidc": ["rescind.identity", "cryptography", "httpx", "jwt"],
     "openai-agents": ["rescind.agents.openai_agents"],
     "planner": ["rescind.planner", "pydantic_ai.models.openai"],
     "postgres": ["rescind.tools.postgres"],

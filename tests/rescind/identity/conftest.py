@@ -11,13 +11,15 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import httpx
+import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.identity import Proof, Statement, sign_statement
-from rescind.ledger import Ledger
+from rescind.ledger import Ledger, install
 from tests.rescind.identity.workflows import RunScript, UndoChanges
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
@@ -103,6 +105,16 @@ def policy_file(people: People) -> Path:
     path = people.keys / "operators.toml"
     path.write_text(POLICY.format(issuer=people.issuer, **keys))
     return path
+
+
+@pytest.fixture(scope="module")
+def ledger_dsn(stack_environment: dict[str, str]) -> str:
+    """A separate ledger, because the commands of other tests could not read its encrypted approval requests."""
+    admin, name = stack_environment["RESCIND_LEDGER_ADMIN_DSN"], f"identity_{uuid.uuid4().hex}"
+    with psycopg.connect(admin, autocommit=True) as connection:
+        connection.execute(f"create database {name}")
+    install(make_conninfo(admin, dbname=name), workers=["rescind_ledger_worker"])
+    return make_conninfo(stack_environment["RESCIND_LEDGER_DSN"], dbname=name)
 
 
 @pytest.fixture(scope="module")

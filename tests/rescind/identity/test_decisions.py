@@ -34,9 +34,13 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def rescind(sagas: Sagas, people: People, stack_environment: dict[str, str]) -> Any:
+def rescind(sagas: Sagas, people: People, stack_environment: dict[str, str], ledger_dsn: str) -> Any:
     """Runs a command with a person's key."""
-    settings = {"TEMPORAL_NAMESPACE": sagas.client.namespace, "RESCIND_KEYS": ENCRYPTION_KEYS}
+    settings = {
+        "TEMPORAL_NAMESPACE": sagas.client.namespace,
+        "RESCIND_KEYS": ENCRYPTION_KEYS,
+        "RESCIND_LEDGER_DSN": ledger_dsn,
+    }
 
     async def run_as(name: str, *arguments: str) -> CommandResult:
         environment = stack_environment | settings | {"RESCIND_SSH_KEY": str(people.keys / name)}

@@ -151,7 +151,7 @@ async def test_operator_lists_locks_and_ends_a_quarantine(
         assert (await run_locks(club.resource, "--who", "anna", "--release", *arguments)).code == code
     (entry,) = [entry for entry in (await club.view(holder)).journal if entry.event == "force_release"]
     assert entry.body.pop("path")
-    assert entry.body == {"forced": club.resource, "who": "anna", "why": "checked"}
+    assert entry.body == {"forced": club.resource, "who": "anna", "identity": "unverified", "why": "checked"}
     assert await club.run("locked silver", "commit") == "completed"
 
 
