@@ -45,7 +45,7 @@ async def web(site: Site) -> AsyncIterator[httpx.AsyncClient]:
 
 
 async def test_login_is_required(site: Site, world: World) -> None:
-    """No page shows a saga before the login, to somebody who is no operator, or after another browser's login."""
+    """No page shows a saga before the login, to a user who is not an operator, or after another browser's login."""
     case = await site.start(world, "tell_world PLANTED")
     await case.wait_for_approval()
     async with open_client(site.config.url) as web, open_client(site.config.url) as other:
