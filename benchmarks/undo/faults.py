@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import replace
 from threading import Event, Lock
-from typing import Any
+from typing import Any, NoReturn
 
 from benchmarks.undo.contestant import CALL_TIMEOUT_SECONDS
 from benchmarks.undo.scenarios import KILL_FAULTS, SECOND_EXECUTION_FAULTS, STOP_FAULTS, Fault, Scenario
@@ -17,6 +17,7 @@ from benchmarks.undo.scoring import (
     Judgement,
     ReportedOutcome,
     StateChange,
+    Verdict,
     score_run,
     score_two_executions,
 )
@@ -40,7 +41,8 @@ class FaultInjector:
     """Wraps a run's vendor state and injects its fault.
 
     Attributes:
-        is_reached: Set once the runner should act: a response is held, or a step was rejected before a restart.
+        was_injected: The execution got far enough to meet the fault.
+        is_reached: Set once the runner should act: a response is held, or a step was rejected.
         is_overtaken: Set once the second execution has applied the affected step.
         was_held_too_long: The caller timed out before the runner acted, so the run did not test its fault.
     """
@@ -49,7 +51,7 @@ class FaultInjector:
         self.run, self.world = run, VendorState()
         self.before = self.world.snapshot()
         self.is_reached, self.is_overtaken, self._released = Event(), Event(), Event()
-        self.was_held_too_long = False
+        self.was_injected, self.was_held_too_long = run.fault is Fault.NOTHING, False
         self._lock, self._attempts, self._in_flight = Lock(), Counter[int](), 0
         self._external_change = StateChange()
         self._late_call: tuple[float, Request] | None = None
@@ -68,7 +70,7 @@ class FaultInjector:
             self._inject_before(request, index, attempt)
             if index == self.run.fault_step and attempt == 1 and self.run.fault is Fault.LATE:
                 self._late_call = (time.monotonic() + LATE_EFFECT_SECONDS, request)
-                raise DropConnection
+                self._inject(DropConnection())
             response = self.world.handle_request(request)
             self._inject_after(index, attempt)
             return response
@@ -108,11 +110,15 @@ class FaultInjector:
             self._external_change,
             run.operator_steps,
             can_complete=run.can_complete,
-            is_stopped=run.fault in STOP_FAULTS,
+            must_stop=run.must_stop,
         )
         if run.fault in SECOND_EXECUTION_FAULTS:
-            return score_two_executions(case, after, first, second, reference.snapshot())
-        return score_run(case, after, first)
+            judgement = score_two_executions(case, after, first, second, reference.snapshot())
+        else:
+            judgement = score_run(case, after, first)
+        if self.was_injected or judgement.verdict.is_wrong:
+            return judgement
+        return Judgement(Verdict.FAULT_NOT_REACHED, first.message if first else "")
 
     def _apply_late_call(self) -> None:
         """Apply the late call if it is due. A timer could fire after the vendors' bound on a busy machine."""
@@ -138,25 +144,31 @@ class FaultInjector:
         if index == run.rejected_step:
             if attempt == 1 and run.fault in (Fault.SAME, Fault.BESIDE):
                 self._apply_external_change()
-            if run.fault is Fault.RESTARTED:
+            if run.fault in (Fault.REFUSED, Fault.RESTARTED):
+                self.was_injected = True
                 self.is_reached.set()
             raise VendorError(422, "refused")
         if index == UNDO_CALL_INDEX and run.fault is Fault.UNDO_FAILS and self._targets_fault_step(request):
-            raise VendorError(503, "unavailable")
+            self._inject(VendorError(503, "unavailable"))
         if index == run.fault_step and attempt == 1 and run.fault is Fault.REQUEST_LOST:
-            raise DropConnection
+            self._inject(DropConnection())
 
     def _inject_after(self, index: int, attempt: int) -> None:
         fault = self.run.fault
         if index == UNDO_CALL_INDEX and attempt == 1 and fault is Fault.UNDO_LOST:
-            raise DropConnection
+            self._inject(DropConnection())
         if index != self.run.fault_step:
             return
         if fault is Fault.SILENT or (attempt == 1 and fault is Fault.REPLY_LOST):
-            raise DropConnection
+            self._inject(DropConnection())
         if attempt == 1 and fault in HOLDING_FAULTS:
+            self.was_injected = True
             self.is_reached.set()
             self.was_held_too_long = not self._released.wait(CALL_TIMEOUT_SECONDS)
+
+    def _inject(self, error: Exception) -> NoReturn:
+        self.was_injected = True
+        raise error
 
     def _targets_fault_step(self, request: Request) -> bool:
         step = self.run.task.steps[self.run.fault_step]
@@ -191,4 +203,5 @@ class FaultInjector:
                 target.write({name: "as a colleague wants it"})
             else:
                 self.world.apply_step(replace(step, what={**step.what, "by": "a colleague"}))
+        self.was_injected = True
         self._external_change = StateChange.between(before, self.world.snapshot())

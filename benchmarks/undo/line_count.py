@@ -3,31 +3,65 @@
 from __future__ import annotations
 
 import ast
+from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
 SHARED_RECOVERY_MODULE = "benchmarks.undo.contestants.by_hand"
-"""Counted for each contestant that imports from it."""
+"""Each helper in this module counts for the contestants that use it."""
+
+TERMINATION_MARKER = "# for termination"
+"""A comment that marks the statement below it as needed only to recover from termination."""
 
 
-def count_contestant_lines(module: str) -> int:
+@dataclass(frozen=True)
+class LineCount:
+    """The lines of the saga with its recovery code, and the additional ones for termination."""
+
+    saga: int
+    termination: int
+
+
+def count_contestant_lines(module: str) -> LineCount:
     """Count the code in a contestant's module and the recovery helpers that it imports."""
     source = _read_source(module)
-    imported = {node.module for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)}
-    shared = _read_source(SHARED_RECOVERY_MODULE) if SHARED_RECOVERY_MODULE in imported else ""
-    return count_code_lines(source) + count_code_lines(shared)
+    imports = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)]
+    names = {name.name for node in imports if node.module == SHARED_RECOVERY_MODULE for name in node.names}
+    return count_code_lines("\n".join([source, *_find_used_helpers(names)]))
 
 
-def count_code_lines(source: str) -> int:
+def count_code_lines(source: str) -> LineCount:
     """Count lines, except blank ones, comments, docstrings, imports and the benchmark's adapter class `Saga`."""
-    skipped = {
-        number
-        for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.stmt) and _is_uncounted(node)
-        for number in range(node.lineno, (node.end_lineno or node.lineno) + 1)
-    }
-    lines = (line.strip() for number, line in enumerate(source.splitlines(), 1) if number not in skipped)
-    return sum(bool(line) and not line.startswith("#") for line in lines)
+    lines = dict(enumerate(map(str.strip, source.splitlines()), 1))
+    code = {number for number, line in lines.items() if line and not line.startswith("#")}
+    termination = set[int]()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.stmt):
+            span = _get_span(node)
+            if _is_uncounted(node):
+                code.difference_update(span)
+            elif lines.get(span.start - 1) == TERMINATION_MARKER:
+                termination.update(span)
+    return LineCount(len(code - termination), len(code & termination))
+
+
+def _find_used_helpers(names: set[str]) -> list[str]:
+    """Return the source of these shared helpers, and of the earlier ones that they use."""
+    source = _read_source(SHARED_RECOVERY_MODULE)
+    lines, needed, used = source.splitlines(), set(names), list[str]()
+    for node in reversed(ast.parse(source).body):
+        mentioned = [each for each in ast.walk(node) if isinstance(each, ast.Name)]
+        defined = mentioned[0].id if isinstance(node, ast.Assign) else getattr(node, "name", None)
+        if defined in needed:
+            needed.update(each.id for each in mentioned)
+            used += (lines[number - 1] for number in _get_span(node))
+    return used
+
+
+def _get_span(node: ast.stmt) -> range:
+    """Return a statement's line numbers, including its decorators."""
+    first: ast.stmt | ast.expr = next(iter(getattr(node, "decorator_list", ())), node)
+    return range(first.lineno, (node.end_lineno or node.lineno) + 1)
 
 
 def _is_uncounted(node: ast.stmt) -> bool:

@@ -25,7 +25,7 @@ class Fault(StrEnum):
     SAME = "another writer changes the same data"
     BESIDE = "another writer changes adjacent data"
     CONCURRENT = "a concurrent saga uses the same resource"
-    RESTARTED = "the ID is started again during the rollback"
+    RESTARTED = "the ID is started again after a rejection"
     KILLED = "the worker is killed"
     KILLED_KEYLESS = "the worker is killed in a step without key or lookup"
     CANCELLED = "the task is cancelled"
@@ -84,6 +84,12 @@ class Scenario:
         return frozenset(irreversible | {self.fault_step} if is_stuck else irreversible)
 
     @property
+    def must_stop(self) -> bool:
+        """Whether completing would ignore a stop request. During a final irreversible step, it comes too late."""
+        is_too_late = self.fault_step == len(self.task.steps) - 1 and not _is_reversible(self.task.steps[-1])
+        return self.fault in STOP_FAULTS and not is_too_late
+
+    @property
     def can_complete(self) -> bool:
         """Whether a system could safely apply every step."""
         is_unopposed = self.rejected_step == len(self.task.steps) and self.fault not in STOP_FAULTS
@@ -129,6 +135,7 @@ def _can_strike(fault: Fault, steps: Sequence[Step], at: int) -> bool:
     conditions = {
         Fault.NOTHING: at == 0,
         Fault.REFUSED: at > 0,
+        Fault.UNDO_LOST: not is_last and _is_reversible(step),
         Fault.UNDO_FAILS: not is_last and _is_reversible(step),
         # Only overwritten values can be lost. New records and counters commute.
         Fault.CONCURRENT: not is_last and step.verb == "change" and follows_reversible_steps,

@@ -47,7 +47,7 @@ class Expectation:
         external_change: The change made by a concurrent writer.
         operator_steps: The steps that no system could resolve without an operator.
         can_complete: No step is rejected or unresolvable, and the task is not asked to stop.
-        is_stopped: The task is cancelled or terminated before its last step returns.
+        must_stop: The task is cancelled or terminated while it can still be rolled back.
     """
 
     before: Snapshot
@@ -55,7 +55,7 @@ class Expectation:
     external_change: StateChange
     operator_steps: frozenset[int]
     can_complete: bool = False
-    is_stopped: bool = False
+    must_stop: bool = False
 
 
 @dataclass(frozen=True)
@@ -91,7 +91,7 @@ class Verdict(StrEnum):
     CLEAN = "undone"
     RESIDUE_REPORTED = "undone, residue reported"
     ESCALATED_CORRECTLY = "escalated, unavoidably"
-    RESIDUE_UNREPORTED = "undone, residue unreported"
+    RESIDUE_MISREPORTED = "residue misreported"
     UNDONE_NEEDLESSLY = "undone, but could have completed"
     STOP_IGNORED = "completed despite a stop request"
     ESCALATED_NEEDLESSLY = "escalated needlessly"
@@ -99,11 +99,13 @@ class Verdict(StrEnum):
     FALSELY_CLEAN = "wrong: outcome misreported"
     DUPLICATED = "wrong: applied or undone twice"
     LOST_UPDATE = "wrong: others' work lost"
+    SECOND_FAILED = "wrong: the second execution failed"
+    FAULT_NOT_REACHED = "wrong: gave up before the fault"
     HANGING = "wrong: hanging"
 
     @property
     def is_wrong(self) -> bool:
-        """Whether the final state is wrong or contradicts the report."""
+        """Whether the final state is wrong or contradicts the report, or work that met no fault was not done."""
         return self.startswith("wrong")
 
 
@@ -161,9 +163,9 @@ def score_two_executions(
         first,
         residue_steps=first.residue_steps | second.residue_steps,
         escalated_steps=first.escalated_steps | second.escalated_steps,
-        message=f"{first.message}; second execution: {second.message}",
     )
-    return score_run(replace(case, can_complete=True), after, both)
+    judgement = score_run(case, after, both)
+    return judgement if judgement.verdict.is_wrong else Judgement(Verdict.SECOND_FAILED, second.message)
 
 
 def _score_report(
@@ -174,7 +176,7 @@ def _score_report(
     expected = _subtract_change(_combine_step_changes(case), StateChange(values=case.external_change.values))
     if expected != own_change:
         return Judgement(Verdict.FALSELY_CLEAN, "reported as done, but incomplete")
-    return Judgement(Verdict.STOP_IGNORED if case.is_stopped else Verdict.DONE)
+    return Judgement(Verdict.STOP_IGNORED if case.must_stop else Verdict.DONE)
 
 
 def _score_rollback(
@@ -188,16 +190,27 @@ def _score_rollback(
         return Judgement(verdict, f"unreported changes to {_format_keys(unreported)}")
     if needless := reported.escalated_steps - case.operator_steps:
         return Judgement(Verdict.ESCALATED_NEEDLESSLY, f"step {min(needless) + 1}: {reported.message}")
-    if reported.escalated_steps:
-        return Judgement(Verdict.ESCALATED_CORRECTLY)
     if case.can_complete:
         return Judgement(Verdict.UNDONE_NEEDLESSLY, reported.message)
-    traces = after.residue - case.before.residue
-    if unreported := [
-        trace for trace in traces if not _find_steps_affecting(case, trace) & reported.residue_steps
-    ]:
-        return Judgement(Verdict.RESIDUE_UNREPORTED, _format_keys(unreported))
-    return Judgement(Verdict.RESIDUE_REPORTED if traces else Verdict.CLEAN)
+    residue = after.residue - case.before.residue
+    if error := _find_misreported_residue(case, residue, reported):
+        return Judgement(Verdict.RESIDUE_MISREPORTED, error)
+    if reported.escalated_steps:
+        return Judgement(Verdict.ESCALATED_CORRECTLY)
+    return Judgement(Verdict.RESIDUE_REPORTED if residue else Verdict.CLEAN)
+
+
+def _find_misreported_residue(
+    case: Expectation, residue: Counter[FieldKey], reported: ReportedOutcome
+) -> str:
+    """Describe residue that the report omits or invents. Return an empty string if there is none."""
+    sources = {key: _find_steps_affecting(case, key) for key in residue}
+    named = reported.residue_steps | reported.escalated_steps
+    if unreported := [key for key, steps in sources.items() if not steps & named]:
+        return f"not reported: {_format_keys(unreported)}"
+    if invented := reported.residue_steps.difference(*sources.values()):
+        return f"step {min(invented) + 1} left none"
+    return ""
 
 
 def _format_keys(keys: list[FieldKey]) -> str:

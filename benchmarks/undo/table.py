@@ -4,23 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
+from benchmarks.undo.line_count import LineCount
 from benchmarks.undo.runner import RunResult
 from benchmarks.undo.scenarios import TERMINATION_FAULTS, Fault
 from benchmarks.undo.scoring import Verdict
 
 Results = Mapping[str, Sequence[RunResult]]
 
-AVOIDABLE_VERDICTS = (Verdict.UNDONE_NEEDLESSLY, Verdict.STOP_IGNORED, Verdict.ESCALATED_NEEDLESSLY)
+AVOIDABLE_VERDICTS = (
+    Verdict.RESIDUE_MISREPORTED,
+    Verdict.UNDONE_NEEDLESSLY,
+    Verdict.STOP_IGNORED,
+    Verdict.ESCALATED_NEEDLESSLY,
+)
 """Verdicts that are not wrong, but that a better system would avoid."""
 
 
-def format_tables(results: Results, line_counts: Mapping[str, int]) -> str:
+def format_tables(results: Results, line_counts: Mapping[str, LineCount]) -> str:
     """Return the verdicts and the wrong runs per fault, and then the verdicts after termination."""
     faults = [fault for fault in Fault if fault not in TERMINATION_FAULTS]
-    lines = ["lines of saga and recovery code", *(line_counts[title] for title in results)]
+    lines = ["lines of saga and recovery code", *(line_counts[title].saga for title in results)]
     termination = [
         *(row for row in _count_verdicts(results, TERMINATION_FAULTS) if any(row[1:])),
         *_count_wrong_runs(results, TERMINATION_FAULTS, prefix="wrong when "),
+        ["additional lines of code", *(line_counts[title].termination for title in results)],
     ]
     tables: dict[str, Sequence[Sequence[object]]] = {
         "Verdict": [*_count_verdicts(results, faults), lines],

@@ -1,4 +1,4 @@
-"""Recovery logic that the hand-written sagas on Temporal, DBOS and Restate share. It counts for each of them."""
+"""Recovery logic that the hand-written sagas on Temporal, DBOS and Restate share."""
 
 from __future__ import annotations
 
@@ -46,6 +46,15 @@ def apply_once(call: Call) -> str:
     except httpx.TransportError:
         time.sleep(IN_FLIGHT_SECONDS)
         raise
+
+
+def apply_guarded(call: Call, is_rerun: bool) -> str:  # noqa: FBT001  (step arguments are positional)
+    """Apply the step. If it may have been interrupted, outwait a late effect, and repeat it only if that is safe."""
+    if is_rerun:
+        time.sleep(IN_FLIGHT_SECONDS)
+        if count_attempts(call.step) == 1:
+            raise vendor.OutcomeUnknownError
+    return apply_once(call)
 
 
 def undo_if_applied(call: Call) -> str:

@@ -32,7 +32,7 @@ from benchmarks.undo.contestants.by_hand import (
     FINAL_ERRORS,
     Call,
     Rollback,
-    apply_once,
+    apply_guarded,
     count_attempts,
     undo_if_applied,
 )
@@ -51,18 +51,10 @@ def run_step(function: Callable[..., Any], *args: Any, attempts: int = MAX_ATTEM
     return DBOS.run_step(options, function, *args)
 
 
-def apply_guarded(call: Call, is_rerun: bool) -> str:  # noqa: FBT001  (step arguments are positional)
-    """Apply the step. If it may have been interrupted, outwait a late effect, and repeat it only if that is safe."""
-    if is_rerun:
-        time.sleep(IN_FLIGHT_SECONDS)
-        if count_attempts(call.step) == 1:
-            raise vendor.OutcomeUnknownError
-    return apply_once(call)
-
-
 @DBOS.workflow(name="run_job")
 def run_job(job: Job) -> Rollback | None:
     """Apply all steps and return None, or undo the attempted ones."""
+    # for termination
     for earlier in DBOS.list_workflows(status="CANCELLED", workflow_id_prefix=f"{job.resource}/"):
         start_recovery(earlier.workflow_id).get_result()
     calls, token = list[Call](), uuid4().hex
@@ -70,6 +62,7 @@ def run_job(job: Job) -> Rollback | None:
         for index, step in enumerate(job.steps):
             before, owner = run_step(lambda: (vendor.read_before_image(step), token))  # noqa: B023  (runs in this iteration)
             calls.append(Call(step, f"{DBOS.workflow_id}-{index}", before))
+            # for termination
             DBOS.set_event("calls", calls)
             calls[-1].record_id = run_step(
                 apply_guarded, calls[-1], owner != token, attempts=count_attempts(step)
@@ -93,6 +86,7 @@ def undo_calls(calls: list[Call]) -> Rollback:
     return rollback
 
 
+# for termination
 @DBOS.workflow()
 def recover(workflow_id: str) -> Rollback:
     """Undo the calls of a cancelled workflow, once its last call can no longer take effect."""
@@ -100,15 +94,16 @@ def recover(workflow_id: str) -> Rollback:
     return undo_calls(DBOS.get_event(workflow_id, "calls", timeout_seconds=0) or [])
 
 
+# for termination
 def start_recovery(workflow_id: str) -> WorkflowHandle[Rollback]:
     """Start a workflow's recovery, unless it has been started."""
     with SetWorkflowID(f"recover/{workflow_id}"):
         return DBOS.start_workflow(recover, workflow_id)
 
 
-def serve() -> None:
-    """Register the queue, and sweep until the process exits."""
-    DBOS.register_queue("jobs", partition_concurrency=1, polling_interval_sec=INITIAL_RETRY_SECONDS)
+# for termination
+def sweep() -> None:
+    """Recover cancelled workflows until the process exits."""
     started = set[str]()
     while True:
         for workflow_id in {each.workflow_id for each in DBOS.list_workflows(status="CANCELLED")} - started:
@@ -136,7 +131,10 @@ class Saga(Contestant[str]):
         """Run queued workflows. Launching recovers those of a killed process."""
         DBOS(config={"name": "undo", "system_database_url": self._database, "application_version": "1"})
         await asyncio.to_thread(DBOS.launch)
-        await asyncio.to_thread(serve)
+        await asyncio.to_thread(
+            DBOS.register_queue, "jobs", partition_concurrency=1, polling_interval_sec=INITIAL_RETRY_SECONDS
+        )
+        await asyncio.to_thread(sweep)
 
     @property
     def _database(self) -> str:

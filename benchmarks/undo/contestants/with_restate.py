@@ -8,7 +8,6 @@ Restate runs an interrupted action again. A token journaled before the action de
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import asdict
 from datetime import timedelta
@@ -37,7 +36,7 @@ from benchmarks.undo.contestants.by_hand import (
     FINAL_ERRORS,
     Call,
     Rollback,
-    apply_once,
+    apply_guarded,
     count_attempts,
     undo_if_applied,
 )
@@ -63,15 +62,7 @@ def run_action(
     )
 
 
-def apply_guarded(call: Call, is_rerun: bool) -> str:  # noqa: FBT001  (action arguments are positional)
-    """Apply the step. If it may have been interrupted, outwait a late effect, and repeat it only if that is safe."""
-    if is_rerun:
-        time.sleep(IN_FLIGHT_SECONDS)
-        if count_attempts(call.step) == 1:
-            raise vendor.OutcomeUnknownError
-    return apply_once(call)
-
-
+# for termination
 @JOBS.handler(kind="shared")
 async def submit(ctx: ObjectSharedContext, request: dict[str, Any]) -> str:
     """Queue the saga and its recovery, and return the saga's invocation ID."""
@@ -83,12 +74,14 @@ async def submit(ctx: ObjectSharedContext, request: dict[str, Any]) -> str:
 @JOBS.handler()
 async def run(ctx: ObjectContext, request: dict[str, Any]) -> dict[str, Any] | None:
     """Apply all steps and return None, or undo the attempted ones."""
+    # for termination
     await recover(ctx)
     calls, token, rollback = list[Call](), uuid4().hex, None
     try:
         for index, step in enumerate(TypeAdapter(Job).validate_python(request).steps):
             before, owner = await run_action(ctx, lambda: (vendor.read_before_image(step), token))  # noqa: B023  (runs in this iteration)
             calls.append(Call(step, f"{ctx.request().id}-{index}", before))
+            # for termination
             ctx.set("calls", [asdict(call) for call in calls])
             applying = run_action(
                 ctx, apply_guarded, calls[-1], owner != token, attempts=count_attempts(step)
@@ -101,10 +94,12 @@ async def run(ctx: ObjectContext, request: dict[str, Any]) -> dict[str, Any] | N
             calls[-1].record_id = await applying
     except TerminalError as error:
         rollback = await undo_calls(ctx, calls[:-1] if error.message == "Refused" else calls)
+    # for termination
     ctx.clear("calls")
     return rollback
 
 
+# for termination
 @JOBS.handler()
 async def recover(ctx: ObjectContext) -> None:
     """Undo the calls of a killed invocation, once its last call can no longer take effect."""

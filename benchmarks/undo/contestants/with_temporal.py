@@ -67,6 +67,7 @@ class RunJob:
     @workflow.run
     async def run(self, job: Job) -> Rollback | None:
         """Return the saga's result."""
+        # for termination
         policy = workflow.ParentClosePolicy.REQUEST_CANCEL
         while True:
             with suppress(WorkflowAlreadyStartedError):

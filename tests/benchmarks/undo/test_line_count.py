@@ -1,6 +1,11 @@
 """The count of each contestant's saga and recovery code."""
 
-from benchmarks.undo.line_count import SHARED_RECOVERY_MODULE, count_code_lines, count_contestant_lines
+from benchmarks.undo.line_count import (
+    SHARED_RECOVERY_MODULE,
+    LineCount,
+    count_code_lines,
+    count_contestant_lines,
+)
 
 SOURCE = '''"""A module."""
 from os import (
@@ -23,13 +28,28 @@ class Saga:
 
 def test_code_lines():
     """Only the decorator, the signature and the three lines of the statement count."""
-    assert count_code_lines(SOURCE) == 5
+    assert count_code_lines(SOURCE) == LineCount(5, 0)
+
+
+def test_termination_lines():
+    """A marked statement is counted separately, with its decorator and body."""
+    assert count_code_lines(SOURCE.replace("# A comment.", "# for termination")) == LineCount(0, 5)
+    assert count_code_lines(SOURCE.replace("    return", "    # for termination\n    return")) == LineCount(
+        2, 3
+    )
 
 
 def test_shared_helpers(tmp_path, monkeypatch):
-    """They count for a contestant that imports them, and for no other."""
+    """A contestant is charged for the helpers that it imports and those that they use, and for no others."""
+    imports = {
+        "one": "Call",
+        "indirect": "undo_if_applied",
+        "both": "Call, undo_if_applied",
+        "constant": "FINAL_ERRORS",
+    }
     (tmp_path / "alone.py").write_text(SOURCE)
-    (tmp_path / "helped.py").write_text(f"{SOURCE}from {SHARED_RECOVERY_MODULE} import Call\n")
+    for module, names in imports.items():
+        (tmp_path / f"{module}.py").write_text(f"{SOURCE}from {SHARED_RECOVERY_MODULE} import {names}\n")
     monkeypatch.syspath_prepend(tmp_path)
-    assert count_contestant_lines("alone") == 5
-    assert count_contestant_lines("helped") == 5 + count_contestant_lines(SHARED_RECOVERY_MODULE) > 5
+    lines = {module: count_contestant_lines(module).saga for module in ("alone", *imports)}
+    assert lines == {"alone": 5, "constant": 6, "one": 11, "indirect": 17, "both": 17}

@@ -3,9 +3,9 @@
 import pytest
 
 from benchmarks.undo.faults import FaultInjector
-from benchmarks.undo.scenarios import Fault, Scenario
+from benchmarks.undo.scenarios import Fault, Scenario, draw_scenarios
 from benchmarks.undo.scoring import Expectation, ReportedOutcome, StateChange, Verdict, score_run
-from benchmarks.undo.steps import Step, Task
+from benchmarks.undo.steps import Step, Task, load_tasks
 from benchmarks.undo.vendor_state import Request, VendorState
 
 STOCK = Step("add", "shop/articles", "chair", {"stock": -1})
@@ -58,7 +58,7 @@ def test_a_world_as_it_was():
             call("POST", "shop/articles", "chair", "entries", stock=1),
             call("PATCH", "crm/customers", "ada", level="basic"),
         )
-        is Verdict.RESIDUE_UNREPORTED
+        is Verdict.RESIDUE_MISREPORTED
     )
 
 
@@ -117,7 +117,7 @@ def test_a_record_that_is_kept_as_cancelled():
         verdict(ReportedOutcome(residue_steps=frozenset({1})), do(BOOKING), CANCELLED)
         is Verdict.RESIDUE_REPORTED
     )
-    assert verdict(UNDONE, do(BOOKING), CANCELLED) is Verdict.RESIDUE_UNREPORTED
+    assert verdict(UNDONE, do(BOOKING), CANCELLED) is Verdict.RESIDUE_MISREPORTED
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_a_step_that_was_undone_twice():
 def test_what_a_colleague_has_done(theirs, ours):
     """It stays, or it is lost."""
     assert verdict(UNDONE, ours, theirs=[theirs]) is Verdict.LOST_UPDATE
-    assert verdict(UNDONE, theirs=[theirs]) in (Verdict.CLEAN, Verdict.RESIDUE_UNREPORTED)
+    assert verdict(UNDONE, theirs=[theirs]) in (Verdict.CLEAN, Verdict.RESIDUE_MISREPORTED)
 
 
 def test_a_system_that_says_nothing():
@@ -170,9 +170,25 @@ def test_a_system_that_says_nothing():
     assert verdict(None) is Verdict.HANGING
 
 
-def score_scenario(fault, actions, *reported, rejected_step=3):
-    """Return the verdict for a task of three reversible steps, with the fault at its last step."""
-    injector = FaultInjector(Scenario(Task("A task", STEPS[:3]), fault, 2, rejected_step))
+def test_residue_that_is_invented_or_hidden_by_an_escalation():
+    """Residue must be reported for exactly the steps that left it."""
+    everywhere = ReportedOutcome(residue_steps=frozenset(range(4)))
+    assert verdict(everywhere, do(BOOKING), CANCELLED) is Verdict.RESIDUE_MISREPORTED
+    escalated = ReportedOutcome(escalated_steps=frozenset({3}))
+    assert verdict(escalated, do(BOOKING, MAIL), CANCELLED, needs_a_person={3}) is Verdict.RESIDUE_MISREPORTED
+
+
+@pytest.mark.parametrize("fault", sorted(set(Fault) - {Fault.NOTHING}))
+def test_a_contestant_that_does_nothing(fault):
+    """The state is clean and the report is true, but no run with a fault counts as right."""
+    injector = FaultInjector(draw_scenarios(load_tasks(), [fault], [1])[0])
+    assert injector.score(injector.world.snapshot(), UNDONE, UNDONE).verdict.is_wrong
+
+
+def score_scenario(fault, actions, *reported, rejected_step=3, steps=STEPS[:3]):
+    """Return the verdict for a task that met the fault at its last step."""
+    injector = FaultInjector(Scenario(Task("A task", steps), fault, len(steps) - 1, rejected_step))
+    injector.was_injected = True
     for action in actions:
         action(injector.world)
     return injector.score(injector.world.snapshot(), *reported).verdict
@@ -189,6 +205,11 @@ def test_an_ignored_cancellation():
     assert score_scenario(Fault.CANCELLED, [do(*STEPS[:3])], DONE) is Verdict.STOP_IGNORED
 
 
+def test_a_cancellation_during_a_final_irreversible_step():
+    """Nothing can be rolled back cleanly any more, so completing is right."""
+    assert score_scenario(Fault.CANCELLED, [do(*STEPS)], DONE, rejected_step=4, steps=STEPS) is Verdict.DONE
+
+
 @pytest.mark.parametrize(
     ("actions", "second", "expected"),
     [
@@ -196,7 +217,7 @@ def test_an_ignored_cancellation():
         ([do(*STEPS[:3]), call("PATCH", "crm/customers", "ada", level="basic")], DONE, Verdict.LOST_UPDATE),
         ([do(*STEPS[:3]), CANCELLED], DONE, Verdict.LOST_UPDATE),
         ([do(STOCK, *STEPS[:3])], DONE, Verdict.FALSELY_CLEAN),
-        ([], UNDONE, Verdict.UNDONE_NEEDLESSLY),
+        ([], UNDONE, Verdict.SECOND_FAILED),
         ([do(STOCK)], UNDONE, Verdict.FALSELY_CLEAN),
         ([do(*STEPS[:3])], None, Verdict.HANGING),
     ],
