@@ -17,3 +17,7 @@ begin
             ' set enable_hashjoin = off set enable_mergejoin = off set jit = off', signature);
     end loop;
 end $$;
+
+-- These run for every step and need only the first matching row. A bitmap or table scan would read the whole saga.
+alter function nothing_stands set enable_bitmapscan = off set enable_seqscan = off set jit = off;
+alter function has_active_effects set enable_bitmapscan = off set enable_seqscan = off set jit = off;
