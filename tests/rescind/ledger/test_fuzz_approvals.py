@@ -57,10 +57,15 @@ RULES: dict[str, Rule] = {
 @pytest.mark.timeout(60 + SAGAS)
 async def test_random_interleavings_at_a_gate(ledger: Ledger) -> None:
     """Nothing is called without enough valid approvals of that request, no approval opens two, a rejection stands."""
-    findings = await fuzz_gates(ledger, seed=SEED, sagas=SAGAS)
-    logging.getLogger(__name__).info("%s", dict(sorted(findings.ended.items())))
-    assert findings.bad == []
-    assert MUST_HAPPEN - set(findings.ended) == set()
+    missing = set(MUST_HAPPEN)
+    for seed in range(SEED, SEED + 20):  # which cases occur depends on timing, not only on the seed
+        findings = await fuzz_gates(ledger, seed=seed, sagas=SAGAS)
+        logging.getLogger(__name__).info("%s", dict(sorted(findings.ended.items())))
+        assert findings.bad == []
+        missing -= findings.ended.keys()
+        if not missing:
+            break
+    assert missing == set()
 
 
 @pytest.mark.timeout(180)
