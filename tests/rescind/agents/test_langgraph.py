@@ -34,6 +34,16 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
 
 
+@pytest.fixture(scope="module", autouse=True)
+async def keep_system_worker(client: Client) -> AsyncIterator[None]:
+    """Keep one system worker for all tests, so that no stopped one leaves workflows to the garbage collector.
+
+    If one is collected during a workflow task, Temporal's LangGraph interceptor unregisters that task's graphs.
+    """
+    async with Worker(client, task_queue="idle-langgraph", activities=[ask_model]):
+        yield
+
+
 @pytest.fixture
 async def worker(new_worker: NewWorker, request: pytest.FixtureRequest) -> AsyncIterator[Worker]:
     """One worker, with a cache unless the test asks for a size."""
