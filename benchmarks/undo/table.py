@@ -24,7 +24,7 @@ def format_tables(results: Results, line_counts: Mapping[str, LineCount]) -> str
     """Return the verdicts and the wrong runs per fault, and then the verdicts after termination."""
     faults = [fault for fault in Fault if fault not in TERMINATION_FAULTS]
     lines = ["lines of saga and recovery code", *(line_counts[title].saga for title in results)]
-    termination = [
+    termination: list[Sequence[object]] = [
         *(row for row in _count_verdicts(results, TERMINATION_FAULTS) if any(row[1:])),
         *_count_wrong_runs(results, TERMINATION_FAULTS, prefix="wrong when "),
         ["additional lines of code", *(line_counts[title].termination for title in results)],
