@@ -119,10 +119,13 @@ begin
         join effect as other on other.saga = previous.saga
         where is_same_effect(e, other)
         union all
-        select * from effect as other
-        where position('@' in execution_of(other.saga)) = 0  -- cron runs repeat their calls
+        select other.*
+        from saga as s cross join lateral (
+            select * from effect where saga = s.id offset 0  -- so that the saga's own steps are not scanned
+        ) as other
+        where position('@' in execution_of(s.id)) = 0  -- cron runs repeat their calls
           and position('@' in execution_of(e.saga)) = 0
-          and is_predecessor(other.saga, e.saga) and is_same_effect(e, other);
+          and is_predecessor(s.id, e.saga) and is_same_effect(e, other);
 end $$;
 
 -- The effects of sagas that held one of the effect's locks after it. This covers steps that declare no resources.

@@ -188,7 +188,9 @@ language plpgsql stable as $$
 begin
     return (
         select jsonb_object_agg(path, name) from resource_lock
-        where saga = saga_id and state <> 'held' and (e.key is null or path in (select locks_of_effect(e))));
+        where saga = saga_id
+          and state is distinct from 'held'  -- `<>` would allow a scan of all of resource_lock_past
+          and (e.key is null or path in (select locks_of_effect(e))));
 end $$;
 
 -- Queue an undo and return its blocker, or return null if `grant_locks(saga_id, 'undo', locks)` may follow in this

@@ -1,7 +1,8 @@
-"""The rows that a ledger call reads do not grow with the size of the ledger or the length of a saga."""
+"""The number of rows that ledger calls read in a large ledger or a long saga."""
 
 import psycopg
 import pytest
+from psycopg.types.json import Jsonb
 
 from benchmarks.ledger_at_load import populate_ledger
 from rescind.ledger import install
@@ -10,12 +11,12 @@ from tests.rescind.ledger.postgres import Server
 SAGAS = 2_000
 
 BEGIN_SQL = (
-    "select rescind.begin(%s, 0, %s, %s::int[], 'tool', 1, 'never', 'digest', '{}', 10, 'run', null, '{}')"
+    "select rescind.begin(%s, 0, %s, %s::int[], 'tool', 1, 'never', 'digest', '{}', 10, 'run', null, %s)"
 )
-FINISH_SQL = "select finish(%s, %s, %s::int[], 1, 'applied', '{}', true, false, 0, null, '{}')"
+FINISH_SQL = "select finish(%s, %s, %s::int[], 1, 'applied', '{}', true, false, 0, null, %s)"
 ROWS_READ_SQL = """
-    select pg_stat_get_xact_tuples_returned(indrelid) + sum(pg_stat_get_xact_tuples_returned(indexrelid))
-    from pg_index where indrelid = 'effect'::regclass group by indrelid"""
+    select sum(pg_stat_get_xact_tuples_returned(oid)) from pg_class
+    where relnamespace = 'rescind'::regnamespace and relname ~ '^(effect|resource)'"""
 
 
 @pytest.fixture(scope="module")
@@ -52,27 +53,37 @@ def test_failover_poll_reads_no_effects(many: str) -> None:
         assert connection.execute(scans).fetchone() == (0, 0)
 
 
-def test_rows_read_per_step_of_a_long_saga(server: Server) -> None:
-    """Applying and undoing a step reads a constant number of rows."""
-    install(dsn := server.create_database("long"))
+@pytest.mark.parametrize("kind", ["tool", "undoable", "locked"])
+def test_rows_read_per_step_of_a_long_saga(server: Server, kind: str) -> None:
+    """Applying and undoing a step reads a constant number of rows, even if the planner's statistics are out of date."""
+    install(dsn := server.create_database(f"long_{kind}"))
     steps = 200
 
-    def run_steps(saga: str) -> None:
-        for step in range(steps):
-            address = (saga, f"{saga}/{step}", [step])
-            connection.execute(BEGIN_SQL, address)
-            connection.execute(FINISH_SQL, address)
+    def apply_steps(saga: str, count: int, *, locks: dict[str, str]) -> None:
+        isolation = {"resources": [*locks], "locks": locks} if locks else {}
+        for step in range(count):
+            address = (saga, key := f"{saga}/{step}", [step])
+            connection.execute(BEGIN_SQL, [*address, Jsonb({"isolation": isolation if step == 0 else {}})])
+            connection.execute(
+                FINISH_SQL, [*address, Jsonb({"fingerprint": f"id:{key}"} if kind == "undoable" else {})]
+            )
 
-    with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
-        run_steps("ns/earlier/run")
-        connection.execute("analyze effect")  # the planner now expects a new saga to have no rows
-        [(before,)] = connection.execute(ROWS_READ_SQL)
-        run_steps(saga := "ns/long/run")
-        connection.execute("select unwind(%s, 0, 1)", [saga])
-        for step in reversed(range(steps)):
+    def undo_steps(saga: str, count: int) -> None:
+        for step in reversed(range(count)):
             key = f"{saga}/{step}"
             connection.execute("select undo_begin(%s, 0, %s, %s::int[], 10, true, '{}')", [saga, key, [step]])
             connection.execute("select undo_finish(%s, %s, 1, 'undone', '{}', null)", [saga, key])
+
+    with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
+        earlier = [f"ns/earlier-{number}/run" for number in range(steps)]
+        for number, saga in enumerate(earlier):
+            apply_steps(saga, 1, locks={f"{number:016}/": "name"})
+        connection.execute("analyze")  # the planner now expects short sagas, and no released locks
+        for saga in earlier:
+            undo_steps(saga, 1)
+        [(before,)] = connection.execute(ROWS_READ_SQL)
+        apply_steps(saga := "ns/long/run", steps, locks={f"{0:016}/": "name"} if kind == "locked" else {})
+        undo_steps(saga, steps)
         [(after,)] = connection.execute(ROWS_READ_SQL)
         assert connection.execute("select state from saga where id = %s", [saga]).fetchone() == ("closed",)
-    assert 0 < after - before < 60 * steps
+    assert 0 < after - before < 100 * steps
