@@ -1,7 +1,7 @@
 """The interface that a system implements to take part in the benchmark.
 
 A contestant is a class named `Saga` in its own module. It runs each task, a list of steps, completely or not at
-all. It may use the shared client in `vendor.py` or its own. The class only connects the benchmark to the system. All
+all. It may use the shared client in `vendor.py` or its own. The class only configures and connects the system. All
 recovery logic belongs outside the class, where `line_count.py` counts it.
 """
 
