@@ -53,8 +53,8 @@ def test_failover_poll_reads_no_effects(many: str) -> None:
         assert connection.execute(scans).fetchone() == (0, 0)
 
 
-@pytest.mark.parametrize("kind", ["tool", "undoable", "locked"])
-def test_rows_read_per_step_of_a_long_saga(server: Server, kind: str) -> None:
+@pytest.mark.parametrize(("kind", "earlier_steps"), [("tool", 200), ("undoable", 1), ("locked", 1)])
+def test_rows_read_per_step_of_a_long_saga(server: Server, kind: str, earlier_steps: int) -> None:
     """Applying and undoing a step reads a constant number of rows, even if the planner's statistics are out of date."""
     install(dsn := server.create_database(f"long_{kind}"))
     steps = 200
@@ -75,12 +75,14 @@ def test_rows_read_per_step_of_a_long_saga(server: Server, kind: str) -> None:
             connection.execute("select undo_finish(%s, %s, 1, 'undone', '{}', null)", [saga, key])
 
     with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
-        earlier = [f"ns/earlier-{number}/run" for number in range(steps)]
+        earlier = [f"ns/earlier-{number}/run" for number in range(steps // earlier_steps)]
         for number, saga in enumerate(earlier):
-            apply_steps(saga, 1, locks={f"{number:016}/": "name"})
-        connection.execute("analyze")  # the planner now expects short sagas, and no released locks
+            apply_steps(saga, earlier_steps, locks={f"{number:016}/": "name"})
+        connection.execute(
+            "analyze"
+        )  # the planner now expects a new saga to be short, and no lock to be released
         for saga in earlier:
-            undo_steps(saga, 1)
+            undo_steps(saga, earlier_steps)
         [(before,)] = connection.execute(ROWS_READ_SQL)
         apply_steps(saga := "ns/long/run", steps, locks={f"{0:016}/": "name"} if kind == "locked" else {})
         undo_steps(saga, steps)
