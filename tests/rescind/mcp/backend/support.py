@@ -51,6 +51,18 @@ def kill_backend(directory: Path) -> None:
         for process in processes:
             with contextlib.suppress(psutil.NoSuchProcess):
                 action(process)
+    deadline = time.monotonic() + 90
+    while not all(map(_has_exited, processes)):
+        assert time.monotonic() < deadline, "a killed process did not exit"
+        time.sleep(0.01)
+
+
+def _has_exited(process: psutil.Process) -> bool:
+    """A killed process keeps its ports until its last thread has ended."""
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1
+    except psutil.NoSuchProcess:
+        return True
 
 
 async def wait_until(condition: Callable[[], object] | Callable[[], Awaitable[object]]) -> None:
