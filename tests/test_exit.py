@@ -14,7 +14,7 @@ from tests.support.application import Application
 
 pytestmark = pytest.mark.slow
 
-RUNS = 200 if os.environ.get("RESCIND_SOAK") else 40
+RUNS = 200 if os.environ.get("RESCIND_SOAK") else 20
 AT_ONCE = 2
 
 

@@ -1,6 +1,7 @@
 """A worker that is stopped in mid-call for longer than the step's time, and wakes when all is undone."""
 
 import asyncio
+import os
 import uuid
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -30,16 +31,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 CRM = Dialect({"change": "^PATCH /crm/orders/"}, Answer(422), Answer(429), Answer(503))
 ORDER = f"woken-{uuid.uuid4().hex[:8]}"
 
+CASES: list[tuple[str, Step | None]] = [("git.create_branch", Step.BRANCH), ("s3.create_bucket", Step.BUCKET)]
+if os.environ.get("RESCIND_SOAK"):  # each case waits for more than a minute
+    CASES += [("crm.set_status", None), ("postgres.migrate", Step.SCHEMA)]
 
-@pytest.mark.parametrize(
-    ("tool", "step"),
-    [
-        ("crm.set_status", None),
-        ("git.create_branch", Step.BRANCH),
-        ("postgres.migrate", Step.SCHEMA),
-        ("s3.create_bucket", Step.BUCKET),
-    ],
-)
+
+@pytest.mark.parametrize(("tool", "step"), CASES)
 async def test_resumed_after_the_undo(
     tool: str, step: Step | None, stack_environment: dict[str, str], tmp_path: Path
 ) -> None:
