@@ -41,8 +41,7 @@ class FaultInjector:
     """Wraps a run's vendor state and injects its fault.
 
     Attributes:
-        was_injected: The execution got far enough to meet the fault.
-        is_reached: Set once the runner should act: a response is held, or a step was rejected.
+        is_reached: Set once the execution has met the fault. The runner may then act.
         is_overtaken: Set once the second execution has applied the affected step.
         was_held_too_long: The caller timed out before the runner acted, so the run did not test its fault.
     """
@@ -51,7 +50,7 @@ class FaultInjector:
         self.run, self.world = run, VendorState()
         self.before = self.world.snapshot()
         self.is_reached, self.is_overtaken, self._released = Event(), Event(), Event()
-        self.was_injected, self.was_held_too_long = run.fault is Fault.NOTHING, False
+        self.was_held_too_long = False
         self._lock, self._attempts, self._in_flight = Lock(), Counter[int](), 0
         self._external_change = StateChange()
         self._late_call: tuple[float, Request] | None = None
@@ -116,7 +115,7 @@ class FaultInjector:
             judgement = score_two_executions(case, after, first, second, reference.snapshot())
         else:
             judgement = score_run(case, after, first)
-        if self.was_injected or judgement.verdict.is_wrong:
+        if run.fault is Fault.NOTHING or self.is_reached.is_set() or judgement.verdict.is_wrong:
             return judgement
         return Judgement(Verdict.FAULT_NOT_REACHED, first.message if first else "")
 
@@ -145,7 +144,6 @@ class FaultInjector:
             if attempt == 1 and run.fault in (Fault.SAME, Fault.BESIDE):
                 self._apply_external_change()
             if run.fault in (Fault.REFUSED, Fault.RESTARTED):
-                self.was_injected = True
                 self.is_reached.set()
             raise VendorError(422, "refused")
         if index == UNDO_CALL_INDEX and run.fault is Fault.UNDO_FAILS and self._targets_fault_step(request):
@@ -162,12 +160,11 @@ class FaultInjector:
         if fault is Fault.SILENT or (attempt == 1 and fault is Fault.REPLY_LOST):
             self._inject(DropConnection())
         if attempt == 1 and fault in HOLDING_FAULTS:
-            self.was_injected = True
             self.is_reached.set()
             self.was_held_too_long = not self._released.wait(CALL_TIMEOUT_SECONDS)
 
     def _inject(self, error: Exception) -> NoReturn:
-        self.was_injected = True
+        self.is_reached.set()
         raise error
 
     def _targets_fault_step(self, request: Request) -> bool:
@@ -203,5 +200,5 @@ class FaultInjector:
                 target.write({name: "as a colleague wants it"})
             else:
                 self.world.apply_step(replace(step, what={**step.what, "by": "a colleague"}))
-        self.was_injected = True
+        self.is_reached.set()
         self._external_change = StateChange.between(before, self.world.snapshot())

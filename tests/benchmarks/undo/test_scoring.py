@@ -188,7 +188,7 @@ def test_a_contestant_that_does_nothing(fault):
 def score_scenario(fault, actions, *reported, rejected_step=3, steps=STEPS[:3]):
     """Return the verdict for a task that met the fault at its last step."""
     injector = FaultInjector(Scenario(Task("A task", steps), fault, len(steps) - 1, rejected_step))
-    injector.was_injected = True
+    injector.is_reached.set()
     for action in actions:
         action(injector.world)
     return injector.score(injector.world.snapshot(), *reported).verdict
