@@ -1,13 +1,10 @@
 """A console with a login, in front of an encrypted ledger and a namespace whose worker has the operator policy."""
 
-import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import psycopg
 import pytest
-from psycopg.conninfo import make_conninfo
 from temporalio.client import Client
 from temporalio.worker import Worker
 
@@ -23,6 +20,7 @@ from tests.rescind.encryption import vault
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
+from tests.support.databases import create_database
 from tests.support.login_provider import run_login_provider
 
 KEYS = vault.make_keys("console")
@@ -52,17 +50,6 @@ def policy_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         path = tmp_path_factory.mktemp("console") / "operators.toml"
         path.write_text(POLICY.format(issuer=issuer.replace("127.0.0.1", "localhost")))
         yield path
-
-
-def create_database(environment: dict[str, str]) -> tuple[str, str]:
-    """Return the administrator's and the worker's DSN of an empty database."""
-    name = f"console_{uuid.uuid4().hex}"
-    with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"], autocommit=True) as admin:
-        admin.execute(f"create database {name}")
-    return (
-        make_conninfo(environment["RESCIND_LEDGER_ADMIN_DSN"], dbname=name),
-        make_conninfo(environment["RESCIND_LEDGER_DSN"], dbname=name),
-    )
 
 
 @pytest.fixture(scope="module")

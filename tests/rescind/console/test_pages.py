@@ -15,7 +15,7 @@ from rescind.identity import OperatorPolicy
 from rescind.ledger import EffectAddress, Ledger, install
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from tests.rescind.conftest import NewWorker
-from tests.rescind.console.conftest import KEYS, create_database
+from tests.rescind.console.conftest import KEYS
 from tests.rescind.console.site import (
     Site,
     connect_to,
@@ -30,6 +30,7 @@ from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
+from tests.support.databases import create_database
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,7 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import httpx
-import psycopg
 import pytest
-from psycopg.conninfo import make_conninfo
 from temporalio.client import Client
 from temporalio.worker import Worker
 
@@ -24,6 +22,7 @@ from tests.rescind.identity.workflows import RunScript, UndoChanges
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import TOOLS
+from tests.support.databases import create_database
 from tests.support.login_provider import run_login_provider
 
 ENCRYPTION_KEYS = " ".join(
@@ -110,11 +109,9 @@ def policy_file(people: People) -> Path:
 @pytest.fixture(scope="module")
 def ledger_dsn(stack_environment: dict[str, str]) -> str:
     """A separate ledger, because the commands of other tests could not read its encrypted approval requests."""
-    admin, name = stack_environment["RESCIND_LEDGER_ADMIN_DSN"], f"identity_{uuid.uuid4().hex}"
-    with psycopg.connect(admin, autocommit=True) as connection:
-        connection.execute(f"create database {name}")
-    install(make_conninfo(admin, dbname=name), workers=["rescind_ledger_worker"])
-    return make_conninfo(stack_environment["RESCIND_LEDGER_DSN"], dbname=name)
+    admin_dsn, dsn = create_database(stack_environment)
+    install(admin_dsn, workers=["rescind_ledger_worker"])
+    return dsn
 
 
 @pytest.fixture(scope="module")

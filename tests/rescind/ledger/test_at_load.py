@@ -78,9 +78,8 @@ def test_rows_read_per_step_of_a_long_saga(server: Server, kind: str, earlier_st
         earlier = [f"ns/earlier-{number}/run" for number in range(steps // earlier_steps)]
         for number, saga in enumerate(earlier):
             apply_steps(saga, earlier_steps, locks={f"{number:016}/": "name"})
-        connection.execute(
-            "analyze"
-        )  # the planner now expects a new saga to be short, and no lock to be released
+        # The planner now expects a new saga to be short, and no lock to be released.
+        connection.execute("analyze")
         for saga in earlier:
             undo_steps(saga, earlier_steps)
         [(before,)] = connection.execute(ROWS_READ_SQL)

@@ -4,15 +4,13 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 from mcp import MCPError
 
-from tests.rescind.mcp.backend.support import kill_backend, stop_backend, wait_until
+from tests.rescind.mcp.backend.support import has_exited, kill_backend, stop_backend, wait_until
 from tests.rescind.mcp.proxies import (
     NOTES_DECLARATION,
     PATIENT,
@@ -39,12 +37,6 @@ def user_environment(tmp_path: Path) -> Iterator[dict[str, str]]:
     stop_backend(directory)
 
 
-def is_gone(process: psutil.Process) -> bool:
-    with suppress(psutil.NoSuchProcess):
-        return process.status() == psutil.STATUS_ZOMBIE
-    return True
-
-
 async def kill_during_write(proxy: Proxy, folder: Path, *, hold: str, is_reached: Path) -> str:
     """Kill only the proxy while its upstream holds a write to the note `a`, and return the change ID."""
     (upstream,) = [child for child in proxy.process.children() if str(folder) in child.cmdline()]
@@ -58,7 +50,7 @@ async def kill_during_write(proxy: Proxy, folder: Path, *, hold: str, is_reached
     proxy.process.kill()
     with pytest.raises(MCPError):
         await call
-    await wait_until(lambda: is_gone(upstream))
+    await wait_until(lambda: has_exited(upstream))
     (folder / hold).unlink()
     return change
 

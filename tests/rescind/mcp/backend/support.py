@@ -52,12 +52,12 @@ def kill_backend(directory: Path) -> None:
             with contextlib.suppress(psutil.NoSuchProcess):
                 action(process)
     deadline = time.monotonic() + 90
-    while not all(map(_has_exited, processes)):
+    while not all(map(has_exited, processes)):
         assert time.monotonic() < deadline, "a killed process did not exit"
         time.sleep(0.01)
 
 
-def _has_exited(process: psutil.Process) -> bool:
+def has_exited(process: psutil.Process) -> bool:
     """A killed process keeps its ports until its last thread has ended."""
     try:
         return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1
