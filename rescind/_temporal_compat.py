@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import temporalio
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
+from temporalio.client import Client, WorkflowHandle
 from temporalio.converter import DataConverter
 from temporalio.worker import WorkflowInstance, WorkflowInstanceDetails
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
@@ -195,6 +196,12 @@ def get_workflow_run_method(class_or_run_method: object) -> Callable[..., Any]:
 def is_dynamic_workflow(workflow_class: type) -> bool:
     """Return whether the class is declared with `dynamic=True`. The SDK has no public accessor."""
     return getattr(workflow_class, _WORKFLOW_DEFINITION).name is None
+
+
+def get_handle_client(handle: WorkflowHandle[Any, Any]) -> Client:
+    """Return the client that created a workflow handle. The SDK has no public accessor."""
+    client: Client = vars(handle)["_client"]
+    return client
 
 
 def create_thread_interrupter() -> tuple[

@@ -9,7 +9,7 @@ from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
 from rescind.contract._models import Grade, Restoration
-from rescind.protocol._states import RecordState
+from rescind.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind.protocol._step_record import (
     PendingApproval,
     Record,
@@ -153,6 +153,14 @@ def to_step_report(record: Record, *, unwound: bool) -> StepReport:
         error=record.error and record.error[:_MAX_STEP_ERROR_CHARS],
         waits=record.waits,
     )
+
+
+def with_undo_status(step: StepReport) -> StepReport:
+    """Return a step of a failed saga with the status that follows from its last known state."""
+    is_outstanding = step.state in OUTSTANDING_STATES and step.changed
+    remains = is_outstanding or step.compensation is CompensationStatus.FAILED
+    status = get_step_undo_status(step.state, changed=step.changed, remains=remains)
+    return step.model_copy(update={"compensation": status})
 
 
 def get_step_undo_status(state: RecordState, *, changed: bool, remains: bool) -> CompensationStatus:

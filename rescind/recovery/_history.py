@@ -48,13 +48,13 @@ async def read_steps_from_history(
     Raises:
         temporalio.service.RPCError: The server is unavailable.
     """
-    parser = _HistoryParser(converter)
+    parser = HistoryParser(converter)
     async for event in handle.fetch_history_events():
         await parser.process_event(event)
     return list(parser.steps.values())
 
 
-class _HistoryParser:
+class HistoryParser:
     """Folds history events into step states. An activity's input identifies the step and the operation."""
 
     def __init__(self, converter: DataConverter) -> None:
@@ -63,7 +63,10 @@ class _HistoryParser:
         self._scheduled_inputs: dict[int, tuple[str, StepRef]] = {}
 
     async def process_event(self, event: HistoryEvent) -> None:
+        """Apply the next event of a run, or of the run that continues it."""
         match event.WhichOneof("attributes"):
+            case "workflow_execution_started_event_attributes":
+                self._scheduled_inputs.clear()
             case "activity_task_scheduled_event_attributes":
                 await self._on_scheduled(event)
             case "activity_task_completed_event_attributes":
@@ -106,7 +109,7 @@ class _HistoryParser:
         if marker.marker_name != LOCAL_ACTIVITY_MARKER:  # a patch marker, or one from another SDK
             return
         result = marker.details["result"].payloads if "result" in marker.details else ()
-        step_result = await self._decode_model(result, StepResult)
+        step_result = await self.decode_model(result, StepResult)
         if step_result and step_result.order:
             fields = _report_fields_from_result(step_result)
             await self._add_step(
@@ -114,8 +117,8 @@ class _HistoryParser:
             )
         elif "data" in marker.details and not step_result:
             marker_data = json.loads(marker.details["data"].payloads[0].data)
-            restoration = await self._decode_model(result, Restoration)
-            failed_attempt = await self._decode_model(
+            restoration = await self.decode_model(result, Restoration)
+            failed_attempt = await self.decode_model(
                 marker.failure.application_failure_info.details.payloads, FailedAttempt
             )
             if undone := self.steps.get(marker_data["activity_id"].rpartition("/undo")[0]):
@@ -138,9 +141,9 @@ class _HistoryParser:
         if activity == MARK_STUCK_ACTIVITY.name:
             self._set_step_state(params, RecordState.STUCK)
         elif isinstance(params, UndoInput):
-            restoration = await self._decode_model(result, Restoration)
+            restoration = await self.decode_model(result, Restoration)
             self._set_step_state(params, RecordState.UNDONE, restoration=restoration)
-        elif step_result := await self._decode_model(result, StepResult):
+        elif step_result := await self.decode_model(result, StepResult):
             self._set_step_state(params, step_result.state, **_report_fields_from_result(step_result))
 
     async def _on_failed(self, scheduled: int, failure: Failure) -> None:
@@ -150,7 +153,7 @@ class _HistoryParser:
         if not isinstance(params, ForwardInput):
             state = RecordState.STUCK if isinstance(params, UndoInput) else RecordState.IN_DOUBT
         else:
-            failed_attempt = await self._decode_model(
+            failed_attempt = await self.decode_model(
                 failure.application_failure_info.details.payloads, FailedAttempt
             )
             had_no_effect = failed_attempt is not None and failed_attempt.state in CLEARED_STATES
@@ -164,32 +167,41 @@ class _HistoryParser:
 
     async def _decode_input(self, payloads: Sequence[Payload]) -> StepRef | None:
         """Decode an activity input, recognizing its type by a field that only that type has."""
-        payload = await self._decode_or_none(payloads, dict[str, JsonValue]) if len(payloads) == 1 else None
-        if not payload:
+        value = await self.decode_json(payloads)
+        if not isinstance(value, dict):
             return None
-        model = ForwardInput if "request" in payload else UndoInput if "whole" in payload else StepRef
-        try:
-            return model.model_validate(payload)
-        except ValidationError:
-            return None
+        return _validate_or_none(
+            value, ForwardInput if "request" in value else UndoInput if "whole" in value else StepRef
+        )
 
-    async def _decode_model(self, payloads: Sequence[Payload], model: type[ModelT]) -> ModelT | None:
+    async def decode_model(self, payloads: Sequence[Payload], model: type[ModelT]) -> ModelT | None:
         """Decode a single payload, or return None if it has another type or an unknown codec."""
-        return await self._decode_or_none(payloads, model) if len(payloads) == 1 else None
+        return _validate_or_none(await self.decode_json(payloads), model)
 
     async def _decode_text(self, payload: Payload) -> str | None:
-        text: JsonValue = await self._decode_or_none([payload], str)
+        text = await self.decode_json([payload])
         return text if isinstance(text, str) else None
 
-    async def _decode_or_none(self, payloads: Sequence[Payload], model: type[Any]) -> Any:
+    async def decode_json(self, payloads: Sequence[Payload]) -> JsonValue:
+        """Decode a single payload without a type, which a converter without Pydantic support can do too."""
+        if len(payloads) != 1:
+            return None
         try:
-            return (await self._converter.decode(payloads, [model]))[0]
+            value: JsonValue = (await self._converter.decode(payloads))[0]
         except EncryptionError:
             raise
         except Exception:  # noqa: BLE001  (a custom codec may raise anything)
             if is_encrypted(payloads[0]) and not self._converter.payload_codec:
                 raise make_missing_key_error(payloads[0]) from None
             return None
+        return value
+
+
+def _validate_or_none(value: JsonValue, model: type[ModelT]) -> ModelT | None:
+    try:
+        return model.model_validate(value)
+    except ValidationError:
+        return None
 
 
 def _get_step_id(params: StepRef) -> str:
