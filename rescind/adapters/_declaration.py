@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -23,7 +23,7 @@ from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import Absent, Applied, Call, Receipt, Repeat, Restoration, Unknown
 from rescind.contract._tool import Risk, Tool, ToolOptions
-from rescind.evidence import Evidence
+from rescind.evidence import REFUSED, Evidence
 
 _DEFAULT_UNDO_TIMEOUT = timedelta(minutes=1)
 """Generous, because no call site sets a timeout for the undo."""
@@ -55,6 +55,7 @@ class UndoableDeclaration:
     undo_if_unsure: bool
     idempotent: bool | None
     refused: frozenset[str]
+    rejected: frozenset[str]
     retired: bool
     tool_name: str
     description: str
@@ -75,13 +76,21 @@ class UndoableDeclaration:
         """Build the tool, preferring the worker's functions in `bound` to the declared ones."""
         return ActivityAdapter(self, bound).build_tool()
 
+    def is_rejection(self, error: BaseException) -> bool:
+        """Return whether the error's most specific listed type is in `rejected`."""
+        return self._find_listed_type(error) in self.rejected
+
+    def _find_listed_type(self, error: BaseException) -> str | None:
+        own = [error.type] if isinstance(error, ApplicationError) else []
+        names = (*own, *(base.__name__ for base in type(error).__mro__))
+        return next((name for name in names if name in self.refused or name in self.rejected), None)
+
     def classify_error(self, error: BaseException) -> Evidence | None:
-        """Classify by `refused`, then by the declared classifier. The call's retry policy limits the attempts."""
+        """Classify by `rejected` and `refused`, then by the declared classifier."""
+        if self.is_rejection(error):
+            return REFUSED
         failure = error if isinstance(error, ApplicationError) else None
-        names = {base.__name__ for base in type(error).__mro__}
-        if failure and failure.type:
-            names.add(failure.type)
-        if not names & self.refused:
+        if self._find_listed_type(error) is None:
             classifier = self.options.get("classify_error") or self.options.get("proves")
             return classifier(error) if classifier else None
         delay = failure.next_retry_delay if failure else None
@@ -150,10 +159,8 @@ class ActivityAdapter:
             "undo_timeout": _DEFAULT_UNDO_TIMEOUT,
             **declared.options,
         }
-        if declared.refused and "classify_error" in options:
-            options["classify_error"] = declared.classify_error
-        elif declared.refused:
-            options["proves"] = declared.classify_error
+        if declared.refused or declared.rejected:
+            options["classify_error" if "classify_error" in options else "proves"] = declared.classify_error
         return options
 
     def _define_activity(self, role: str, function: AnyFunction, takes: Any, returns: Any) -> AnyFunction:
@@ -215,6 +222,29 @@ class ActivityAdapter:
 def get_adapter(tool: AnyTool) -> ActivityAdapter | None:
     """Return the adapter of a tool that `undoable` built, or None for any other tool."""
     return getattr(tool.forward, _ADAPTER_ATTRIBUTE, None)
+
+
+def is_declared_rejection(tool: AnyTool, error: BaseException) -> bool:
+    """Return whether the tool's `undoable` declaration lists the error in `rejected`."""
+    adapter = get_adapter(tool)
+    return adapter is not None and adapter.declared.is_rejection(error)
+
+
+def read_error_names(tool: str, option: str, errors: object) -> frozenset[str]:
+    """Return the names in `refused` or `rejected`, or raise `ToolRefused` unless it lists types and names."""
+    if isinstance(errors, str | type):
+        name = repr(errors) if isinstance(errors, str) else errors.__name__
+        raise ToolRefused(tool, [f"{option} takes a list; pass {option}=[{name}]"])
+    listed = list(cast("Collection[object]", errors))
+    if invalid := [error for error in listed if not isinstance(error, str | type)]:
+        raise ToolRefused(tool, [f"{option} lists {invalid[0]!r}; pass an exception type or its name"])
+    return frozenset(error.__name__ if isinstance(error, type) else str(error) for error in listed)
+
+
+def find_error_overlap(refused: frozenset[str], rejected: frozenset[str]) -> Iterator[str]:
+    """Describe each type that is declared both retryable and final."""
+    for name in sorted(refused & rejected):
+        yield f"{name} is in both refused and rejected; keep it in rejected to fail the call, or in refused to retry it"
 
 
 def _resolve_undo(declared: UndoableDeclaration, bound: Mapping[str, AnyFunction]) -> AnyFunction | str:

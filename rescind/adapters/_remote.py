@@ -20,7 +20,7 @@ from temporalio.converter import PayloadConverter
 from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
-from rescind.adapters._declaration import explicit_undo_call
+from rescind.adapters._declaration import explicit_undo_call, find_error_overlap, read_error_names
 from rescind.adapters._lookup import AdaptedLookup, Observation, verify_undo
 from rescind.adapters._signature import AdaptedSignature, get_set_fields, require_activity_name
 from rescind.adapters._undo_arguments import CallArguments, find_undo_args_problem
@@ -59,6 +59,7 @@ def undoable_remote(
     parameters: Sequence[str] | Mapping[str, Any] | None = None,
     undo_args: Callable[[Any, Any], Sequence[Any]] | None = None,
     undo_if_unsure: bool = False,
+    rejected: Collection[str] = (),
     refused: Collection[str] = (),
     ask: bool = False,
     retired: bool = False,
@@ -90,7 +91,10 @@ def undoable_remote(
             for each parameter.
         undo_if_unsure: If the call's outcome is unknown, run `undo` with a result of None instead of alerting an
             operator. `undo` must be harmless if nothing happened.
-        refused: Failure types which guarantee that no attempt of the call had an effect.
+        rejected: Failure types which mean that an activity's attempt had no effect and must not be retried. If it was
+            not the first attempt, the call is looked up or escalated. If `undo` fails with one, the step immediately
+            becomes stuck.
+        refused: Failure types which guarantee that no attempt of the call had an effect. The retry policy applies.
         ask: Wait for an approval before each call.
         retired: Run new calls without recording them. Existing steps still replay and can be undone.
         name: The tool name, stored permanently in the ledger. It starts with `remote.`, followed by default by the
@@ -122,6 +126,9 @@ def undoable_remote(
         undo_args=undo_args,
         idempotent=idempotent,
         refused=frozenset([refused] if isinstance(refused, str) else refused),
+        rejected=read_error_names(
+            tool_name, "rejected", [rejected] if isinstance(rejected, str) else rejected
+        ),
         ask=ask,
         retired=retired,
         options={"risk": risk, "undo_if_unsure": undo_if_unsure, **options},
@@ -162,6 +169,7 @@ class RemoteDeclaration:
     undo_args: Callable[[Any, Any], Sequence[Any]] | None
     idempotent: bool
     refused: frozenset[str]
+    rejected: frozenset[str]
     ask: bool
     retired: bool
     options: Mapping[str, Any]
@@ -189,6 +197,9 @@ class RemoteDeclaration:
             yield "another declaration has this tool name; pass a different name="
         if self.service and not (self.idempotent and len(self.parameters) == 1):
             yield "a Nexus operation has one parameter, and must be idempotent because the server retries it"
+        if self.service and self.rejected:
+            yield "only its handler can stop the retries of a Nexus operation; list its failure types in refused"
+        yield from find_error_overlap(self.refused, self.rejected)
         for option in sorted(_CALL_SITE_OPTIONS & self.options.keys()):
             yield f"{option} is not supported, because each call keeps its own options"
         for field in (*self.parameters, *self._resource_fields):

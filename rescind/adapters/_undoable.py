@@ -13,7 +13,12 @@ from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
 from rescind._temporal_compat import get_activity_name, get_workflow_name
-from rescind.adapters._declaration import UndoableDeclaration, get_adapter
+from rescind.adapters._declaration import (
+    UndoableDeclaration,
+    find_error_overlap,
+    get_adapter,
+    read_error_names,
+)
 from rescind.adapters._idempotency_key import idempotency_key as idempotency_key  # noqa: PLC0414  (re-exported)
 from rescind.adapters._signature import (
     AdaptedSignature,
@@ -48,6 +53,7 @@ def undoable(
     undo_if_unsure: bool = False,
     lookup: AnyFunction | None = None,
     idempotent: bool = _UNSTATED,
+    rejected: Collection[str | type[BaseException]] = (),
     refused: Collection[str | type[BaseException]] = (),
     name: str | None = None,
     description: str | None = None,
@@ -74,7 +80,11 @@ def undoable(
             Otherwise it also runs before the call, and an effect that may be another call's is escalated.
         idempotent: Whether `do` is safe to retry after a lost response. Unless you pass it, True is assumed only
             for retries: an undo that cannot rule out a second effect is escalated.
-        refused: Exception types, or their names, which guarantee that the call had no effect.
+        rejected: Exception types, or their names, which mean that the attempt had no effect and must not be retried,
+            such as a declined card. The call fails with that error, unless the lookup finds that an earlier attempt
+            succeeded. If `undo` raises one, the step immediately becomes stuck.
+        refused: Like `rejected`, but the call's retry policy applies, so it suits errors such as a rate limit. If both
+            match an error, the more specific type decides.
         name: The tool name, stored permanently in the ledger. Defaults to `activity.` plus the activity name.
         description: Shown to operators and planners, followed by the name of the undo. Defaults to the first paragraph
             of the activity's docstring.
@@ -97,8 +107,6 @@ def undoable(
         raise ToolRefused(activity_name, [problem])
     if "quick" in options:
         raise ToolRefused(activity_name, ["quick is not supported, because each call keeps its own options"])
-    if isinstance(refused, str):
-        raise ToolRefused(activity_name, [f"refused takes a list; pass refused=[{refused!r}]"])
     undone_by = undo if isinstance(undo, str) else get_function_name(undo)
     declared = UndoableDeclaration(
         name=activity_name,
@@ -109,13 +117,16 @@ def undoable(
         undo_args=undo_args,
         undo_if_unsure=undo_if_unsure,
         idempotent=None if idempotent is _UNSTATED else idempotent,
-        refused=frozenset(error if isinstance(error, str) else error.__name__ for error in refused),
+        refused=read_error_names(activity_name, "refused", refused),
+        rejected=read_error_names(activity_name, "rejected", rejected),
         retired=retired,
         tool_name=name or _derive_tool_name(activity_name),
         description=f"{(description or _get_docstring_summary(do)).rstrip('.')}. Undone by {undone_by}.",
         risk=risk,
         options=options,
     )
+    if problems := list(find_error_overlap(declared.refused, declared.rejected)):
+        raise ToolRefused(activity_name, problems)
     UNDOABLE_ACTIVITIES[activity_name] = UndoableActivity(
         activity_name, do, declared.build_tool({}), declared
     )

@@ -22,7 +22,7 @@ from rescind.cli._locks import add_locks_command
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._reconciliation import add_reconciliation_commands
 from rescind.cli._start import format_watch_command
-from rescind.cli._tables import format_saga_status, render_report, render_saga_list
+from rescind.cli._tables import format_attempts_by_step, format_saga_status, render_report, render_saga_list
 from rescind.cli._terminal import Text
 from rescind.cli._undo import add_undo_command
 from rescind.cli._watch import follow_keyed_saga, follow_saga
@@ -147,7 +147,7 @@ def _print_saga(view: SagaView, waiting: list[OpenGate], command: str, *, as_jso
         return
     console = Console()
     console.print(Text(get_short_name(view.id)), soft_wrap=True)
-    console.print(render_report(report))
+    console.print(render_report(report, format_attempts_by_step(view)))
     for approval in waiting:
         console.print(Text(f"\n{format_pending_approval(approval, command)}", "yellow"), soft_wrap=True)
 

@@ -8,7 +8,8 @@ from rich.table import Table
 
 from rescind.cli._find_saga import needs_operator
 from rescind.cli._terminal import Text
-from rescind.ledger import SagaSummary
+from rescind.ledger import SagaSummary, SagaView
+from rescind.ledger._report import strip_namespace
 from rescind.protocol._report import Outcome, SagaReport, StepReport
 from rescind.protocol._search_attributes import StateAttributeValue
 from rescind.protocol._states import RecordState, SagaState
@@ -161,12 +162,26 @@ def format_outcome(report: SagaReport) -> tuple[str, str]:
     return message, style
 
 
-def render_report(report: SagaReport) -> RenderableType:
-    """Render the outcome, the original error, the steps and any remaining effects."""
+def format_attempts_by_step(view: SagaView) -> dict[str, str]:
+    """Return the number of attempts and the last error of each step whose call or undo is being retried."""
+    remarks: dict[str, str] = {}
+    for effect in view.effects:
+        is_undo = effect.state is RecordState.UNDOING
+        is_call = effect.state is RecordState.INTENDED and not effect.fenced
+        count = effect.undo_try if is_undo else effect.attempt
+        if (is_undo or is_call) and (effect.error or count > 1):
+            attempts = f"{count} {'undo ' if is_undo else ''}attempt{'' if count == 1 else 's'} so far"
+            step = effect.key.removeprefix(f"{strip_namespace(view.id)}/")
+            remarks[step] = f"{attempts}; last error: {effect.error or 'none was reported'}"
+    return remarks
+
+
+def render_report(report: SagaReport, remarks: Mapping[str, str] | None = None) -> RenderableType:
+    """Render the outcome, the original error, the steps and any remaining effects. See `render_steps` for `remarks`."""
     parts: list[RenderableType] = [Text(*format_outcome(report))]
     if report.error and report.outcome is not Outcome.CANCELED:
         parts.append(Text(format_undo_reason(report.failed_at, report.error)))
-    parts += [Text(""), render_steps(report)]
+    parts += [Text(""), render_steps(report, remarks)]
     if report.left:
         parts += [Text(""), Text("Still applied, or outcome unknown:", "bold red")]
         for step in report.left:

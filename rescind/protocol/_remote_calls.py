@@ -47,10 +47,13 @@ class FinishRemoteInput(SagaRef):
     """Records the outcome of a remote call, which may still be in flight for `seconds` if it is unknown.
 
     `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
+    `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
+    call had no effect.
     """
 
     step: StepRef
     contradicts_lookup: bool = False
+    rejected_event_id: int = 0
     attempt: int
     outcome: AttemptOutcome
     result: JsonValue = None

@@ -16,7 +16,7 @@ from temporalio import activity
 from temporalio.exceptions import RetryState, TimeoutType
 
 from rescind.adapters._activity_info import override_info
-from rescind.adapters._declaration import get_adapter
+from rescind.adapters._declaration import get_adapter, is_declared_rejection
 from rescind.adapters._idempotency_key import collect_provided_keys
 from rescind.adapters._lookup import Baseline, dump_baseline, parse_baseline
 from rescind.contract._catalogue import AnyTool, get_activity_names
@@ -375,12 +375,13 @@ class ForwardAttempt:
         if has_timed_out and not is_definite:
             kind = TimeoutType.SCHEDULE_TO_CLOSE if is_out_of_time else self._get_timeout_type()
             raise timeout_error(kind, finished.state, is_last=not evidence.try_again)
+        final_state = RetryState.NON_RETRYABLE_FAILURE if is_declared_rejection(self.tool, error) else None
         raise _failures.to_application_error(
             error,
             evidence,
             finished.state,
             definite=is_definite,
-            retry_state=RetryState.TIMEOUT if is_out_of_time else None,
+            retry_state=RetryState.TIMEOUT if is_out_of_time else final_state,
         ) from error_if_serializable(error)
 
     async def _distrust_lookup(self) -> None:

@@ -6,7 +6,7 @@ import functools
 import time
 import uuid
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -19,7 +19,7 @@ from rescind.adapters._lookup import Baseline, Observation, dump_baseline
 from rescind.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
 from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import Call
-from rescind.evidence import Conflict, Unproven
+from rescind.evidence import Conflict, Refused, Unproven
 from rescind.evidence._classification import AttemptOutcome
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import EffectFenced, Go, TakenOver
@@ -75,11 +75,12 @@ async def _call_remote(
             static_summary=name,
         )
     except WorkflowFailureError as error:
-        raise _translate_failure(error, f"{name} on {params.target!r}") from None
+        rejected = declared.rejected if name == declared.undo else ()
+        raise _translate_failure(error, f"{name} on {params.target!r}", rejected) from None
     return result.value
 
 
-def _translate_failure(error: WorkflowFailureError, subject: str) -> Exception:
+def _translate_failure(error: WorkflowFailureError, subject: str, rejected: Collection[str]) -> Exception:
     causes = list(iter_causes(error))
     message = f"{subject} failed: {error_message(causes[-1])}"
     if any(isinstance(cause, exceptions.TimeoutError) for cause in causes):
@@ -87,6 +88,8 @@ def _translate_failure(error: WorkflowFailureError, subject: str) -> Exception:
     reported = [cause for cause in causes if isinstance(cause, exceptions.ApplicationError)]
     if any(cause.type == "Conflict" for cause in reported):
         return Conflict(message)
+    if reported and reported[0].type in rejected:
+        return Refused(message)
     return Unproven(message) if reported and reported[0].non_retryable else RuntimeError(message)
 
 
@@ -145,6 +148,16 @@ async def _fingerprint_result(runtime: WorkerRuntime, params: FinishRemoteInput)
     ).compute_fingerprint()
 
 
+async def _was_first_attempt(started_event_id: int) -> bool:
+    """Return whether an event of the calling workflow started an activity's first attempt."""
+    info = activity.info()
+    handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    async for event in handle.fetch_history_events():
+        if event.event_id == started_event_id:
+            return event.activity_task_started_event_attributes.attempt == 1
+    return False
+
+
 def create_remote_step_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that record what a workflow has learned about a call to another worker."""
 
@@ -158,10 +171,11 @@ def create_remote_step_activities(runtime: WorkerRuntime) -> list[Callable[..., 
                 )
         is_applied = params.outcome is AttemptOutcome.APPLIED
         result: JsonValue = {"changed": True, "value": params.result} if is_applied else None
+        had_no_effect = params.rejected_event_id and await _was_first_attempt(params.rejected_event_id)
         finished = await runtime.ledger.finish(
             address,
             params.attempt,
-            params.outcome,
+            AttemptOutcome.REFUSED if had_no_effect else params.outcome,
             result=result,
             late=params.seconds,
             error=params.error,

@@ -12,7 +12,12 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.adapters._declaration import ExplicitUndoCall, explicit_undo_call, get_adapter
+from rescind.adapters._declaration import (
+    ExplicitUndoCall,
+    explicit_undo_call,
+    get_adapter,
+    is_declared_rejection,
+)
 from rescind.adapters._lookup import EffectRemains
 from rescind.adapters._value_encoding import encode_value, get_payload_converter
 from rescind.contract._catalogue import AnyTool, get_activity_names
@@ -126,7 +131,7 @@ class _UndoAttempt:
             failure = _stuck_error(f"conflict, nothing was changed: {message}", "Conflict")
             raise failure from error_if_serializable(error)
         except Exception as error:  # noqa: BLE001  (every compensation error is recorded, and most are retried)
-            if _is_non_retryable(error):
+            if _is_non_retryable(self.tool, error):
                 await self._record_outcome(admission, UndoOutcome.FINAL, error=truncated_message(error))
                 failure = _stuck_error(truncated_message(error), get_tool_error_type(error))
                 raise failure from error_if_serializable(error)
@@ -289,9 +294,11 @@ class PossibleDuplicate(Refused):
         )
 
 
-def _is_non_retryable(error: Exception) -> bool:
+def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
-    leaves = iter_leaf_errors(error)
+    leaves = list(iter_leaf_errors(error))
+    if any(is_declared_rejection(tool, leaf) for leaf in leaves):
+        return True
     explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
     return any(not classify_error(leaf, None).try_again for leaf in explicit)
 

@@ -318,7 +318,7 @@ class FaultInjector:
 def _make_permanent_error(tool: str | None) -> Exception:
     """Return the error with which the step would really be declined.
 
-    A `Tool` raises `Refused`. An activity's error proves nothing unless `undoable` lists its type in `refused`.
+    A `Tool` raises `Refused`. An activity's error proves nothing unless `undoable` lists its type.
     """
     message = f"{INJECTED_PREFIX}: permanent failure"
     declared = next(
@@ -326,7 +326,7 @@ def _make_permanent_error(tool: str | None) -> Exception:
     )
     if tool and declared is None:
         return Refused(message)
-    error_type = min(declared.refused) if declared and declared.refused else "Planted"
+    error_type = min(declared.rejected or declared.refused, default="Planted") if declared else "Planted"
     return ApplicationError(message, type=error_type, non_retryable=True)
 
 
