@@ -2,20 +2,22 @@
 
 from activities.chat import NOTIFY
 from activities.crm import FIND_ORDER, SET_STATUS
+from activities.docker_containers import DEPLOY_CONTAINER
+from activities.ecs_services import DEPLOY_SERVICE
 from activities.flights import BOOK_FLIGHT
+from activities.git_branches import CREATE_BRANCH
 from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND
 from activities.payments import TRANSFER_MONEY
+from activities.postgres_schema import ADD_COLUMN, MIGRATE, RENAME_TABLE
+from activities.s3_buckets import CREATE_BUCKET
 from activities.sms import SEND_SMS
+from activities.smtp_emails import SEND_EMAIL
+from activities.stripe_invoices import CREATE_INVOICE
 from rescind import Catalogue
-from rescind.tools.docker import DEPLOY_CONTAINER
 from rescind.tools.ec2 import LAUNCH_INSTANCE
-from rescind.tools.ecs import DEPLOY_SERVICE
 from rescind.tools.files import WRITE_FILE
-from rescind.tools.git import CREATE_BRANCH, FIND_BRANCH
-from rescind.tools.postgres import ADD_COLUMN, MIGRATE, RENAME_TABLE
-from rescind.tools.s3 import CREATE_BUCKET, FIND_BUCKET, PUT_OBJECT
-from rescind.tools.smtp import SEND_EMAIL
-from rescind.tools.stripe import CREATE_INVOICE
+from rescind.tools.git import FIND_BRANCH
+from rescind.tools.s3 import FIND_BUCKET, PUT_OBJECT
 from rescind.tools.webhook import POST_EVENT
 
 CATALOGUE = Catalogue(

@@ -64,7 +64,8 @@ async def _post_to_chat(webhook: str, body: Mapping[str, JsonValue]) -> None:
 NOTIFY: Tool[Notify, Notification] = Tool(
     name="chat.notify",
     description="Post a chat message. This cannot be undone.",
-    forward=notify,
+    forward=notify,  # has no compensation: a message cannot be unsent, so the step waits for approval
+    lookup=None,  # a webhook cannot be read
     risk=Risk.HIGH,
     repeat=Repeat.NEVER,
     timeout=timedelta(seconds=8),

@@ -94,6 +94,7 @@ BOOK_ROOM_BLIND: Tool[BookRoom, RoomBooking] = Tool(
     ),
     forward=book_room_blind,
     compensate=cancel_room_blind,
+    lookup=None,  # the supplier has none, so an operator decides about an unknown outcome
     is_reversible=True,
     quick=True,
     repeat=Repeat.NEVER,

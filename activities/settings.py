@@ -1,4 +1,4 @@
-"""The example application's settings: those of the ready-made tools, and the addresses of its own providers."""
+"""The example application's settings: those of its worker, the ready-made tools and its own providers."""
 
 import os
 from typing import Annotated, TypeAlias
@@ -8,6 +8,11 @@ from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSett
 
 from rescind.tools._settings import ToolSettings, get_configured_entry, load_settings, read_variables
 from rescind.tools.smtp import encode_address
+
+# The worker reads these once, when it starts.
+METRICS_VARIABLE = "RESCIND_METRICS"
+QUICK_STEPS_VARIABLE = "RESCIND_QUICK_STEPS"
+SWEEP_EVERY_VARIABLE = "RESCIND_SWEEP_EVERY"
 
 _EmailAddress: TypeAlias = Annotated[str, AfterValidator(encode_address)]
 

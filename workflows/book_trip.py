@@ -12,7 +12,7 @@ with workflow.unsafe.imports_passed_through():
     from activities.flights import BOOK_FLIGHT, BookFlight
     from activities.hotels import BOOK_ROOM, BOOK_ROOM_BLIND, BookRoom, RoomBooking
     from activities.operations import NOTICES
-    from rescind.tools.smtp import SEND_EMAIL, Address, SendEmail
+    from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
     from workflows._input import ValidatedInput
 
 
@@ -65,6 +65,8 @@ class BookTrip:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         trip.require()
+        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
+        # order and retries each compensation: see `_run_block` in rescind/saga/_saga.py, and rescind/saga/_unwind.py.
         locks = [("trips", trip.trip)]
         async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
             flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")

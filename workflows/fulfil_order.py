@@ -10,9 +10,9 @@ from rescind import Saga
 with workflow.unsafe.imports_passed_through():
     from activities.crm import SET_STATUS, SetStatus
     from activities.operations import NOTICES
+    from activities.smtp_emails import SEND_EMAIL, Address, SendEmail
+    from activities.stripe_invoices import CREATE_INVOICE, CreateInvoice
     from rescind.tools.money import Amount, Currency, format_amount, with_currency
-    from rescind.tools.smtp import SEND_EMAIL, Address, SendEmail
-    from rescind.tools.stripe import CREATE_INVOICE, CreateInvoice
     from workflows._input import ValidatedInput
 
 
@@ -62,6 +62,8 @@ class FulfilOrder:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         order.require()
+        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
+        # order and retries each compensation: see `_run_block` in rescind/saga/_saga.py, and rescind/saga/_unwind.py.
         locks = [f"crm/{order.order}"]
         async with Saga(locks=locks, reference=f"Order {order.order}", on_failure=NOTICES) as saga:
             await saga.step(SET_STATUS, SetStatus(order=order.order, status=order.status))

@@ -10,12 +10,11 @@ from rescind.parsing import nearest
 
 with workflow.unsafe.imports_passed_through():
     from activities.chat import NOTIFY, Notify
-    from rescind.tools.docker import DEPLOY_CONTAINER, DeployContainer
-    from rescind.tools.ecs import DEPLOY_SERVICE, DeployService
-    from rescind.tools.git import CREATE_BRANCH, CreateBranch
-    from rescind.tools.postgres import ADD_COLUMN, RENAME_TABLE, AddColumn, RenameTable
-    from rescind.tools.postgres.migration import MIGRATE, Migrate
-    from rescind.tools.s3 import CREATE_BUCKET, CreateBucket
+    from activities.docker_containers import DEPLOY_CONTAINER, DeployContainer
+    from activities.ecs_services import DEPLOY_SERVICE, DeployService
+    from activities.git_branches import CREATE_BRANCH, CreateBranch
+    from activities.postgres_schema import ADD_COLUMN, MIGRATE, RENAME_TABLE, AddColumn, Migrate, RenameTable
+    from activities.s3_buckets import CREATE_BUCKET, CreateBucket
     from workflows._input import ValidatedInput
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")
@@ -89,6 +88,8 @@ class ProvisionEnvironment:
             UndoIncomplete: A step failed and some effects may remain. The report lists them.
         """
         environment.require()
+        # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
+        # order and retries each compensation: see `_run_block` in rescind/saga/_saga.py, and rescind/saga/_unwind.py.
         async with Saga(locks=_list_resources(environment), approved=environment.pre_approved) as saga:
             branch = await saga.step(CREATE_BRANCH, environment.branch)
             bucket = await saga.step(CREATE_BUCKET, environment.bucket)

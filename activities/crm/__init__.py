@@ -1,4 +1,7 @@
-"""CRM tools: read an order and set its status."""
+"""CRM tools: read an order and set its status.
+
+`SET_STATUS` in `status.py` pairs `set_status` with the compensation `set_status_back` and the lookup `find_status`.
+"""
 
 from activities._http import Unreadable
 from activities.crm.find import FIND_ORDER, FindOrder, Order
