@@ -24,6 +24,7 @@ COPY --from=build /opt/rescind /opt/rescind
 ENV PATH=/opt/rescind/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 WORKDIR /app
 COPY worker.py starter.py ./
+COPY command_line command_line
 COPY workflows workflows
 COPY activities activities
 COPY embedded embedded

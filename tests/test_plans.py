@@ -16,6 +16,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.exceptions import ApplicationError
 
 from activities.catalogue import CATALOGUE
+from command_line.starter_app import CONFORMANCE_REPORTS
 from embedded.world import difference
 from rescind import Outcome, SagaReport
 from rescind.plans import (
@@ -28,7 +29,6 @@ from rescind.plans import (
     load_grade_lookup,
     preview,
 )
-from starter import CONFORMANCE_REPORTS
 from tests.activities.fake_providers import connect_fake_providers, new_address
 from tests.forked import ROOT
 from tests.rescind.sagas import until

@@ -93,6 +93,13 @@ async def serve(
         activities=activities,
         activity_executor=ThreadPoolExecutor(_MAX_ACTIVITY_THREADS, "activity"),
     )
+    return await run_until_signal(worker, address=server.where, console=console, ready=ready)
+
+
+async def run_until_signal(
+    worker: Worker, *, address: str, console: Console, ready: Callable[[], None]
+) -> ExitCode:
+    """Like `serve`, for a caller that constructs the worker itself. `address` names the server in errors."""
     signals = _ShutdownSignalHandler(console, worker)
     running = asyncio.ensure_future(worker.run())
     stopping = asyncio.ensure_future(signals.event.wait())
@@ -105,7 +112,7 @@ async def serve(
     except LedgerError as error:
         raise Stopped(str(error), ExitCode.UNREACHABLE) from None
     except RPCError as error:
-        message = f"The Temporal server at {server.where} rejected the worker: {error.message}"
+        message = f"The Temporal server at {address} rejected the worker: {error.message}"
         raise Stopped(message, ExitCode.UNREACHABLE) from None
     finally:
         stopping.cancel()

@@ -1,5 +1,6 @@
 """Starts a saga's workflow after checking that a worker is available."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -56,13 +57,61 @@ async def start(server: Server, order: StartOptions, console: Console, *, comman
     Raises:
         Stopped: The workflow was not started, no worker picked it up, or the connection was lost.
     """
-    watch_command = format_watch_command(command, order.workflow_id)
-    await require_worker(server, order.task_queue)
-    if order.again is False:
-        await confirm_rerun(server, order.workflow_id, command=command)
-    handle = await _start_workflow(server, order, watch_command)
-    console.print(Text(f"Started {handle.id} on the task queue {order.task_queue!r}."), soft_wrap=True)
+
+    async def start_workflow() -> WorkflowHandle[Any, Any]:
+        return await server.client.start_workflow(
+            order.workflow,
+            order.argument,
+            id=order.workflow_id,
+            task_queue=order.task_queue,
+            static_summary=format_static_summary(order.summary),
+            static_details=order.details,
+            rpc_timeout=RPC_TIMEOUT,
+        )
+
+    return await start_and_follow(
+        server,
+        start_workflow,
+        console,
+        workflow_id=order.workflow_id,
+        task_queue=order.task_queue,
+        again=order.again,
+        command=command,
+    )
+
+
+async def start_and_follow(
+    server: Server,
+    start_workflow: Callable[[], Awaitable[WorkflowHandle[Any, Any]]],
+    console: Console,
+    *,
+    workflow_id: str,
+    task_queue: str,
+    again: bool | None,
+    command: str,
+) -> ExitCode:
+    """Like `start`, for a caller that makes the `Client.start_workflow` call itself, with this ID and task queue."""
+    watch_command = format_watch_command(command, workflow_id)
+    await require_worker(server, task_queue)
+    if again is False:
+        await confirm_rerun(server, workflow_id, command=command)
+    try:
+        handle = await start_workflow()
+    except WorkflowAlreadyStartedError:
+        raise Stopped(
+            f"{workflow_id} is already running at {server.where}. Nothing was started, and the running "
+            f"workflow is unaffected. To watch it: {watch_command}",
+            ExitCode.BAD_INPUT,
+        ) from None
+    except RPCError as error:
+        raise _build_start_error(server, error, watch_command) from None
+    console.print(Text(f"Started {handle.id} on the task queue {task_queue!r}."), soft_wrap=True)
     return await follow_saga(server, handle, console, watch_command, command=command)
+
+
+def format_static_summary(text: str) -> str:
+    """Escape and truncate plain text for use as a workflow's summary in the Web UI."""
+    return truncate_summary(escape_markdown(text))
 
 
 def format_watch_command(command: str, workflow_id: str) -> str:
@@ -91,29 +140,6 @@ async def require_worker(server: Server | Client, task_queue: str) -> None:
             "was started. Start a worker on this queue, or use the queue that your worker polls.",
             ExitCode.UNREACHABLE,
         )
-
-
-async def _start_workflow(
-    server: Server, options: StartOptions, watch_command: str
-) -> WorkflowHandle[Any, Any]:
-    try:
-        return await server.client.start_workflow(
-            options.workflow,
-            options.argument,
-            id=options.workflow_id,
-            task_queue=options.task_queue,
-            static_summary=truncate_summary(escape_markdown(options.summary)),
-            static_details=options.details,
-            rpc_timeout=RPC_TIMEOUT,
-        )
-    except WorkflowAlreadyStartedError:
-        raise Stopped(
-            f"{options.workflow_id} is already running at {server.where}. Nothing was started, and the running "
-            f"workflow is unaffected. To watch it: {watch_command}",
-            ExitCode.BAD_INPUT,
-        ) from None
-    except RPCError as error:
-        raise _build_start_error(server, error, watch_command) from None
 
 
 def _build_start_error(server: Server, error: RPCError, watch_command: str) -> Stopped:

@@ -35,7 +35,7 @@ def test_a_variable_has_one_default() -> None:
 def names_in_our_code() -> set[str]:
     """Names of variables in the settings, or standing alone as a string in what workers and jobs run."""
     fields = {f"RESCIND_{field.upper()}" for field in Settings.model_fields}
-    folders = ("rescind", "activities", "embedded")
+    folders = ("rescind", "activities", "embedded", "command_line")
     sources = [source for folder in folders for source in (ROOT / folder).rglob("*.py")] + [
         ROOT / "worker.py"
     ]

@@ -9,12 +9,12 @@ from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
 from tests.docs.pages import ROOT
 
-PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "embedded", "demo", "deploy")
+PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "command_line", "embedded", "demo", "deploy")
 
 
 def read_documented_settings() -> set[str]:
     """Return the names in the table's first column."""
-    page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8").partition("\n## ")[0]
     cells = re.findall(r"^\| ([^|]+) \|", page, re.MULTILINE)
     return set(re.findall(r"`([\w.]+)`", " ".join(cells)))
 

@@ -1,0 +1,25 @@
+"""Names that `starter.py` defined up to 0.3.0."""
+
+from command_line import connection, starter_app, workflow_options
+
+_NAMES_BY_MODULE = {
+    connection: ("COMMAND", "connect_to_server", "find_local_services", "get_ledger_dsn"),
+    starter_app: ("CONFORMANCE_REPORTS",),
+    workflow_options: (
+        "IRREVERSIBLE_TOOL",
+        "InputFileOption",
+        "Provider",
+        "TaskQueueOption",
+        "WorkflowIdOption",
+    ),
+}
+
+
+def get_old_name(name: str) -> object:
+    """Return the object that `starter.NAME` was, or raise `AttributeError`."""
+    if name == "DATA_DIRECTORY":
+        return connection.get_data_directory()
+    for module, names in _NAMES_BY_MODULE.items():
+        if name in names:
+            return getattr(module, name)
+    raise AttributeError(f"module 'starter' has no attribute {name!r}")

@@ -1,0 +1,96 @@
+"""Builds the starter's command line: the operator commands, and a command for each workflow."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial, wraps
+from pathlib import Path
+from typing import Any, NoReturn, ParamSpec, TypeAlias, TypeVar
+
+import typer
+from pydantic import BaseModel
+from rich.console import Console
+from temporalio.client import Client, WorkflowHandle
+
+from command_line.connection import COMMAND, connect_to_server, find_local_services, get_ledger_dsn
+from command_line.workflow_options import WorkflowOptions
+from rescind import Tool
+from rescind.cli import ExitCode, agent_command, create_operator_app, mcp_command, plan_command, tools_command
+from rescind.cli._start import start_and_follow
+from rescind.plans import load_grade_lookup
+
+InputT = TypeVar("InputT", bound=BaseModel)
+Flags = ParamSpec("Flags")
+Starter: TypeAlias = Callable[[Client, InputT, WorkflowOptions], Awaitable[WorkflowHandle[Any, Any]]]
+
+CONFORMANCE_REPORTS = Path(__file__).parents[1] / "reports" / "conformance"
+_EXAMPLES_PANEL = "Run example workflows"
+_EXIT_CODES_HELP = (
+    "Exit codes: 0 done; 1 undone; 2 invalid input (nothing was started); 3 needs an operator; 4 server or worker "
+    "unreachable; 70 internal error; 130 interrupted (the saga keeps running)."
+)
+
+
+def create_app() -> typer.Typer:
+    """Return a command line with the operator commands, and those for tools, plans, agents and MCP."""
+    app = create_operator_app(
+        connect_to_server,
+        ledger=get_ledger_dsn,
+        command=COMMAND,
+        help="Run the example workflows, plans and agents, and manage their sagas.",
+    )
+    grade_of = load_grade_lookup(CONFORMANCE_REPORTS)
+    tools_command(app, _load_tools, grade_of=grade_of)
+    plan_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
+    agent_command(app, connect_to_server, _load_tools, command=COMMAND, grade_of=grade_of)
+    mcp_command(app, _load_tools_for_worker, command=COMMAND)
+    return app
+
+
+def workflow_command(
+    app: typer.Typer, name: str, parse: Callable[Flags, tuple[InputT, WorkflowOptions]]
+) -> Callable[[Starter[InputT]], Callable[Flags, NoReturn]]:
+    """Turn a function that starts a workflow into a command that also follows the saga and exits with its outcome.
+
+    Args:
+        app: The command line.
+        name: The command's name. Its help is the decorated function's docstring.
+        parse: Declares the command's flags, and builds the workflow's input and options from them.
+    """
+
+    def register(start: Starter[InputT]) -> Callable[Flags, NoReturn]:
+        @wraps(parse)  # Typer reads the flags from the wrapped signature
+        def command(*args: Flags.args, **kwargs: Flags.kwargs) -> NoReturn:
+            raise typer.Exit(asyncio.run(_run_saga(start, *parse(*args, **kwargs))))
+
+        command.__name__, command.__doc__ = start.__name__, start.__doc__
+        return app.command(name, rich_help_panel=_EXAMPLES_PANEL, epilog=_EXIT_CODES_HELP)(command)
+
+    return register
+
+
+async def _run_saga(start: Starter[InputT], argument: InputT, options: WorkflowOptions) -> ExitCode:
+    server = await connect_to_server()
+    return await start_and_follow(
+        server,
+        partial(start, server.client, argument, options),
+        Console(),
+        workflow_id=options.workflow_id,
+        task_queue=options.task_queue,
+        again=options.again,
+        command=COMMAND,
+    )
+
+
+def _load_tools() -> Iterable[Tool[Any, Any]]:
+    from activities.catalogue import CATALOGUE  # noqa: PLC0415  (slow import)
+
+    return CATALOGUE
+
+
+def _load_tools_for_worker() -> Iterable[Tool[Any, Any]]:
+    """Return the tools, configured as in `worker.py`, because `mcp` runs them in this process."""
+    from activities.settings import ignore_personal_accounts  # noqa: PLC0415  (slow import)
+
+    find_local_services()
+    ignore_personal_accounts()
+    return _load_tools()
