@@ -4,17 +4,43 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
-from embedded import Description
+from embedded import Description, addresses
 from embedded.scripted_model import Scripted
+from rescind.cli import ExitCode, Stopped
+
+# The scenarios pre-approve steps and decide without a signature, and their faults assume the tools' default limits.
+_CONFLICTING_SETTINGS = (
+    "RESCIND_OPERATORS",
+    "RESCIND_SSH_KEY",
+    "RESCIND_AWS_SHOWN_WITHIN",
+    "RESCIND_HTTP_SECONDS",
+    "RESCIND_MAIL_SECONDS",
+    "RESCIND_MIGRATION_MAX_ROWS",
+)
 
 
 @dataclass(frozen=True, slots=True)
 class DemoContext:
-    """The local services, the environment variables that point only to them, and the scripted LLM."""
+    """The local services, the environment variables that point only to them, and the scripted LLM.
+
+    Raises:
+        Stopped: The environment has a setting that would change the scenarios' outcomes.
+    """
 
     stack: Description
     environment: Mapping[str, str]
     model: Scripted
+
+    def __post_init__(self) -> None:
+        defaults = addresses(self.stack)
+        changed = (name for name, value in self.environment.items() if value and value != defaults.get(name))
+        if names := sorted(name for name in changed if name.upper() in _CONFLICTING_SETTINGS):
+            unset = " ".join(f"-u {name}" for name in names)
+            raise Stopped(
+                f"The demo's scripted scenarios cannot run with {' and '.join(names)} set. No scenario was "
+                f"started. Run `env {unset} make demo`, or try your settings with `make up`.",
+                ExitCode.BAD_INPUT,
+            )
 
 
 ScenarioSetup = Callable[[DemoContext, str], AbstractContextManager[tuple[str, ...]]]

@@ -30,11 +30,15 @@ ADDRESSES = (
     "RESCIND_FILE_ROOTS",  # paths, as git remotes may be
     *("RESCIND_HOTELS_URL", "RESCIND_SMTP", "RESCIND_STRIPE_API_BASE", "RESCIND_SANDBOX_ADMIN_URL"),
 )
+# `addresses` has values for these settings, but the user's own take precedence.
+_DEFAULTED_SETTINGS = {"RESCIND_AWS_SHOWN_WITHIN", "RESCIND_MAIL_SENDER"}
 
 
 def environment(stack: Description, base: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return `base` (default: `os.environ`), sanitized and with the fake services' addresses added."""
-    return isolated(os.environ if base is None else base, stack.directory) | addresses(stack)
+    """Return `base` (default: `os.environ`), with the fake services' addresses instead of real ones."""
+    kept = isolated(os.environ if base is None else base, stack.directory)
+    chosen = {name.upper() for name, value in kept.items() if value} & _DEFAULTED_SETTINGS
+    return kept | {name: value for name, value in addresses(stack).items() if name not in chosen}
 
 
 def addresses(stack: Description) -> dict[str, str]:

@@ -9,7 +9,8 @@ from embedded.state import Description, running
 def use_running(directory: Path, *, named: str | None) -> Description | None:
     """Point this process at the fake services in `directory`. Return None if `named` is set or none are running.
 
-    Removes the settings of real services from `os.environ`. Raises `NotLoopbackError` if an address is not local.
+    Removes the addresses and credentials of real services from `os.environ`, and keeps other settings. Raises
+    `NotLoopbackError` if an address is not local.
     """
     if named is not None:
         return None
@@ -20,7 +21,7 @@ def use_running(directory: Path, *, named: str | None) -> Description | None:
 
 
 def use(found: Description) -> None:
-    """Replace the process environment with that of these fake services."""
+    """Replace the addresses and credentials in the process environment with those of these fake services."""
     settings = environment(found)
     require_stand_ins(settings)
     adopt(settings)

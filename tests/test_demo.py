@@ -10,6 +10,7 @@ from typing import Any
 
 import boto3
 import httpx
+import psutil
 import pytest
 from botocore.config import Config
 
@@ -24,12 +25,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @contextmanager
-def demo(directory: Path, *args: str) -> Generator[subprocess.Popen[str]]:
+def demo(directory: Path, *args: str, **settings: str) -> Generator[subprocess.Popen[str]]:
     """The demo as a process; killed at the end if it still runs."""
     process = subprocess.Popen(
         [sys.executable, "-m", "demo", "--directory", str(directory), *args],
         cwd=ROOT,
-        env=isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"},
+        env=isolated(os.environ, directory) | {"COLUMNS": "80", "PYTHONUNBUFFERED": "1"} | settings,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -102,8 +103,14 @@ def plant(settings: dict[str, str]) -> None:
 
 
 def test_up(tmp_path: Path) -> None:
-    """`up` prints addresses and pids, replaces a worker that was killed, and stops all on SIGTERM with 0."""
-    with demo(tmp_path, "up", "--directory", str(tmp_path), "--ui-port", "0") as process:
+    """`up` prints addresses and pids, replaces a worker that was killed, and stops all on SIGTERM with 0.
+
+    The worker and the console get the user's operator policy.
+    """
+    policy = tmp_path / "operators.toml"
+    policy.write_text("[people.anna]")
+    arguments = ("up", "--directory", str(tmp_path), "--ui-port", "0")
+    with demo(tmp_path, *arguments, RESCIND_OPERATORS=str(policy)) as process:
         output = read_until(process, "Ctrl-C finishes")
         found = running(tmp_path)
         assert found is not None
@@ -112,6 +119,9 @@ def test_up(tmp_path: Path) -> None:
             next(line for line in output.splitlines() if "Rescind console" in line).split("│")[2].strip()
         )
         assert "Nothing needs an operator" in httpx.get(console, trust_env=False).text
+        for program in ("Rescind console", " worker "):
+            pid = next(line for line in output.splitlines() if program in line).split("│")[3]
+            assert psutil.Process(int(pid)).environ()["RESCIND_OPERATORS"] == str(policy)
         worker = next(line for line in output.splitlines() if " worker " in line).split("│")[3].strip()
         os.kill(int(worker), 9)
         assert f"Worker {worker} exited" in read_until(process, "restarted as")

@@ -1,6 +1,7 @@
 """worker.py as people use it: how it starts, how it stops, and what it says when it can't."""
 
 import signal
+import subprocess
 import uuid
 from pathlib import Path
 
@@ -100,3 +101,25 @@ def test_embedded(idle_application: Application, tmp_path: Path) -> None:
         rest, _ = worker.communicate(timeout=90)
     assert worker.returncode == 0, rest
     assert running(tmp_path) is None
+
+
+def test_local_worker_with_a_policy_waits_for_a_signed_approval_despite_pre_approve(
+    idle_application: Application, tmp_path: Path
+) -> None:
+    key, policy = tmp_path / "key", tmp_path / "operators.toml"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    public_key = key.with_suffix(".pub").read_text().strip()
+    policy.write_text(f'[people.anna]\nkeys = ["{public_key}"]\n[[rules]]\ntools = "*"\npre_approval = false')
+    settings = {"RESCIND_OPERATORS": str(policy), "RESCIND_DIRECTORY": str(tmp_path / "data")}
+    local = Application(isolated(idle_application.environment, tmp_path) | settings)
+    flags = ("--name", "guarded", "--on", "ecs", "--pre-approve", "chat.notify")
+    with local.started("worker.py", "--embedded", "--ui-port", "0") as worker:
+        read_until(worker, "polls the task queue")
+        with local.started("starter.py", "provision", *flags) as starter:
+            read_until(starter, "waits for approval until")
+            approval = local.run("starter.py", "approve", "provision-guarded", RESCIND_SSH_KEY=str(key))
+            assert approval.code == 0, approval
+            output, _ = starter.communicate(timeout=60)
+        worker.terminate()
+        worker.communicate(timeout=90)
+    assert starter.returncode == 0, output
