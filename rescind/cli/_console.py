@@ -52,8 +52,13 @@ def add_console_command(
         asyncio.run(serve(config, connect, dsn, host, port))
 
 
+def find_missing_web_modules() -> list[str]:
+    """Return the modules of the extra `web` that are not installed."""
+    return [name for name in _WEB_MODULES if importlib.util.find_spec(name) is None]
+
+
 def _require_web_extra() -> None:
-    if missing := [name for name in _WEB_MODULES if importlib.util.find_spec(name) is None]:
+    if missing := find_missing_web_modules():
         raise Stopped(
             f"The console needs the extra `web` (missing: {', '.join(missing)}). Nothing was started. Install "
             "`rescind[web]`.",

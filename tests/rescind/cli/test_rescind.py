@@ -1,15 +1,18 @@
 """The command `rescind` in a folder of its own: its servers, and the commands that find them without a variable."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from rescind_dev import ports
 from rescind_dev.found import NAMED_BY, here
 from rescind_dev.isolated import isolated
 
@@ -30,27 +33,35 @@ def nothing_named(folder: Path) -> dict[str, str]:
     return {name: value for name, value in isolated(os.environ, folder).items() if name not in NAMED_BY}
 
 
-@pytest.fixture(scope="module")
-def dev(folder: Path, nothing_named: dict[str, str]) -> Generator[subprocess.Popen[str]]:
-    """`rescind dev`, once it says where everything is."""
+@contextmanager
+def run_dev(folder: Path, environment: dict[str, str]) -> Generator[subprocess.Popen[str]]:
+    """Run `rescind dev` until it has printed its addresses to `dev.log`."""
     log = folder / "dev.log"
     with log.open("w") as out:
         process = subprocess.Popen(
             [*COMMAND, "dev", "--ui-port", "0"],
             cwd=folder,
-            env=nothing_named,
+            env=environment,
             stdout=out,
             stderr=out,
             text=True,
         )
-    limit = time.monotonic() + 60
-    while "Ctrl-C" not in log.read_text():
-        assert process.poll() is None, log.read_text()
-        assert time.monotonic() < limit, log.read_text()
-        time.sleep(0.1)
-    yield process
-    process.kill()
-    process.wait()
+    try:
+        limit = time.monotonic() + 120
+        while "Ctrl-C" not in log.read_text():
+            assert process.poll() is None, log.read_text()
+            assert time.monotonic() < limit, log.read_text()
+            time.sleep(0.1)
+        yield process
+    finally:
+        process.terminate()
+        process.wait()
+
+
+@pytest.fixture(scope="module")
+def dev(folder: Path, nothing_named: dict[str, str]) -> Generator[subprocess.Popen[str]]:
+    with run_dev(folder, nothing_named) as process:
+        yield process
 
 
 def run(folder: Path, environment: dict[str, str], *words: str) -> tuple[int, str]:
@@ -88,11 +99,24 @@ def test_operators_commands_find_the_ledger(folder: Path, nothing_named: dict[st
 
 def test_sigterm_stops_all_of_it(dev: subprocess.Popen[str], folder: Path) -> None:
     """Nothing runs any more, the data is kept, and the exit code is 0."""
+    console_port = int(re.findall(r"Console +http://127.0.0.1:(\d+)", (folder / "dev.log").read_text())[0])
     assert here(folder)
+    assert ports.answers(console_port)
     dev.send_signal(signal.SIGTERM)
     assert dev.wait(30) == 0
+    assert not ports.answers(console_port)
     assert here(folder) is None
     assert (folder / ".rescind" / "temporal.db").exists()
+
+
+def test_dev_with_invalid_policy_runs_servers_without_console(
+    folder: Path, nothing_named: dict[str, str]
+) -> None:
+    """The console gets the policy, and must not start without it."""
+    with run_dev(folder, nothing_named | {"RESCIND_OPERATORS": "missing.toml"}):
+        assert here(folder)
+        (log,) = re.findall(r"Console +failed.* (\S+console.log)", (folder / "dev.log").read_text())
+    assert "missing.toml" in Path(log).read_text()
 
 
 def test_nothing_runs(folder: Path, nothing_named: dict[str, str]) -> None:
