@@ -130,8 +130,8 @@ def _run_comparison(console: Console, environment: Mapping[str, str], directory:
     console.print(Rule(Text(COMPARISON_TITLE, "bold"), align="left"))
     console.print(
         "Reserve a chair, charge a card, ship. Both use the same activities and lookups:\n"
-        "  demo/orders/by_hand.py       plain Temporal with a list of compensations\n"
-        "  demo/orders/with_rescind.py  a Saga block around the same calls\n"
+        "  demo/orders/by_hand.py   plain Temporal with a stack of compensations\n"
+        "  demo/orders/workflow.py  a Saga block around the same calls\n"
         "Injecting 4 kinds of fault at each of the 3 steps. A test passes if the order\n"
         "either completes or is fully rolled back.\n"
     )

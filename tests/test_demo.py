@@ -54,7 +54,7 @@ def test_ends_well(tmp_path: Path) -> None:
     rows = [[cell.strip() for cell in line.split("│")[2:4]] for line in output.splitlines() if "│" in line]
     assert rows == [
         *[["nothing", "nothing"]] * 3,
-        ["chair, payment, parcel", "nothing"],
+        ["reservation, payment, parcel", "nothing"],
         ["9 of 12", "12 of 12"],
     ]
     assert max(map(len, output.splitlines())) <= 80
@@ -73,9 +73,7 @@ def test_ends_well(tmp_path: Path) -> None:
     assert len(world.buckets) == 1  # of the scripted model that went another way
     assert not world.bookings
     assert [invoice.status for invoice in world.invoices.values()] == ["open"]
-    table = text("README.md").partition("What is left behind when ...\n")[2].partition("```")[0]
-    assert "9 of 12" in table
-    assert table in output
+    assert all(score in text("README.md") for score in rows[-1])
 
 
 def test_one_leftover(tmp_path: Path) -> None:

@@ -49,10 +49,10 @@ def test_manual_matches_readme(component: str) -> None:
 
 
 def test_current_version() -> None:
-    """The README, the quick start and the newest changelog entry name the package's version."""
+    """The README, the installation page and the newest changelog entry name the package's version."""
     version = PROJECT["version"]
     assert f"Version {version.rpartition('.')[0]} gets fixes" in text("README.md")
-    assert f"rescind-{version}-py3-none-any.whl" in text("docs/quick-start.md")
+    assert f"rescind-{version}-py3-none-any.whl" in text("docs/installation.md")
     assert re.findall(r"^## \[(.+)\]", text("CHANGELOG.md"), re.MULTILINE)[0] == version
 
 

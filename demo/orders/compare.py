@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.table import Table
 from rich.text import Text
 
-from demo.orders import by_hand, shop, with_rescind
+from demo.orders import activities, by_hand, shop, workflow
 from rescind import RescindPlugin
 from rescind.testing import Fault, Point, SagaCheck, check_saga
 
@@ -19,12 +19,12 @@ FAULTS = {
     Fault.CANCELLED: "the workflow is cancelled",
     Fault.TERMINATED: "the workflow is terminated",
 }
-SAGAS = {"by hand": by_hand.PlaceOrder, "with Rescind": with_rescind.PlaceOrder}
+SAGAS = {"by hand": by_hand.PlaceOrder, "with Rescind": workflow.PlaceOrder}
 
 
 def check_both_sagas(environment: Mapping[str, str], directory: Path) -> dict[str, SagaCheck]:
     """Inject each fault at each step. The shop's database and `log/orders.log` are written to `directory`."""
-    shop.FILE = directory / "orders.sqlite"
+    shop.DATABASE = directory / "shop.sqlite"
     logging.basicConfig(filename=directory / "log" / "orders.log", level=logging.WARNING)
     ledger, temporal = environment["RESCIND_LEDGER_DSN"], environment["TEMPORAL_ADDRESS"]
 
@@ -35,9 +35,9 @@ def check_both_sagas(environment: Mapping[str, str], directory: Path) -> dict[st
             *(
                 check_saga(
                     saga,
-                    lambda: uuid.uuid4().hex[:8],
-                    shop.stands,
-                    activities=[*shop.ACTIVITIES, by_hand.refund_if_charged, by_hand.recall_if_shipped],
+                    lambda: (uuid.uuid4().hex, "chair"),
+                    _read_order,
+                    activities=[*activities.ACTIVITIES, by_hand.undo_if_applied],
                     temporal=temporal,
                     plugins=plugins[name],
                     faults=tuple(FAULTS),
@@ -47,6 +47,10 @@ def check_both_sagas(environment: Mapping[str, str], directory: Path) -> dict[st
         )
 
     return dict(zip(SAGAS, asyncio.run(run_checks()), strict=True))
+
+
+def _read_order(arguments: tuple[str, str]) -> list[str]:
+    return [kind for _, kind, order, _ in shop.list_records() if order == arguments[0]]
 
 
 def render_comparison(checks: Mapping[str, SagaCheck]) -> Table:

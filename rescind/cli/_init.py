@@ -15,7 +15,7 @@ import typer
 from rescind.cli._exit import ExitCode, Stopped
 
 _PROJECT_NAME_PATTERN = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")  # PEP 508
-_UNKNOWN_SOURCE_LINE = '# "rescind[dev,testing] @ URL",  # Fill in a git+https:// or file:// URL.'
+_UNKNOWN_SOURCE_LINE = '# "rescind[dev,testing,web] @ URL",  # Fill in a git+https:// or file:// URL.'
 
 
 def init(
@@ -40,7 +40,7 @@ def init(
         raise Stopped(message, ExitCode.BAD_INPUT)
     origin = _read_install_origin()
     dependency = (
-        f'"rescind[dev,testing] @ {_format_requirement_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
+        f'"rescind[dev,testing,web] @ {_format_requirement_url(origin)}",' if origin else _UNKNOWN_SOURCE_LINE
     )
     try:
         folder.mkdir(parents=True, exist_ok=True)

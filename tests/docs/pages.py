@@ -33,6 +33,11 @@ def write_files(page: str, folder: Path) -> None:
         (folder / name).write_text(code, encoding="utf-8")
 
 
+def write_project(folder: Path) -> None:
+    """Write the project of `rescind init` to a folder."""
+    subprocess.run([sys.executable, "-m", "rescind", "init", folder], check=True, capture_output=True)
+
+
 def run_python(folder: Path, environment: dict[str, str], *arguments: str) -> str:
     """Run Python in a folder, require exit code 0, and return its output."""
     process = subprocess.run(

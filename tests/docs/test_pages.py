@@ -18,6 +18,7 @@ GUIDES = (
     "example",
     "example-tools",
     "existing-application",
+    "first-saga",
     "guarantees",
     "how-it-works",
     "isolation",
@@ -28,7 +29,7 @@ GUIDES = (
     "testing",
     "tutorial",
 )
-PAGES_WITH_SCRIPTS = ("docs/tutorial.md", "docs/existing-application.md")
+PAGES_WITH_SCRIPTS = ("docs/tutorial.md",)
 
 RUN_LONG_SAGAS_AND_PLAN = """
 from contextlib import suppress
@@ -73,7 +74,7 @@ run(main())
 def test_python_blocks_are_run_or_quoted(page: str) -> None:
     """Each block is part of a sample file or matches its source verbatim."""
     quotations = find_blocks(page, "quoted")
-    assert text(page).count("```python\n") == len(find_blocks(page, "file")) + len(quotations)
+    assert not re.search(r"(?m)^(?!<!-- (file|quoted): ).*\n```python\n", text(page))
     for source, code in quotations:
         assert code in text(source)
 

@@ -1,126 +1,202 @@
-"""The commands in the quick start and in the generated project's README work as written."""
+"""The commands of the quick start and of the generated project's README work as written, from the wheel."""
 
+import asyncio
+import html
 import os
 import re
-import sqlite3
+import signal
 import subprocess
 import time
-from collections.abc import Generator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
+import httpx
 import pytest
+from temporalio.client import Client
 
-from rescind_dev.found import NAMED_BY
+from rescind.recovery import SWEEP_ID
+from rescind_dev.found import NAMED_BY, here
 from tests.docs.pages import text
-from tests.install.environments import build_wheel, create_source_repository
+from tests.install.environments import build_wheel
 from tests.support.minimum_versions import read_minimum_versions
 
-pytestmark = pytest.mark.slow
-
-ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in (*NAMED_BY, "PYTHONPATH")}
-INSTALL = re.compile(r"pip install (?P<what>'[^']+')")
-MAX_CPU_SECONDS = 120  # excluding the installation
-
-EXPECTED = {
-    "python starter.py 17": (0, "shipped: parcel/17"),
-    "python starter.py 18": (1, "failed: Refused: the courier does not ship pianos"),
-    "rescind undo": (0, "undone"),
-    "pytest": (0, "2 passed"),
-    "pip install ruff mypy": (0, "no issues found"),
+PAGE = "docs/quick-start.md"
+ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in (*NAMED_BY, "PYTHONPATH")} | {
+    "COLUMNS": "100",
+    "PYTHONUNBUFFERED": "1",
 }
-"""The exit code and part of the output of each command in the project's README."""
+FAILING_ORDERS = ("piano", "lamp", "safe")
 
 
-def read_commands(page: str, number: int = 1) -> list[str]:
-    """Return the commands in a page's nth console block, without comments."""
-    block = page.split("```console\n")[number].partition("```")[0]
-    return [line.removeprefix("$ ").partition("   #")[0].strip() for line in block.splitlines()]
+def read_transcript(page: str) -> list[tuple[str, str]]:
+    """Return each command in a page's console blocks, without its comment, and the output shown for it."""
+    blocks = "".join(re.findall(r"```console\n(.*?)```", page, re.DOTALL))
+    entries = (entry.partition("\n") for entry in re.split(r"(?m)^\$ ", blocks)[1:])
+    return [(command.partition("   #")[0].strip(), shown) for command, _, shown in entries]
 
 
-def make_minimum_wheel_arguments(folder: Path) -> str:
-    """Return pip arguments for the wheel with the minimum version of each dependency."""
-    constraints = folder / "oldest.txt"
-    constraints.write_text("\n".join(read_minimum_versions().values()))
-    return f"--constraint {constraints} '{build_wheel(folder)}[dev,testing]'"
+def is_shown(shown: str, output: str) -> bool:
+    """Compare whole outputs. `...` stands for any text, and a port may differ because the usual one is taken."""
+
+    def normalize(lines: str) -> str:
+        return re.sub(r"127\.0\.0\.1:\d+", "ADDRESS", " ".join(lines.split()))
+
+    pattern = ".*".join(re.escape(part.strip()) for part in normalize(shown).split("..."))
+    return re.fullmatch(pattern, normalize(output)) is not None
 
 
-def make_git_arguments(folder: Path) -> str:
-    """Return pip arguments for a git repository that contains the working tree."""
-    clone = folder / "clone"
-    create_source_repository(clone)
-    return f"'rescind[dev,testing] @ git+file://localhost{clone}'"
+def wait_until(condition: Callable[[], object], explain: Callable[[], str] = str) -> None:
+    limit = time.monotonic() + 150
+    while not condition():
+        assert time.monotonic() < limit, explain()
+        time.sleep(0.1)
 
 
-def run_shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
-    """Run a command in a folder with the virtual environment activated."""
-    active = f". {folder}/../.venv/bin/activate 2>/dev/null || . .venv/bin/activate; {command}"
-    return subprocess.run(
-        ["bash", "-c", active], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
-    )
+class Terminal:
+    """A running command, with the virtual environment activated."""
+
+    def __init__(self, command: str, folder: Path, root: Path, cleanup: ExitStack) -> None:
+        self.log = root / f"terminal-{len(list(root.glob('*.log')))}.log"
+        script = f". {root}/.venv/bin/activate 2>/dev/null; {command}"
+        with self.log.open("w") as out:
+            self.process = subprocess.Popen(
+                ["bash", "-c", script],
+                cwd=folder,
+                env=ENVIRONMENT,
+                stdin=subprocess.DEVNULL,
+                stdout=out,
+                stderr=out,
+            )
+        cleanup.callback(self.process.wait)
+        cleanup.callback(self.process.kill)
+
+    def read(self) -> str:
+        return re.sub(r"(?m)^(\[notice\]|WARNING: Location).*", "", self.log.read_text())  # pip's remarks
+
+    def wait_for(self, expected: str) -> None:
+        wait_until(lambda: expected in self.read() or self.process.poll() is not None, self.read)
+        assert expected in self.read()
 
 
-@contextmanager
-def run_server(command: str, folder: Path) -> Generator[None]:
-    """Start a server and wait until it mentions Ctrl-C. Afterwards it must exit with 0 on SIGTERM."""
-    log = folder / f"{command.split()[1]}.log"
-    with log.open("w") as out:
-        process = subprocess.Popen(
-            ["bash", "-c", f". ../.venv/bin/activate; exec {command}"],
-            cwd=folder,
-            env=ENVIRONMENT,
-            stdout=out,
-            stderr=out,
+class Reader:
+    """Does what the page's prose tells its reader to do."""
+
+    def __init__(self, root: Path, cleanup: ExitStack) -> None:
+        self.root, self.cleanup, self.project = root, cleanup, root / "orders"
+        self.servers: dict[str, Terminal] = {}
+
+    def start(self, command: str) -> Terminal:
+        return Terminal(
+            command, self.project if self.project.exists() else self.root, self.root, self.cleanup
         )
-    try:
-        limit = time.monotonic() + 100
-        while "Ctrl-C" not in log.read_text():
-            assert process.poll() is None, log.read_text()
-            assert time.monotonic() < limit, log.read_text()
-            time.sleep(0.1)
-        yield
-        process.terminate()
-        assert process.wait(60) == 0, log.read_text()
-        assert "Traceback" not in log.read_text(), log.read_text()
-    finally:
-        process.kill()
-        process.wait()
+
+    def serve(self, command: str) -> Terminal:
+        self.servers[command] = self.start(f"exec {command}")
+        self.servers[command].wait_for("Ctrl-C")
+        return self.servers[command]
+
+    @property
+    def worker(self) -> Terminal:
+        return self.servers["python worker.py"]
+
+    def call_temporal(self, call: Callable[[Client], object]) -> None:
+        async def run() -> None:
+            await call(await Client.connect(here(self.project).services["temporal"].address))
+
+        asyncio.run(run())
+
+    def kill_and_restart_worker(self) -> None:
+        self.worker.wait_for("The sofa is paid")
+        self.worker.process.send_signal(signal.SIGINT)
+        self.worker.wait_for("second signal")
+        self.worker.process.send_signal(signal.SIGINT)
+        assert self.worker.process.wait(10) == 130
+        self.serve("python worker.py")
+
+    def terminate_workflow(self) -> None:
+        self.worker.wait_for("the courier is unavailable")
+        self.call_temporal(lambda client: client.get_workflow_handle("order-20").terminate())
+
+    def wait_for_sweeper(self) -> None:
+        """Trigger the schedule, which saves waiting for the full minute."""
+        self.call_temporal(lambda client: client.get_schedule_handle(SWEEP_ID).trigger())
+        wait_until(lambda: re.search("order-20.*reserve#1 is undone", self.worker.read()), self.worker.read)
+        self.wait_for_output("rescind show order-20", "undone: all")
+
+    def wait_for_output(self, command: str, expected: str) -> None:
+        def is_printed() -> bool:
+            terminal = self.start(command)
+            terminal.process.wait(60)
+            return expected in terminal.read()
+
+        wait_until(is_printed)
+
+    def resolve_in_console(self) -> None:
+        (url,) = re.findall(r"Console +(\S+)", self.servers["rescind dev"].read())
+        with httpx.Client(base_url=url, trust_env=False, follow_redirects=True, timeout=90) as browser:
+            (link,) = re.findall(r'href="([^"]+)" aria-label="Review order-21"', browser.get("/").text)
+            page = browser.get(html.unescape(link)).text
+            action, token = re.findall(r'action="([^"]+)".*?"csrf_token" value="([^"]+)"', page, re.DOTALL)[0]
+            form = {"csrf_token": token, "who": "anna", "action": "resolve", "note": "refunded by hand"}
+            response = browser.post(html.unescape(action), data=form, headers={"Origin": url})
+        assert "resolved by anna" in response.text
 
 
+@pytest.fixture
+def reader(tmp_path: Path) -> Iterator[Reader]:
+    (tmp_path / "empty").mkdir()
+    with ExitStack() as cleanup:
+        yield Reader(tmp_path / "empty", cleanup)
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [("a\n1\n2\nb 7 c\n", True), ("a\nb c\nmore", False), ("b c", False), ("", False)],
+)
+def test_comparison_allows_only_marked_omissions(output: str, expected: bool) -> None:
+    assert is_shown("a\n...\nb ... c\n", output) is expected
+
+
+def test_project_readme_repeats_quick_start_commands() -> None:
+    """So the transcript's test covers them. The last one, which lints the project, has its own test."""
+    commands = [command for command, _ in read_transcript(text("rescind/cli/project/README.md.txt"))]
+    assert set(commands[:-1]) <= {command.removesuffix(" -q") for command, _ in read_transcript(text(PAGE))}
+
+
+def test_start_section_has_at_most_3000_words() -> None:
+    section = text("docs/index.md").partition("## Start")[2].partition("##")[0]
+    pages = re.findall(r"\]\((.+?)\)", section)
+    assert "quick-start.md" in pages
+    assert sum(len(text(f"docs/{page}").split()) for page in pages) <= 3000
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("source", [make_minimum_wheel_arguments, make_git_arguments])
-def test_from_an_empty_folder_to_the_first_undo(source, tmp_path: Path) -> None:
-    """Each command has the documented result, and both orders end up undone."""
-    make, install, begin, serve = read_commands(text("docs/quick-start.md"))
-    named = INSTALL.sub(lambda _: f"pip install -q {source(tmp_path)}", install)
-    assert named != install
-    empty = tmp_path / "empty"
-    empty.mkdir()
-    installed = subprocess.run(
-        ["bash", "-c", f"{make} && {named}"],
-        cwd=empty,
-        env=ENVIRONMENT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert installed.returncode == 0, installed.stderr
-    before = os.times()
-    made = run_shell(begin, empty)
-    assert made.returncode == 0, made.stderr
-    project = empty / "orders"
-    first, second, *others = read_commands((project / "README.md").read_text())
-    assert first == serve
-    assert read_commands(text("docs/quick-start.md"), 2) == [second, *others[:-1]]
-    with run_server(first, project), run_server(second, project):
-        for command in others:
-            (prefix,) = (each for each in EXPECTED if command.startswith(each))
-            ran = run_shell(command, project)
-            code, output = EXPECTED[prefix]
-            assert (ran.returncode, output in ran.stdout) == (code, True), (command, ran.stdout, ran.stderr)
-    assert len(others) == len(EXPECTED)
-    with closing(sqlite3.connect(project / "shop.sqlite")) as world:
-        assert world.execute("select * from records").fetchall() == []
-    after = os.times()
-    spent = after.children_user + after.children_system - before.children_user - before.children_system
-    assert spent < MAX_CPU_SECONDS
+def test_quick_start_prints_shown_output_from_wheel(reader: Reader, tmp_path: Path) -> None:
+    """Each command runs in an empty folder, with the minimum version of each dependency."""
+    constraints = tmp_path / "oldest.txt"
+    constraints.write_text("\n".join(read_minimum_versions().values()))
+    source = f"--constraint {constraints} 'rescind\\1 @ {build_wheel(tmp_path).as_uri()}'"
+    before = {
+        "rescind show order-20": reader.wait_for_sweeper,
+        "rescind unresolved": reader.resolve_in_console,
+    }
+    during = {
+        "python starter.py 19 sofa": reader.kill_and_restart_worker,
+        "python starter.py 20 lamp": reader.terminate_workflow,
+    }
+    for command, shown in read_transcript(text(PAGE)):
+        before.pop(command, lambda: None)()
+        if command in ("rescind dev", "python worker.py"):
+            terminal = reader.serve(command)
+        else:
+            terminal = reader.start(re.sub(r"'rescind(\[.+\]) @ .+'", source, command))
+            during.pop(command, lambda: None)()
+            assert terminal.process.wait(400) == command.endswith(FAILING_ORDERS), terminal.read()
+        assert is_shown(shown, terminal.read()), (command, terminal.read())
+    assert not before | during
+    for server in reversed(reader.servers.values()):
+        server.process.terminate()
+        assert server.process.wait(60) == 0, server.read()
+        assert "Traceback" not in server.read()

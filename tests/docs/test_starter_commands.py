@@ -35,7 +35,8 @@ BRANCH = {"remote": "app", "from_ref": "main"}
 
 
 def list_commands(page: str) -> list[list[str]]:
-    lines = re.findall(r"^\$ python ((?:starter\.py|-m) .*)$", text(page), re.MULTILINE)
+    own_text = re.sub(r"<!-- quoted: \S+ -->\n```.*?```", "", text(page), flags=re.DOTALL)
+    lines = re.findall(r"^\$ python ((?:starter\.py|-m) .*)$", own_text, re.MULTILINE)
     commands = [shlex.split(line.partition(" # ")[0]) for line in lines]
     return [
         command

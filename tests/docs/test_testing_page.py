@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from rescind.testing import CertifiedGrade, Fault, Law, own_database, read_certificates
-from tests.docs.pages import find_blocks, run_pytest, text, write_files
+from tests.docs.pages import find_blocks, run_pytest, text, write_files, write_project
 
 pytestmark = pytest.mark.timeout(300)  # the samples start their own PostgreSQL
 PAGE = "docs/testing.md"
@@ -16,7 +16,8 @@ PAGE = "docs/testing.md"
 @pytest.fixture
 def samples(tmp_path: Path) -> Path:
     """A folder with the guide's files and those that they import."""
-    for page in ("docs/existing-application.md", "docs/compensations.md", PAGE):
+    write_project(tmp_path)
+    for page in ("docs/compensations.md", PAGE):
         write_files(page, tmp_path)
     return tmp_path
 
@@ -39,12 +40,11 @@ def test_tables() -> None:
 
 
 @pytest.mark.slow
-def test_saga_samples(samples: Path, stack_environment: dict[str, str]) -> None:
-    """The hand-written saga fails as shown. The Rescind version, which is the README's example, passes."""
+def test_hand_written_sample_fails_as_shown(samples: Path, stack_environment: dict[str, str]) -> None:
     address = stack_environment["TEMPORAL_ADDRESS"]
-    process = run_pytest(samples, "test_orders.py", RESCIND_TEST_TEMPORAL_ADDRESS=address)
+    process = run_pytest(samples, "test_manual.py", RESCIND_TEST_TEMPORAL_ADDRESS=address)
     assert process.returncode == pytest.ExitCode.TESTS_FAILED, process.stdout + process.stderr
-    assert "1 failed, 1 passed" in process.stdout, process.stdout
+    assert "1 failed" in process.stdout, process.stdout
     assert_documented_output("test_manual", process.stdout)
 
 

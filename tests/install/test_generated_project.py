@@ -44,7 +44,7 @@ def test_project_installs_from_the_same_source(
     original.run("rescind", "init", "orders")
     project = tmp_path / "orders"
     metadata = tomllib.loads((project / "pyproject.toml").read_text())["project"]
-    assert metadata["dependencies"] == [f"rescind[dev,testing] @ {expected_url}"]
+    assert metadata["dependencies"] == [f"rescind[dev,testing,web] @ {expected_url}"]
 
     environment = VirtualEnv(project)
     if installer == "uv":

@@ -1,0 +1,135 @@
+"""The order example of `rescind init`, the README and the first guide is safe, also over HTTP and from a web route."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import run_pytest, text, write_files, write_project
+
+CONFTEST = """
+import asyncio, json, os, threading
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+from temporalio.worker import Worker
+
+import shop
+from activities import ACTIVITIES
+from rescind import RescindPlugin
+from rescind.cli import connect
+from workflow import PlaceOrder
+
+class PaymentsApi(BaseHTTPRequestHandler):
+    def reply(self, status, value):
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(value).encode())
+
+    def do_GET(self):
+        found = shop.payments.find(key=parse_qs(urlsplit(self.path).query)["key"][0])
+        self.reply(200, [{"id": found}] if found else [])
+
+    def do_POST(self):
+        key = self.headers["Idempotency-Key"]
+        try:
+            if self.path == "/payments":
+                body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                self.reply(201, {"id": shop.payments.create(**body, key=key)})
+            else:
+                self.reply(200, shop.payments.cancel(self.path.split("/")[2], key=key))
+        except shop.Declined as error:
+            self.reply(402, str(error))
+
+@pytest.fixture(scope="session", autouse=True)
+def payments_api():
+    ThreadingHTTPServer.request_queue_size = 64
+    with ThreadingHTTPServer(("127.0.0.1", 0), PaymentsApi) as server:
+        os.environ.update(PAYMENTS_URL=f"http://127.0.0.1:{server.server_port}", NO_PROXY="*")
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield
+        server.shutdown()
+
+@pytest.fixture
+async def client(rescind_test_ledger, rescind_test_temporal, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TEMPORAL_ADDRESS", rescind_test_temporal)
+    monkeypatch.setenv("RESCIND_LEDGER_DSN", rescind_test_ledger)
+    client = await connect(plugins=[RescindPlugin(sweeping=None)])
+    threads = ThreadPoolExecutor(100)
+    async with Worker(
+        client, task_queue="orders", workflows=[PlaceOrder], activities=ACTIVITIES, activity_executor=threads
+    ):
+        yield client
+"""
+
+TESTS = """
+import httpx
+import pytest
+from temporalio.client import WorkflowFailureError
+
+import shop
+from rescind import Outcome, get_saga_report
+from web import app, lifespan
+from workflow import PlaceOrder
+
+@pytest.mark.parametrize("lost", ["request", "response"])
+async def test_second_submission_keeps_first_order(client, monkeypatch, lost):
+    await client.execute_workflow(PlaceOrder.run, args=[lost, "chair"], id=f"first-{lost}", task_queue="orders")
+    before, create, errors = shop.list_records(), shop.Service.create, [TimeoutError(f"the {lost} was lost")]
+
+    def create_once_lost(*args, **options):
+        if errors and lost == "request":
+            raise errors.pop()
+        try:
+            return create(*args, **options)
+        finally:
+            if errors:
+                raise errors.pop()
+
+    monkeypatch.setattr(shop.Service, "create", create_once_lost)
+    second = await client.start_workflow(PlaceOrder.run, args=[lost, "chair"], id=f"second-{lost}", task_queue="orders")
+    with pytest.raises(WorkflowFailureError):
+        await second.result()
+    assert (len(before), errors) == (3, [])
+    assert shop.list_records() == before
+    assert (await get_saga_report(second)).outcome is Outcome.UNDONE
+
+async def test_route_tells_rollback_from_remaining_effects(client):
+    transport = httpx.ASGITransport(app)
+    async with lifespan(app), httpx.AsyncClient(transport=transport, base_url="http://shop") as web:
+        responses = [await web.post(f"/orders/{item}", params={"item": item}) for item in ("chair", "piano", "safe")]
+    assert [response.status_code for response in responses] == [200, 409, 500]
+    assert [(kind, item) for _, kind, _, item in shop.list_records()] == [
+        ("reservation", "chair"), ("payment", "chair"), ("parcel", "chair"), ("payment", "safe")
+    ]
+"""
+
+
+@pytest.mark.parametrize("name", ["shop", "activities", "workflow"])
+def test_demo_runs_same_code_as_generated_project(name: str) -> None:
+    """Only the imports and the formatting differ."""
+
+    def parse(path: str) -> list[str]:
+        source = text(path).replace("from demo.orders.", "from ")
+        return sorted(map(ast.dump, ast.parse(source).body))
+
+    assert parse(f"demo/orders/{name}.py") == parse(f"rescind/cli/project/{name}.py.txt")
+
+
+@pytest.mark.slow
+def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) -> None:
+    """The project's own `check_saga` test runs too, with the guide's HTTP client for payments."""
+    write_project(tmp_path)
+    write_files("docs/first-saga.md", tmp_path)
+    activities = tmp_path / "activities.py"
+    assert "courier, payments, warehouse" in activities.read_text()
+    activities.write_text(
+        activities.read_text().replace("courier, payments, warehouse", "courier, warehouse\nimport payments")
+    )
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_submissions.py").write_text(TESTS)
+    process = run_pytest(tmp_path, "--tb=short")
+    assert "4 passed" in process.stdout, process.stdout + process.stderr
