@@ -13,6 +13,13 @@ FOLDER = Path(__file__).parent
 _REQUIRED = ("required", "POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY")
 
 
+def list_releases(sample: str) -> list[str]:
+    """Return the versions whose folders have a file with this name."""
+    versions = sorted(path.parent.name for path in FOLDER.glob(f"*/{sample}"))
+    assert versions, f"no release has {sample}"
+    return versions
+
+
 def load_snapshot(name: str) -> dict[str, Any]:
     """Return the snapshot at a path relative to this folder."""
     return json.loads((FOLDER / name).read_bytes())

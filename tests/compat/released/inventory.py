@@ -59,11 +59,11 @@ def describe_current_api(released: Mapping[str, Iterable[str]]) -> dict[str, Any
     return api
 
 
-def snapshot_api() -> dict[str, Any]:
-    """Describe every public module, for a new release's snapshot."""
+def snapshot_api(packages: Iterable[str] = PACKAGES) -> dict[str, Any]:
+    """Describe every public module of the packages or scripts, for a new release's snapshot."""
     modules = {
         path: _public_values(path, tree)
-        for path, tree in parse_modules(*PACKAGES).items()
+        for path, tree in parse_modules(*packages).items()
         if "._" not in path
     }
     classes = {value for values in modules.values() for value in values.values() if is_product_class(value)}

@@ -1,16 +1,16 @@
-"""Record a release's snapshots: `python -m tests.compat.released.record VERSION`.
+"""Record a release: `python -m tests.compat.released.record VERSION`.
 
-Run this once, on the release's code, with the test server's `pg_dump` on the PATH. Existing files are kept.
-Archive the SDK too: `git archive -o tests/compat/released/rescind-VERSION.zip HEAD rescind rescind_dev`.
+Run this once, in a checkout of the release without uncommitted changes to the SDK. Existing files are kept.
 """
 
 import asyncio
-import gzip
 import json
-import re
+import os
+import runpy
 import subprocess
 import sys
 import tempfile
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,11 @@ from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
 from tests.compat.released.interfaces import snapshot_interfaces
 from tests.compat.released.inventory import snapshot_api
+from tests.compat.released.samples import dump_database, write_compressed
+from tests.compat.released.samples.mcp_folder import record_mcp_folder
+from tests.compat.released.samples.record_examples import record_examples
+from tests.compat.released.samples.record_gallery import record_gallery
+from tests.compat.released.samples.record_migration import record_migration
 from tests.compat.released.stored_names import snapshot_stored_names
 from tests.compat.released.workers import (
     QUEUE,
@@ -56,18 +61,37 @@ def record_ledger(target: Path) -> dict[str, Any]:
     with Server() as server, own_temporal() as address, tempfile.TemporaryDirectory() as folder:
         environment = create_environment(server, "ledger", address)
         asyncio.run(_fill_ledger(environment, Path(folder)))
-        dump = subprocess.check_output(["pg_dump", "--inserts", environment["RESCIND_LEDGER_ADMIN_DSN"]])
-        # Remove psql commands, and a setting that PostgreSQL before 17 rejects.
-        dump = re.sub(rb"(?m)^(\\(un)?restrict|SET transaction_timeout).*\n", b"", dump)
-        target.write_bytes(gzip.compress(dump, mtime=0))
+        write_compressed(target, dump_database(environment["RESCIND_LEDGER_ADMIN_DSN"]))
         return describe_ledger_commands(environment)
 
 
+def archive_sdk(archive: Path) -> None:
+    """Archive the SDK unless that was done, and require that the imported code is the archived code."""
+    if not archive.exists():
+        subprocess.run(
+            ["git", "archive", "-o", archive, "HEAD", "rescind", "rescind_dev"], cwd=ROOT, check=True
+        )
+    with zipfile.ZipFile(archive) as files:
+        for name in (file.filename for file in files.filelist if not file.is_dir()):
+            assert (ROOT / name).read_bytes() == files.read(name), (
+                f"{ROOT / name} differs from {archive.name}"
+            )
+
+
+def prepare_processes() -> None:
+    """Make this process and its children anonymous, and make the children import the same code."""
+    anonymous = FOLDER / "samples/anonymous"
+    runpy.run_path(str(anonymous / "sitecustomize.py"))
+    os.environ["PYTHONPATH"] = f"{ROOT}{os.pathsep}{anonymous}"
+    os.chdir(ROOT)
+
+
 def record_release(folder: Path) -> None:
-    """Write the snapshots that are missing from the folder."""
+    """Write the snapshots and samples that are missing from the folder."""
     folder.mkdir(exist_ok=True)
     snapshots = {
         "api.json": snapshot_api,
+        "scripts.json": lambda: snapshot_api(["starter", "worker"]),
         "ledger_commands.json": lambda: record_ledger(folder / "ledger.sql.gz"),
         "interfaces.json": snapshot_interfaces,
         "stored_names.json": snapshot_stored_names,
@@ -75,7 +99,18 @@ def record_release(folder: Path) -> None:
     for name, snapshot in snapshots.items():
         if not (folder / name).exists():
             (folder / name).write_text(format_json(snapshot()) + "\n")
+    samples = {  # Each is named by the file that it writes last.
+        "example_histories.json.gz": record_examples,
+        "mcp_folder.zip": record_mcp_folder,
+        "migration.json": record_migration,
+        "gallery_ledger.sql.gz": record_gallery,
+    }
+    for name, record in samples.items():
+        if not (folder / name).exists():
+            record(folder)
 
 
 if __name__ == "__main__":
+    archive_sdk(FOLDER / f"rescind-{sys.argv[1]}.zip")
+    prepare_processes()
     record_release(FOLDER / sys.argv[1])

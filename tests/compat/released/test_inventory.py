@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from activities.catalogue import CATALOGUE
-from tests.compat.released.compare import FOLDER, find_breaks, load_snapshot
+from tests.compat.released.compare import find_breaks, list_releases, load_snapshot
 from tests.compat.released.interfaces import describe_commands, snapshot_interfaces
 from tests.compat.released.inventory import describe_current_api
 from tests.compat.released.stored_names import snapshot_stored_names
@@ -36,9 +36,7 @@ KNOWN_CHANGES = {
 
 
 def list_snapshots(name: str) -> list[str]:
-    paths = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob(f"*/{name}"))
-    assert paths
-    return paths
+    return [f"{release}/{name}" for release in list_releases(name)]
 
 
 def assert_compatible(released: dict[str, Any], current: dict[str, Any]) -> None:
@@ -46,7 +44,7 @@ def assert_compatible(released: dict[str, Any], current: dict[str, Any]) -> None
         pytest.fail("\n".join(breaks), pytrace=False)
 
 
-@pytest.mark.parametrize("snapshot", list_snapshots("api.json"))
+@pytest.mark.parametrize("snapshot", list_snapshots("api.json") + list_snapshots("scripts.json"))
 def test_python_api(snapshot: str) -> None:
     released = load_snapshot(snapshot)
     for path in KNOWN_CHANGES.get(snapshot, ()):

@@ -1,4 +1,4 @@
-"""The current code reads a version 4 ledger that 0.2.0 wrote. `test_pending_work.py` continues the same sagas."""
+"""The current code reads the ledger that each release wrote. `test_pending_work.py` continues the same sagas."""
 
 import gzip
 
@@ -6,21 +6,29 @@ import psycopg
 import pytest
 
 from rescind.ledger import Ledger, install
-from tests.compat.released.compare import FOLDER, find_breaks, load_snapshot
-from tests.compat.released.workers import create_environment, describe_ledger_commands
+from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot
+from tests.compat.released.workers import LEDGER_VERSIONS, create_environment, describe_ledger_commands
 from tests.rescind.ledger.conftest import admin_dsn, server
 from tests.rescind.ledger.postgres import Server
 
 __all__ = ["admin_dsn", "server"]
 
 
+@pytest.fixture(scope="module", params=list_releases("ledger.sql.gz"))
+def release(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def environment(server: Server, admin_dsn: str, stack_environment: dict[str, str]) -> dict[str, str]:
+def environment(
+    server: Server, admin_dsn: str, release: str, stack_environment: dict[str, str]
+) -> dict[str, str]:
     """Restore and upgrade the dump. `admin_dsn` creates the roles that it refers to."""
-    environment = create_environment(server, "restored_dump", stack_environment["TEMPORAL_ADDRESS"])
+    environment = create_environment(server, f"dump_{release}", stack_environment["TEMPORAL_ADDRESS"])
     with psycopg.connect(environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
-        connection.execute(gzip.decompress((FOLDER / "0.2.0/ledger.sql.gz").read_bytes()))
-        assert connection.execute("select max(version) from rescind.installed").fetchone() == (4,)
+        connection.execute(gzip.decompress((FOLDER / release / "ledger.sql.gz").read_bytes()))
+        version = connection.execute("select max(version) from rescind.installed").fetchone()
+        assert version == (LEDGER_VERSIONS[release],)
     install(environment["RESCIND_LEDGER_ADMIN_DSN"])
     return environment
 
@@ -39,7 +47,6 @@ async def test_sagas_are_shown_and_verified(environment: dict[str, str]) -> None
     assert (verified.sagas, verified.differences) == (3, [])
 
 
-def test_commands_print_the_same_json_fields(environment: dict[str, str]) -> None:
-    assert (
-        find_breaks(load_snapshot("0.2.0/ledger_commands.json"), describe_ledger_commands(environment)) == []
-    )
+def test_commands_print_the_same_json_fields(environment: dict[str, str], release: str) -> None:
+    released = load_snapshot(f"{release}/ledger_commands.json")
+    assert find_breaks(released, describe_ledger_commands(environment)) == []

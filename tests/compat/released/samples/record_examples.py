@@ -1,0 +1,64 @@
+"""Record the histories of the example workflows, as `worker.py` and `starter.py` run them."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from temporalio.client import Client
+
+from embedded import Stack, environment
+from rescind.ledger import install
+from tests.activities.fake_providers import FakeProviders, connect_fake_providers
+from tests.compat.released.samples import save_histories
+from tests.forked import kill_on_exit, read_until
+from tests.support.application import LEDGER_LOGIN, add_revoked_webhook
+
+_PROVISION = "provision --pre-approve chat.notify --on ecs --name"
+_TRIP = "trip --flight LH123 --day 2099-01-10 --traveller Ada --hotel Grand --email ada@example.com --trip"
+
+
+async def _run_starter(variables: dict[str, str], arguments: str, code: int) -> None:
+    command = [sys.executable, "starter.py", *arguments.split()]
+    process = await asyncio.to_thread(subprocess.run, command, env=variables, stdin=subprocess.DEVNULL)
+    assert process.returncode == code, arguments
+
+
+async def _prepare_order(providers: FakeProviders, name: str) -> str:
+    await providers.enter_order(name, "on_hold")
+    customer = await providers.new_customer()
+    return f"order --order {name} --customer {customer} --amount 4200 --email ada@example.com"
+
+
+async def _run_examples(variables: dict[str, str], target: Path) -> None:
+    """Commit each workflow, and roll it back from its last step."""
+    async with connect_fake_providers(variables) as providers:
+        await _run_starter(variables, f"{_PROVISION} kept", 0)
+        await _run_starter(variables, f"{_PROVISION} undone --webhook revoked", 1)
+        await _run_starter(variables, await _prepare_order(providers, "kept"), 0)
+        await _run_starter(variables, f"{_TRIP} kept --blind-hotel Plaza", 0)
+        await providers.inject_fault("mail.rcpt", "refuse")
+        await _run_starter(variables, await _prepare_order(providers, "undone"), 1)
+        await providers.inject_fault("mail.rcpt", "refuse")
+        await _run_starter(variables, f"{_TRIP} undone", 1)
+    await save_histories(await Client.connect(variables["TEMPORAL_ADDRESS"]), target)
+
+
+def record_examples(folder: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory, Stack(directory, ui_port=0) as stack:
+        variables = environment(stack.description)
+        variables |= {
+            "PYTHONPATH": os.environ["PYTHONPATH"],
+            "PYTHONUNBUFFERED": "1",
+            "RESCIND_SWEEP_EVERY": "0",
+            "RESCIND_CHAT_WEBHOOKS": add_revoked_webhook(variables),
+        }
+        install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+        command = [sys.executable, "worker.py"]
+        with kill_on_exit(
+            subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True)
+        ) as worker:
+            read_until(worker, "polls the task queue")
+            asyncio.run(_run_examples(variables, folder / "example_histories.json.gz"))
