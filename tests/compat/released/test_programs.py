@@ -1,14 +1,32 @@
-"""The programs in the documentation of 0.1.0 run unchanged and print the documented output."""
+"""Released programs run unchanged and print the documented output.
 
+`readme` and `tutorial` are from the documentation of 0.1.0, and `existing_application` from that of 0.3.0. `init` is
+what `rescind init orders` of 0.3.0 generates, with a placeholder for Rescind's URL.
+"""
+
+import os
 import shutil
+import sqlite3
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from rescind.ledger import install
+from rescind.testing import own_temporal
+from tests.compat.discovery import ROOT
+from tests.compat.released.workers import create_environment
 from tests.docs.conftest import project
-from tests.docs.pages import run_python
+from tests.docs.pages import run_pytest, run_python
+from tests.forked import kill_on_exit, read_until, start
+from tests.rescind.ledger.conftest import server
+from tests.rescind.ledger.postgres import Server
+from tests.support.stack_fixture import server_binary_variables
 
-__all__ = ["project"]
+__all__ = ["project", "server"]
+
+pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).parent / "programs"
 
@@ -21,11 +39,43 @@ leave(0)
 """
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("program", ["readme", "tutorial"])
+@pytest.mark.parametrize("program", ["readme", "tutorial", "existing_application"])
 def test_program(program: str, project: Path, stack_environment: dict[str, str]) -> None:
     """The output is unchanged, except for one message that was reworded in 0.3.0."""
     shutil.copytree(PROGRAMS / program, project, dirs_exist_ok=True)
     released = (project / "printed.txt").read_text()
     expected = released.replace("had taken effect and is undone", "took effect and was undone")
     assert run_python(project, stack_environment, "-c", RUN_AND_EXIT) == expected
+
+
+def test_generated_project_commits_rolls_back_and_undoes(server: Server, tmp_path: Path) -> None:
+    """The commands of its README. It has its own servers, because other tests use the same task queue and IDs."""
+    shutil.copytree(PROGRAMS / "init", tmp_path, dirs_exist_ok=True)
+    with own_temporal() as address:
+        environment = os.environ | create_environment(server, "generated_project", address)
+        environment |= {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
+        install(environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
+
+        def run_command(*arguments: str) -> tuple[int, list[str]]:
+            """Return the exit code and the kinds of records in the shop."""
+            process = start([sys.executable, *arguments], environment, cwd=tmp_path)
+            output = process.communicate(timeout=90)[0]
+            assert "Traceback" not in output, output
+            with closing(sqlite3.connect(tmp_path / "shop.sqlite")) as shop:
+                keys = shop.execute("select key from records order by key").fetchall()
+            return process.returncode, [key.rpartition("/")[0] for (key,) in keys]
+
+        with kill_on_exit(start([sys.executable, "worker.py"], environment, cwd=tmp_path)) as worker:
+            read_until(worker, "orders")
+            records = ["parcel/17", "payment/17", "reservation/17"]
+            assert run_command("starter.py", "17", "chair") == (0, records)
+            assert run_command("starter.py", "18", "piano") == (1, records)
+            assert run_command("-m", "rescind", "undo", "order-17") == (0, [])
+
+
+def test_generated_project_passes_its_own_tests(tmp_path: Path) -> None:
+    """Only the soak run includes its long test, which injects every fault into the saga."""
+    shutil.copytree(PROGRAMS / "init", tmp_path, dirs_exist_ok=True)
+    selection = [] if os.environ.get("RESCIND_SOAK") else ["-k", "test_refund_undoes_charge"]
+    result = run_pytest(tmp_path, *selection, **server_binary_variables())
+    assert result.returncode == 0, result.stdout + result.stderr
