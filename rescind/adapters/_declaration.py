@@ -15,7 +15,7 @@ from temporalio.exceptions import ApplicationError
 from rescind._temporal_compat import get_activity_definition, get_activity_name
 from rescind.adapters._awaitables import wait_if_awaitable
 from rescind.adapters._idempotency_key import provide_key
-from rescind.adapters._lookup import AdaptedLookup, verify_undo
+from rescind.adapters._lookup import AdaptedLookup, find_lookup_problem, verify_undo
 from rescind.adapters._signature import AdaptedSignature, AnyFunction, get_set_fields, is_async
 from rescind.adapters._undo_arguments import CallArguments, UndoArgs, find_undo_args_problem, match_by_name
 from rescind.adapters._value_encoding import decode_value, get_payload_converter
@@ -108,6 +108,8 @@ class ActivityAdapter:
         self.declared, self.signature = declared, declared.signature
         self._do, self._undo = bound.get(declared.name, declared.do), _resolve_undo(declared, bound)
         lookup = declared.lookup and bound.get(get_activity_name(declared.lookup) or "", declared.lookup)
+        if lookup and (problem := find_lookup_problem(lookup, self.signature)):
+            raise ToolRefused(declared.name, [problem])
         self.lookup = AdaptedLookup(lookup, self.signature) if lookup else None
         self._undo_args = declared.undo_args
         if self._undo_args:

@@ -26,6 +26,7 @@ from rescind.adapters._signature import (
     AdaptedSignature,
     AnyFunction,
     count_accepted_arguments,
+    get_function_name,
     get_set_fields,
     is_async,
 )
@@ -134,6 +135,21 @@ class AdaptedLookup:
         with provide_key(call.key) as key, use_forward_activity_id():
             yield observation
         self.is_keyed = observation.is_keyed = key.was_read
+
+
+def find_lookup_problem(lookup: object, forward: AdaptedSignature) -> str | None:
+    """Describe why a lookup cannot be called with its activity's arguments, or return None."""
+    if not callable(lookup):
+        return "lookup must be an activity or a function; pass it without calling it"
+    parameters = forward.parameters
+    is_variadic = any(item.is_variadic for item in parameters.values())
+    accepted = count_accepted_arguments(lookup)
+    if accepted and (is_variadic or accepted[0] <= len(parameters)):
+        return None
+    return (
+        f"the lookup {get_function_name(lookup)} requires an argument that the activity does not pass; give it the "
+        f"positional parameters ({', '.join(parameters)}), or the first of them"
+    )
 
 
 def verify_undo(restoration: Restoration, observation: Observation) -> Restoration:

@@ -22,6 +22,7 @@ from typing_extensions import Unpack
 
 from rescind.adapters._declaration import explicit_undo_call, find_error_overlap, read_error_names
 from rescind.adapters._lookup import AdaptedLookup, Observation, verify_undo
+from rescind.adapters._option_checks import check_options
 from rescind.adapters._signature import AdaptedSignature, get_set_fields, require_activity_name
 from rescind.adapters._undo_arguments import CallArguments, find_undo_args_problem
 from rescind.adapters._value_encoding import decode_value, encode_value, get_payload_converter
@@ -46,6 +47,7 @@ REMOTE_DECLARATIONS: dict[str, RemoteDeclaration] = {}
 """The declarations of `undoable_remote`, by tool name."""
 
 
+@check_options
 def undoable_remote(
     do: RemoteFunction,
     *,
@@ -195,10 +197,7 @@ class RemoteDeclaration:
             yield "the call is already declared undoable; remove one declaration"
         elif self.tool_name in REMOTE_DECLARATIONS:
             yield "another declaration has this tool name; pass a different name="
-        if self.service and not (self.idempotent and len(self.parameters) == 1):
-            yield "a Nexus operation has one parameter, and must be idempotent because the server retries it"
-        if self.service and self.rejected:
-            yield "only its handler can stop the retries of a Nexus operation; list its failure types in refused"
+        yield from self._find_nexus_problems()
         yield from find_error_overlap(self.refused, self.rejected)
         for option in sorted(_CALL_SITE_OPTIONS & self.options.keys()):
             yield f"{option} is not supported, because each call keeps its own options"
@@ -213,6 +212,12 @@ class RemoteDeclaration:
                 return
         if self.undo_args and (problem := find_undo_args_problem(self.undo_args, self._signature, self.undo)):
             yield problem
+
+    def _find_nexus_problems(self) -> Iterator[str]:
+        if self.service and not (self.idempotent and len(self.parameters) == 1):
+            yield "a Nexus operation has one parameter, and must be idempotent because the server retries it"
+        if self.service and self.rejected:
+            yield "only its handler can stop the retries of a Nexus operation; list its failure types in refused"
 
     def build_request(
         self, args: Sequence[Any], target: str, call_id: str | None, converter: PayloadConverter

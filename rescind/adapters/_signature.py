@@ -214,12 +214,17 @@ def is_async(function: AnyFunction) -> bool:
 
 
 def count_accepted_arguments(function: AnyFunction) -> range:
-    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable."""
+    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable.
+
+    The range is empty if the function requires a keyword-only argument.
+    """
     try:
         parameters = inspect.signature(_get_call_target(function)).parameters
     except ValueError:  # some built-in functions have no signature
         return range(sys.maxsize)
     items = [item for item in parameters.values() if item.name != "self"]
+    if any(item.kind is item.KEYWORD_ONLY and item.default is NO_DEFAULT for item in items):
+        return range(0)
     positional = [item for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
     is_variadic = any(item.kind is item.VAR_POSITIONAL for item in items)
     return range(

@@ -20,6 +20,7 @@ from rescind.adapters._declaration import (
     read_error_names,
 )
 from rescind.adapters._idempotency_key import idempotency_key as idempotency_key  # noqa: PLC0414  (re-exported)
+from rescind.adapters._option_checks import check_options
 from rescind.adapters._signature import (
     AdaptedSignature,
     AnyFunction,
@@ -45,6 +46,7 @@ class _Unstated(int):
 _UNSTATED: Any = _Unstated(1)
 
 
+@check_options
 def undoable(
     do: AnyFunction,
     *,
@@ -96,7 +98,8 @@ def undoable(
         The tool, for use in a catalogue, in plans and with `rescind.testing`.
 
     Raises:
-        ToolRefused: The arguments of `undo` cannot be derived, or the activity is already declared undoable.
+        ToolRefused: An option is unknown or invalid, `undo` or `lookup` does not fit the activity's arguments, or the
+            activity is already declared undoable.
     """
     activity_name = require_activity_name(do)
     existing = UNDOABLE_ACTIVITIES.get(activity_name)
@@ -107,6 +110,8 @@ def undoable(
         raise ToolRefused(activity_name, [problem])
     if "quick" in options:
         raise ToolRefused(activity_name, ["quick is not supported, because each call keeps its own options"])
+    if not (isinstance(undo, str) or callable(undo)):
+        raise ToolRefused(activity_name, ["undo must be an activity or its name; pass it without calling it"])
     undone_by = undo if isinstance(undo, str) else get_function_name(undo)
     declared = UndoableDeclaration(
         name=activity_name,

@@ -26,6 +26,7 @@ from rescind.contract._models import (
     ToolResultT,
     Unknown,
 )
+from rescind.contract._option_names import find_unknown_options, list_option_names
 from rescind.contract._response_only import find_response_only_names
 from rescind.evidence import Proves
 
@@ -44,6 +45,15 @@ HEARTBEAT_THRESHOLD = timedelta(seconds=10)
 _TOOL_NAME_PATTERN = re.compile(r"[a-z][a-z0-9_]*(\.[a-z][a-z0-9_]*)+")
 _RESOURCE_PATH_PATTERN = re.compile(r"/?(?:[\w.-]|\{\w+\})+(?:/(?:[\w.-]|\{\w+\})+)*")
 _ZERO_DURATION = timedelta(0)
+
+_FIXES_FOR_UNDOABLE_OPTIONS = {
+    "do": "pass forward=...",
+    "undo": "pass compensate=... and is_reversible=True",
+    "undo_args": "remove it, because the compensation receives a Receipt with the request and the result",
+    "idempotent": "pass repeat=Repeat.DEDUPLICATED if the tool is safe to retry",
+    "rejected": "raise rescind.evidence.Refused in the activity, or pass classify_error=...",
+    "refused": "raise rescind.evidence.NothingHappened in the activity, or pass classify_error=...",
+}
 
 
 if TYPE_CHECKING:  # at run time Pydantic's generic models can't be subscripted by their own type variables
@@ -266,7 +276,11 @@ class Tool(
         try:
             super().__init__(**declared)
         except ValidationError as error:
-            problems = format_validation_errors(error, "options")
+            known = list_option_names(type(self))
+            described = zip(error.errors(), format_validation_errors(error, "options"), strict=True)
+            unknown = {(name,) for name in declared.keys() - known}
+            problems = [message for detail, message in described if detail["loc"] not in unknown]
+            problems += find_unknown_options("Tool", declared, known, _FIXES_FOR_UNDOABLE_OPTIONS)
             raise ToolRefused(str(declared.get("name", "?")), problems) from None
 
     @model_validator(mode="after")

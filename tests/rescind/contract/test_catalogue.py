@@ -81,7 +81,7 @@ def test_a_tool_changed_with_model_copy() -> None:
         "  - the tool has a compensation but is not declared reversible; set is_reversible=True or remove compensate"
     )
     assert refusal(PAINT.model_copy(update={"reversible": False})) == (
-        "the tool 'wall.paint' breaks the contract:\n  - reversible: Extra inputs are not permitted"
+        "the tool 'wall.paint' breaks the contract:\n  - Tool has no option reversible; did you mean is_reversible=?"
     )
 
 

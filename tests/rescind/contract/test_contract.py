@@ -349,7 +349,7 @@ def test_a_part_of_the_wrong_type_and_one_that_is_misspelt() -> None:
     assert refusal(version=0, forward=3, descripton="Paint.") == [
         "forward: Input should be callable",
         "version: Input should be greater than or equal to 1",
-        "descripton: Extra inputs are not permitted",
+        "Tool has no option descripton; did you mean description=?",
     ]
 
 

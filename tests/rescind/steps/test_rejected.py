@@ -15,10 +15,12 @@ from rescind.ledger import Ledger
 from tests.rescind.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 
 
-class InvalidName(Exception): ...
+class InvalidName(Exception):
+    """The base of the provider's errors."""
 
 
-class NameTaken(InvalidName): ...
+class NameTaken(InvalidName):
+    """Another tenant has the name."""
 
 
 class Tenants:
