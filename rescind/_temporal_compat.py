@@ -266,6 +266,17 @@ def _redirect_resolver_errors(
     return resolve_or_fail_awaiter
 
 
+def keep_as_task_failure(error: Exception) -> None:
+    """Make an error fail only the workflow task, even under `failure_exception_types=[Exception]`."""
+    instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()
+    is_failure: Callable[[BaseException], bool] = instance.workflow_is_failure_exception
+
+    def is_other_failure(raised: BaseException) -> bool:
+        return raised is not error and is_failure(raised)
+
+    instance.workflow_is_failure_exception = is_other_failure
+
+
 def can_receive_events(*, ignored_updates: Container[str]) -> bool:
     """Return whether the current workflow has a message handler or a pending command. The SDK cannot list either."""
     instance = pkgutil.resolve_name(_CURRENT_RUNTIME)()

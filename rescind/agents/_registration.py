@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import cast
+from collections.abc import Iterable
 
 from temporalio import workflow
 
 from rescind.agents._errors import agent_config_error
-from rescind.saga._routing_interceptor import UNREGISTERED_TOOLS_EXTERN_FUNCTION
+from rescind.saga._routing_interceptor import find_unregistered_tools
 
 
 def require_registered_tools(tools: Iterable[str], check_id: str) -> None:
@@ -16,14 +15,8 @@ def require_registered_tools(tools: Iterable[str], check_id: str) -> None:
 
     The workers change over time, so a failed check writes a marker, which alone decides on replay.
     """
-    missing = _find_unregistered(list(tools))
+    unregistered = find_unregistered_tools(workflow.info().task_queue, list(tools))
+    missing = [tool for tool, is_certain in unregistered.items() if is_certain]
     if (missing or workflow.unsafe.is_replaying()) and workflow.patched(f"rescind-unregistered-{check_id}"):
         problem = f"the workers of this task queue do not have {', '.join(missing) or 'one of the tools'}"
         raise agent_config_error(problem, "Add the agent's tools to RescindPlugin([...])")
-
-
-def _find_unregistered(tools: list[str]) -> list[str]:
-    functions = cast("Mapping[str, Callable[..., list[str]]]", workflow.extern_functions())
-    find = functions.get(UNREGISTERED_TOOLS_EXTERN_FUNCTION)
-    with workflow.unsafe.sandbox_unrestricted(), workflow.unsafe.imports_passed_through():
-        return find(workflow.info().task_queue, tools) if find else []

@@ -73,15 +73,14 @@ class ActivityRouter(worker.Interceptor):
             if route.task_queue == task_queue and (tool is None or tool in route.tools)
         ]
 
-    def _find_unregistered_tools(self, task_queue: str, tools: Iterable[str]) -> list[str]:
-        """Return the tools that no worker of a queue has. A worker that has yet to start gets the benefit of doubt."""
+    def _find_unregistered_tools(self, task_queue: str, tools: Iterable[str]) -> dict[str, bool]:
+        """Return the tools that no worker of a queue has, each with whether a running worker should have it."""
         routes = self.list_routes(task_queue)
         absent = (tool for tool in tools if not any(tool in route.tools for route in routes))
-        return [
-            tool
+        return {
+            tool: any(route.is_live and can_report_missing(route, tool) for route in routes)
             for tool in absent
-            if any(route.is_live and can_report_missing(route, tool) for route in routes)
-        ]
+        }
 
     def _choose_queue(self, task_queue: str, activity: str, tool: str | None, caller_queue: str) -> str:
         is_internal = activity in self._internal_activities

@@ -67,7 +67,7 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any]) -> SagaReport | None
 
     The report comes from Temporal's history, so the caller needs neither the ledger nor a running worker. Unless the
     history proves that the saga was undone or finally committed, the outcome is `INCOMPLETE`: after a termination, a
-    timeout or a failure behind the block, for example, which the sweeper has yet to undo. `rescind show` has what
+    timeout or a failure after the block, for example, which the sweeper has yet to undo. `rescind show` has what
     happened later.
 
     Of several sagas, including those of earlier runs and of child workflows, the report is of one that is `INCOMPLETE`

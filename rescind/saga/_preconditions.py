@@ -12,10 +12,12 @@ from temporalio import workflow
 
 from rescind._temporal_compat import get_activity_name
 from rescind.adapters._signature import get_function_name
+from rescind.adapters._undoable import are_all_undoable_activities
 from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import Request
 from rescind.contract._serialization import dump_request, has_only_finite_numbers
+from rescind.contract._tool import Tool
 from rescind.protocol._keys import escape_saga_key
 from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, SagaRef
 from rescind.protocol._saga_activities import IS_KEY_USED_ACTIVITY
@@ -89,6 +91,20 @@ async def require_unused_key(context: SagaContext) -> None:
         raise make_used_key_error(context.key)
 
 
+def require_tool(tool: object) -> None:
+    """Reject a first argument of `Saga.step` that is not a `Tool`."""
+    if isinstance(tool, Tool):
+        return
+    if name := get_activity_name(tool):
+        given = f"the activity {name}"
+    else:
+        given = f"the name {tool!r}" if isinstance(tool, str) else f"a {type(tool).__name__}"
+    raise SagaRefused(
+        f"saga.step takes a Tool and was given {given}; nothing was done. Pass the `Tool(...)` value, or declare an "
+        "activity with `undoable` and call it in the block with `workflow.execute_activity`"
+    )
+
+
 async def admit_and_serialize_step(
     context: SagaContext, tool: AnyTool, request: Request, name: str
 ) -> JsonValue:
@@ -96,9 +112,14 @@ async def admit_and_serialize_step(
     require_open_saga(context, tool.name)
     validate_step_name(context, name)
     if not isinstance(request, tool.request_type):
+        expected = tool.request_type.__name__
+        fix = (
+            "Call an `undoable` activity with `workflow.execute_activity`"
+            if are_all_undoable_activities([tool.name])
+            else f"Pass {expected}(...)"
+        )
         raise SagaRefused(
-            f"{tool.name} takes a {tool.request_type.__name__} and was given a {type(request).__name__}; "
-            "nothing was done"
+            f"{tool.name} takes a {expected} and was given a {type(request).__name__}; nothing was done. {fix}"
         )
     request_json = _serialize_request(tool, request)
     await check_size_and_throttle(context, tool.name, request_json)

@@ -21,6 +21,7 @@ from rescind.saga._concurrency import raise_if_evicted
 from rescind.saga._declaration_changes import is_declared_step, note_untracked_call
 from rescind.saga._remote_step import RemoteStep, current_remote_step
 from rescind.saga._saga import Saga, get_current_saga
+from rescind.saga._setup_checks import warn_about_call_outside_saga
 from rescind.saga._undoable_interceptor import is_internal_call
 
 _REJECT_NEXUS_PATCH = "rescind-reject-nexus"
@@ -45,7 +46,11 @@ class RemoteCallInterceptor(WorkflowOutboundInterceptor):
         is_unknown = (
             declared is None and input.arg_types is None and input.activity not in UNDOABLE_ACTIVITIES
         )
-        if not (declared or is_unknown) or is_internal_call(input) or (saga := get_current_saga()) is None:
+        if not (declared or is_unknown) or is_internal_call(input):
+            return super().start_activity(input)
+        if (saga := get_current_saga()) is None:
+            if declared and not declared.retired:
+                warn_about_call_outside_saga(input.activity)
             return super().start_activity(input)
         if declared is None:
             marked = {**input.headers, UNDECLARED_CALL_HEADER: Payload(metadata={"encoding": b"binary/null"})}
@@ -60,10 +65,14 @@ class RemoteCallInterceptor(WorkflowOutboundInterceptor):
         input: StartNexusOperationInput[Any, Any],  # noqa: A002  (Temporal's own parameter name)
     ) -> NexusOperationHandle[Any]:
         """See base class."""
-        if input.endpoint.startswith(_SYSTEM_ENDPOINT_PREFIX) or (saga := get_current_saga()) is None:
+        if input.endpoint.startswith(_SYSTEM_ENDPOINT_PREFIX):
             return await super().start_nexus_operation(input)
         declared = find_remote_declaration(input.service, input.operation_name, input.endpoint)
         name = f"{input.service}/{input.operation_name}"
+        if (saga := get_current_saga()) is None:
+            if declared and not declared.retired:
+                warn_about_call_outside_saga(name)
+            return await super().start_nexus_operation(input)
         if declared is None or not is_declared_step(name, is_retired=declared.retired):
             _report_untracked_operation(saga, f"{input.endpoint}/{name}")
             note_untracked_call(name)

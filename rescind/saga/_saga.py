@@ -44,6 +44,7 @@ from rescind.saga._savepoint import (
     undo_abandoned_steps,
     wait_for_rollbacks,
 )
+from rescind.saga._setup_checks import require_plugin
 from rescind.saga._state import SagaContext, get_inherited_checkpoint
 from rescind.saga._step import get_default_step_name, raise_if_cancelled
 from rescind.saga._tool_approval import execute_step_with_approvals
@@ -141,7 +142,8 @@ class Saga:
         self._scope: AbstractAsyncContextManager[Self] | None = None
 
     async def __aenter__(self) -> Self:
-        """Open the saga."""
+        """Open the saga. On a worker without the plugin, fail the workflow task instead."""
+        await require_plugin()
         registry, caught = ensure_registry(), sys.exception()
         is_cleanup = bool(self._context.key) and caught is not None and is_cancelled_exception(caught)
         await self._check_entry(registry)
@@ -223,6 +225,7 @@ class Saga:
             SagaTakenOver: This run no longer owns the saga.
             asyncio.CancelledError: The workflow was cancelled. The step is settled first.
         """
+        _preconditions.require_tool(tool)
         approvers = count_required_approvers(tool, request)
         name = name or get_default_step_name(tool.name)
         with self._context.starting_steps.track(name, lambda: self._context.committed):

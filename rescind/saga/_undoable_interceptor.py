@@ -34,6 +34,7 @@ from rescind.saga._intercepted_call import (
     to_plain_activity_error,
 )
 from rescind.saga._saga import Saga, get_current_saga, get_saga_context
+from rescind.saga._setup_checks import warn_about_call_outside_saga
 
 _intercepted_call: contextvars.ContextVar[ActivityCallInput | None] = contextvars.ContextVar(
     "rescind_asked", default=None
@@ -93,6 +94,8 @@ class UndoableCallInterceptor(WorkflowOutboundInterceptor):
         if saga:
             note_untracked_call(call.activity)
             track_activity_call(get_saga_context(saga), call)
+        elif activity and not activity.declared.retired:
+            warn_about_call_outside_saga(call.activity)
         return None
 
 

@@ -56,6 +56,12 @@ async def run_when_registered(
             has_plugin = GENERIC_SETTLE_ACTIVITY in str(error.cause)  # the SDK lists the worker's activities
             identity = error.identity
         attempt = next(attempts)
+        if attempt == 1:
+            missing = "the `undoable` declaration" if has_plugin else "RescindPlugin"
+            workflow.logger.warning(
+                f"the worker {identity} lacks {missing}, so {record.tool} waits and was not called there. Add it to "
+                "that worker, or declare the call with `undoable_remote`"
+            )
         if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
             await _give_up(context, record, identity)
         delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else _DEPLOY_INTERVAL

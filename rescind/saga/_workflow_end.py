@@ -23,6 +23,7 @@ from rescind.saga._registry import (
 )
 from rescind.saga._savepoint import wait_for_rollbacks
 from rescind.saga._seal import find_dropped_steps
+from rescind.saga._setup_checks import log_paused_saga
 from rescind.saga._state import (
     SagaContext,
     get_inherited_checkpoint,
@@ -65,6 +66,8 @@ async def _run_and_close(run: Callable[[], Awaitable[Any]]) -> Any:
     except (Exception, asyncio.CancelledError) as error:
         if (registry := find_registry()) and _is_failure(error):
             await _close_workflow(registry, error)
+        else:
+            _explain_pause(error)
         raise
     if registry := find_registry():
         not_resumed = ", ".join(registry.inherited.resumable)
@@ -85,6 +88,8 @@ async def run_update_handler(run: Callable[[], Awaitable[Any]]) -> Any:
     except Exception as error:
         if find_registry() and _is_failure(error):
             raise_if_incomplete(await _wait_for_background_undos())
+        else:
+            _explain_pause(error)
         raise
     raise_if_incomplete(await _wait_for_background_undos())
     return result
@@ -102,6 +107,7 @@ async def run_signal_handler(
         raise
     except (Exception, asyncio.CancelledError) as error:
         if not _has_saga() or not _is_failure(error):
+            _explain_pause(error)
             raise
         registry = ensure_registry()
         if registry.has_handler_failed or (registry.is_closing and _is_caused_by_closing(error)):
@@ -117,6 +123,12 @@ async def run_signal_handler(
             workflow.logger.error(f"a signal handler failed, and the signal is dropped: {error}")
     else:
         await _wait_for_background_undos()
+
+
+def _explain_pause(error: BaseException) -> None:
+    """Log the state of the sagas if an error that is not a workflow failure leaves any of them open."""
+    if (registry := find_registry()) and registry.get_unfinished():
+        log_paused_saga(error)
 
 
 def _enter_handler() -> None:

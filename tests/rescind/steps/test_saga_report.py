@@ -31,6 +31,8 @@ KEYS = ",".join(f"{name}:{base64.b64encode(name[0].encode() * 32).decode()}" for
 
 
 class Item(Request):
+    """An item whose undo succeeds or is refused."""
+
     can_delete: bool = True
 
 
