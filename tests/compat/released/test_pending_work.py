@@ -1,4 +1,4 @@
-"""The current code continues the sagas and approval requests that a 0.2.0 worker left behind."""
+"""The current code continues the sagas and approval requests that a released worker left behind."""
 
 import asyncio
 import hashlib
@@ -77,15 +77,16 @@ async def decide_and_finish(handle: Handle, update: str, **fields: str) -> None:
     await handle.result()
 
 
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
 async def test_pending_work_survives_an_upgrade(
-    server: Server, stack_environment: dict[str, str], tmp_path: Path
+    release: str, server: Server, stack_environment: dict[str, str], tmp_path: Path
 ) -> None:
     """A step, replans, and a full and a partial undo are approved by their old digests; a stuck undo is retried."""
     address = stack_environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "upgrade"))
-    environment = create_environment(server, "pending_work", address, client.namespace)
+    environment = create_environment(server, f"pending_work_{release}", address, client.namespace)
 
-    async with run_worker("warehouse.py", QUEUE, environment, FOLDER / "rescind-0.2.0.zip", tmp_path):
+    async with run_worker("warehouse.py", QUEUE, environment, FOLDER / f"rescind-{release}.zip", tmp_path):
         large = await start_saga(client, "large", *MANY_ITEMS)
         replan = await start_plan(client, FAILS_IN_ACTIVITY, "replanned")
         reworded = await start_plan(client, FAILS_VALIDATION, "reworded")

@@ -1,4 +1,4 @@
-"""Worker processes of 0.2.0 and of the current code share one task queue, its sagas and the sweeper."""
+"""Worker processes of a release and of the current code share one task queue, its sagas and the sweeper."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from rescind.ledger import Ledger, install
 from rescind.recovery import SWEEP_ID
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
-from tests.compat.released.workers import QUEUE, create_environment, run_worker
+from tests.compat.released.workers import LEDGER_VERSIONS, QUEUE, create_environment, run_worker
 from tests.forked import run
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.conftest import server
@@ -31,7 +31,8 @@ __all__ = ["server"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-RELEASES = {"old": FOLDER / "rescind-0.2.0.zip", "new": ROOT}
+PREVIOUS_RELEASES = ["0.3.0", "0.2.0"] if os.environ.get("RESCIND_SOAK") else ["0.3.0"]
+"""The ledger serves 0.2.0 for as long as version 4 is the previous schema version."""
 
 CALLS_BY_ENDING = {
     "commit": "pack charge pack",
@@ -45,15 +46,20 @@ CALLS_BY_ENDING = {
 
 @dataclass
 class Depot:
-    """A namespace and ledger for `depot.py`. Each workflow ID starts with the way that its saga ends."""
+    """A namespace and ledger for `depot.py`. Each workflow ID starts with the way that its saga ends.
+
+    The worker "old" runs `old_release`, and the worker "new" the current code.
+    """
 
     client: Client
     environment: dict[str, str]
     folder: Path
+    old_release: str
 
     def worker(self, release: str, **variables: str) -> AbstractAsyncContextManager[None]:
         environment = self.environment | variables | {"RELEASE": release}
-        return run_worker("depot.py", QUEUE, environment, RELEASES[release], self.folder)
+        source = ROOT if release == "new" else FOLDER / f"rescind-{self.old_release}.zip"
+        return run_worker("depot.py", QUEUE, environment, source, self.folder)
 
     def query(self, statement: str, *values: object) -> list[Any]:
         with psycopg.connect(self.environment["RESCIND_LEDGER_ADMIN_DSN"]) as connection:
@@ -128,19 +134,25 @@ class Depot:
 
 
 @pytest.fixture
-async def depot(server: Server, stack_environment: dict[str, str], tmp_path: Path) -> AsyncIterator[Depot]:
+async def depot(
+    old_release: str, server: Server, stack_environment: dict[str, str], tmp_path: Path
+) -> AsyncIterator[Depot]:
     address = stack_environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "rolling"))
     async with client_with_sweeper(client):
-        yield Depot(client, create_environment(server, uuid.uuid4().hex, address, client.namespace), tmp_path)
+        environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
+        yield Depot(client, environment, tmp_path, old_release)
 
 
+@pytest.mark.parametrize("old_release", PREVIOUS_RELEASES)
 async def test_rolling_upgrade(depot: Depot) -> None:
     """Every call is made once and in order, whichever release starts, continues or undoes the saga."""
     async with AsyncExitStack() as later:
         async with depot.worker("old", INSTALL="1"):
             await depot.start_group("old-to-new")
-            assert depot.query("select max(version) from rescind.installed") == [4]
+            assert depot.query("select max(version) from rescind.installed") == [
+                LEDGER_VERSIONS[depot.old_release]
+            ]
             await asyncio.gather(
                 depot.start_group("old-to-both"),
                 asyncio.to_thread(install, depot.environment["RESCIND_LEDGER_ADMIN_DSN"]),
@@ -152,6 +164,7 @@ async def test_rolling_upgrade(depot: Depot) -> None:
     await depot.assert_consistent()
 
 
+@pytest.mark.parametrize("old_release", PREVIOUS_RELEASES)
 async def test_old_worker_continues_new_sagas(depot: Depot) -> None:
     """After a purge, it repeats no step for a reset or a restart with `once`."""
     async with depot.worker("new", INSTALL="1"):
@@ -171,6 +184,7 @@ async def test_old_worker_continues_new_sagas(depot: Depot) -> None:
         assert depot.read_log("commit-new-to-old") == calls
 
 
+@pytest.mark.parametrize("old_release", ["0.2.0"])
 async def test_old_worker_leaves_sagas_with_new_features(depot: Depot) -> None:
     """It undoes only the plain saga. A new worker undoes the others while the old one still polls their queue."""
     keys, protected = make_keys("first"), ["terminate-locked", "terminate-keyed", "terminate-encrypted"]
