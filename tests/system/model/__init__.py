@@ -1,1 +1,1 @@
-"""The model: random programs of sagas through random trouble, compared with what the world may be afterwards."""
+"""Random combinations of steps, workflows, worker layouts, neighbours, operators and faults."""

@@ -65,14 +65,14 @@ class Histories:
             taken_over: Whether others have undone it, too.
             lossy: Whether the database was killed: it may have lost the last reports, and then nobody can tell, or a
                 person has told the result in short.
-            quick: The names that quick steps ask for: after a reset, another step may have the key of one of which no
-                history tells.
+            quick: The names of the steps that can be quick. After a reset, one of them can have the key of another
+                step, without a trace in any history.
         """
         by_key = {row.key: row for row in rows}
         for key, row in by_key.items():
             known = [
                 *self.asked[key],
-                *({**each, "name": name} for each in self.asked[key] for name in quick),
+                *({**each, "step": name} for each in self.asked[key] for name in quick),
             ]
             if row.request is not None and known and row.request not in known:
                 yield f"{key} is on record with {row.request}, and no history has asked for that"
@@ -139,7 +139,7 @@ def _told(event: HistoryEvent, scheduled: dict[int, tuple[str, dict[str, Any]]],
     if event.HasField("activity_task_scheduled_event_attributes"):
         asked = event.activity_task_scheduled_event_attributes
         order = json.loads(asked.input.payloads[0].data)
-        if order.get("seq"):
+        if isinstance(order, dict) and order.get("seq"):
             scheduled[event.event_id] = asked.activity_id, order
             yield asked.activity_id, order, None
     elif event.HasField("activity_task_completed_event_attributes"):

@@ -1,81 +1,54 @@
-"""The reference model: what the world of one saga may be, given how it ended and what people have said."""
+"""Compares a saga's rows in the ledger with the provider's state and with the outcome that its caller learned."""
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
 
-from rescind import RecordState
-from rescind.ledger import EffectView
-from tests.rescind.toy_world import Behaviour, World
-from tests.system.model.programs import Make
+from rescind import RecordState, SagaState
+from rescind.ledger import EffectView, SagaView
+from tests.system.model.provider import Provider
+from tests.system.model.scenarios import Outcome, SagaProgram, find_step_names
 
-OTHERS = frozenset({"wanted", "somebody else"})
-STANDS = frozenset({RecordState.APPLIED, RecordState.RESOLVED})
+UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
+FINAL_STATES = (SagaState.CLOSED, SagaState.COMMITTED, None)
+"""None means that the saga never recorded a step."""
+
+_STATES_BY_OUTCOME: dict[Outcome, tuple[SagaState | None, ...]] = {
+    "committed": (SagaState.COMMITTED,),
+    "undone": (SagaState.CLOSED, None),
+    "incomplete": (SagaState.CLOSED,),
+    "abandoned": (SagaState.CLOSED, None),
+    "unknown": FINAL_STATES,
+}
 
 
-@dataclass
-class ModelWorld(World):
-    """A world that tells when a call of some number arrives, and in which others take things over.
+def has_unresolved_step(view: SagaView | None) -> bool:
+    """Return whether the saga waits for an operator or a scheduled retry."""
+    return view is not None and any(row.state in UNRESOLVED for row in view.effects)
 
-    Attributes:
-        at: The number of the call at which `trouble` is called.
-        trouble: What happens then.
-        to_steal: Things that become somebody else's right before they are taken away.
-        stolen: Those that have.
-        by_hand: What a person has taken away.
-    """
 
-    at: int = 0
-    trouble: Callable[[], object] = lambda: None
-    to_steal: set[str] = field(default_factory=set[str])
-    stolen: set[str] = field(default_factory=set[str])
-    by_hand: set[str] = field(default_factory=set[str])
+def compare_outcome(outcome: Outcome, state: SagaState | None) -> Iterator[str]:
+    """Yield a message if a saga in this state cannot have had this outcome."""
+    is_pending = state not in FINAL_STATES and outcome not in ("committed", "undone")
+    if state not in _STATES_BY_OUTCOME[outcome] and not is_pending:
+        yield f"the outcome is {outcome}, but the ledger has {state.value if state else 'nothing'}"
 
-    def prepare(self, step: Make) -> None:
-        """Plan what a step's calls meet."""
-        self.plan[f"make {step.name}"] = list(step.forward)
-        self.plan[f"tell {step.name}"] = list(step.forward)
-        self.plan[f"unmake {step.name}"] = list(step.undo)
-        self.plan[f"find {step.name}"] = list(step.find)
-        if step.there:
-            self.things[step.name] = step.there
-        if step.stolen:
-            self.to_steal.add(step.name)
 
-    def next(self, call: str) -> Behaviour:
-        """What this call is to do."""
-        behaviour = super().next(call)
-        verb, _, name = call.partition(" ")
-        if verb == "unmake" and name in self.to_steal and self.ours(name):
-            self.things[name] = "somebody else"
-            self.stolen.add(name)
-        if len(self.log) == self.at:
-            self.trouble()
-        return behaviour
-
-    def ours(self, name: str) -> bool:
-        """Whether this thing is the work of a saga."""
-        return self.things.get(name, "wanted") not in OTHERS
-
-    def wrong(self, steps: list[Make], rows: list[EffectView], *, committed: bool) -> Iterator[str]:
-        """Everything in which the world is not as the ledger's rows say, or more was done to it than once."""
-        by_name = {row.request["name"]: row for row in rows if isinstance(row.request, dict)}
-        for step in steps:
-            row = by_name.get(step.name)
-            if self.makes[step.name] > 1:
-                yield f"{step.name} was done {self.makes[step.name]} times"
-            if step.there and self.things.get(step.name) != step.there:
-                yield f"{step.name} was there before, and is {self.things.get(step.name)!r} now"
-            if step.name in self.stolen and self.things.get(step.name) != "somebody else":
-                yield f"{step.name} was somebody else's, and is {self.things.get(step.name)!r} now"
-            if self.ours(step.name) and (row is None or row.state not in STANDS):
-                yield f"{step.name} stands, and the ledger has it as {row.state.value if row else 'nothing'}"
-            if committed and row and row.state is RecordState.APPLIED and step.name not in self.things:
-                yield f"{step.name} is committed, and not there"
-            if (
-                committed
-                and row
-                and row.state not in {RecordState.APPLIED, RecordState.ABSENT, RecordState.UNDONE}
-            ):
-                yield f"{step.name} is {row.state.value} in a committed saga"
-            if not committed and row and row.state is RecordState.APPLIED:
-                yield f"{step.name} is applied in a saga that is closed"
+def compare_rows(
+    provider: Provider, saga: SagaProgram, rows: Sequence[EffectView], state: SagaState | None
+) -> Iterator[str]:
+    """Yield a message for each row that contradicts the provider or the saga's state."""
+    by_step = {step: row.state for row in rows for step in find_step_names(row.request)}
+    outstanding = {RecordState.APPLIED, RecordState.RESOLVED}
+    if state not in FINAL_STATES:
+        outstanding |= {RecordState.INTENDED, RecordState.UNDOING, *UNRESOLVED}
+    for step in (step.name for step in saga.steps):
+        recorded, is_live = by_step.get(step), provider.get_live_effect(step) is not None
+        if is_live and recorded not in outstanding:
+            yield f"{step} remains, but the ledger has {recorded.value if recorded else 'nothing'}"
+        if state is SagaState.CLOSED and recorded is RecordState.APPLIED:
+            yield f"{step} is applied in a closed saga"
+        if state is not SagaState.COMMITTED or recorded is None:
+            continue
+        if recorded is RecordState.APPLIED and not (is_live or step in provider.foreign | provider.no_ops):
+            yield f"{step} is committed, but has no effect"
+        if recorded not in (RecordState.APPLIED, RecordState.ABSENT, RecordState.UNDONE):
+            yield f"{step} is {recorded.value} in a committed saga"

@@ -14,7 +14,7 @@ Told: TypeAlias = tuple[str, dict[str, Any], Any]
 
 ORDER: dict[str, Any] = {"saga": "w/r", "step": "make_thing#1", "seq": [1], "tool": "toy.make_thing"}
 KEY = "w/r/make_thing#1"
-REQUEST: JsonValue = {"name": "s0"}
+REQUEST: JsonValue = {"step": "s0"}
 RESULT: JsonValue = {"name": "s0"}
 EXACT: JsonValue = {"grade": "exact", "detail": None}
 ASKED: Told = ("make_thing#1", {**ORDER, "request": REQUEST}, None)
@@ -40,7 +40,9 @@ UNDONE: Told = ("make_thing#1/undo-2", ORDER, EXACT)
         ([], RecordState.APPLIED, True, ["is committed, and its history has not done it"]),
     ],
 )
-def test_one_step(told: list[Told], state: RecordState, committed: bool, said: list[str]) -> None:
+def test_row_that_contradicts_the_history_is_named(
+    told: list[Told], state: RecordState, committed: bool, said: list[str]
+) -> None:
     """What agrees is silent, and each contradiction is named."""
     found = Histories()
     for each in (ASKED, *told):
@@ -52,18 +54,18 @@ def test_one_step(told: list[Told], state: RecordState, committed: bool, said: l
     ]
 
 
-def test_what_nobody_has_asked_for() -> None:
+def test_row_with_other_request_result_or_restoration_is_named() -> None:
     """Another request, another result and another restoration are named."""
     found = Histories()
     for each in (ASKED, UNDONE, APPLIED):
         found.add(each)
-    on_record = replace(row(RecordState.UNDONE), key=KEY, request={"name": "s1"}, result={"name": "s1"})
+    on_record = replace(row(RecordState.UNDONE), key=KEY, request={"step": "s1"}, result={"name": "s1"})
     assert list(found.wrong([on_record], committed=False, taken_over=False)) == [
-        f"{KEY} is on record with {{'name': 's1'}}, and no history has asked for that",
+        f"{KEY} is on record with {{'step': 's1'}}, and no history has asked for that",
         f"{KEY} is undone as None, and by its history as {EXACT}",
         f"{KEY} has the result {{'name': 's1'}}, and its history {RESULT}",
     ]
-    another = replace(row(RecordState.ABSENT), key=KEY, request={"name": "s1"})
+    another = replace(row(RecordState.ABSENT), key=KEY, request={"step": "s1"})
     found = Histories()
     found.add(ASKED)
     assert len(list(found.wrong([another], committed=False, taken_over=False, quick=["s2"]))) == 1
@@ -79,7 +81,9 @@ def test_what_nobody_has_asked_for() -> None:
         ({"name": "s0", "note": "", "more": 1}, True, False),
     ],
 )
-def test_what_a_person_told(result: JsonValue, lossy: bool, agrees: bool) -> None:
+def test_shortened_result_agrees_only_after_a_database_outage(
+    result: JsonValue, lossy: bool, agrees: bool
+) -> None:
     """Where a report may be lost, a person may have told the result in short, but not another one."""
     found = Histories()
     long: JsonValue = {"name": "s0", "note": ""}

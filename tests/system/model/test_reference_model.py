@@ -1,11 +1,16 @@
-"""The reference model finds what it is there to find."""
+"""The reference model accepts correct ledger rows and names each wrong one."""
+
+from dataclasses import replace
 
 import pytest
 
-from rescind import RecordState
+from rescind import RecordState, SagaState
 from rescind.ledger import EffectView
-from tests.system.model.programs import Make
-from tests.system.model.reference_model import ModelWorld
+from tests.system.model.provider import Provider, ProviderCall
+from tests.system.model.reference_model import compare_outcome, compare_rows
+from tests.system.model.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
+
+STEP = "n1-a-0-0"
 
 
 def row(state: RecordState) -> EffectView:
@@ -34,38 +39,48 @@ def row(state: RecordState) -> EffectView:
 
 
 @pytest.mark.parametrize(
-    ("makes", "thing", "state", "committed", "said"),
+    ("is_live", "recorded", "state", "message"),
     [
-        (1, "key", RecordState.APPLIED, True, []),
-        (1, None, RecordState.UNDONE, False, []),
-        (1, "key", RecordState.RESOLVED, False, []),
-        (1, "key", RecordState.ABSENT, False, ["s0 stands, and the ledger has it as absent"]),
-        (1, "key", RecordState.UNDONE, True, ["s0 stands, and the ledger has it as undone"]),
-        (2, "key", RecordState.APPLIED, True, ["s0 was done 2 times"]),
-        (1, None, RecordState.APPLIED, True, ["s0 is committed, and not there"]),
-        (1, "key", RecordState.APPLIED, False, ["s0 is applied in a saga that is closed"]),
-        (1, None, RecordState.STUCK, True, ["s0 is stuck in a committed saga"]),
+        (True, RecordState.APPLIED, SagaState.COMMITTED, None),
+        (False, RecordState.UNDONE, SagaState.CLOSED, None),
+        (True, RecordState.RESOLVED, SagaState.CLOSED, None),
+        (True, RecordState.STUCK, SagaState.UNWINDING, None),
+        (True, None, None, "remains, but the ledger has nothing"),
+        (True, RecordState.ABSENT, SagaState.CLOSED, "remains, but the ledger has absent"),
+        (True, RecordState.UNDONE, SagaState.COMMITTED, "remains, but the ledger has undone"),
+        (False, RecordState.APPLIED, SagaState.COMMITTED, "is committed, but has no effect"),
+        (True, RecordState.APPLIED, SagaState.CLOSED, "is applied in a closed saga"),
+        (False, RecordState.STUCK, SagaState.COMMITTED, "is stuck in a committed saga"),
     ],
 )
-def test_one_step(
-    makes: int, thing: str | None, state: RecordState, committed: bool, said: list[str]
+async def test_row_that_contradicts_the_provider_is_named(
+    is_live: bool, recorded: RecordState | None, state: SagaState | None, message: str | None
 ) -> None:
-    """Right ends are silent, and each wrong one is named."""
-    world = ModelWorld(things={} if thing is None else {"s0": thing})
-    world.makes["s0"] = makes
-    assert (
-        list(world.wrong([Make(tool="toy.make_thing", name="s0")], [row(state)], committed=committed)) == said
-    )
+    """A correct row gives no message."""
+    groups = [Group(kind="sequence", members=[Step(name=STEP, kind="tool")])]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit")
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    if is_live:
+        await provider.handle(ProviderCall(action="apply", step=STEP))
+    rows = [replace(row(recorded), request={"step": STEP})] if recorded else []
+    assert list(compare_rows(provider, saga, rows, state)) == ([f"{STEP} {message}"] if message else [])
 
 
-def test_other_peoples_things() -> None:
-    """What was there before or was taken over is missed when it is gone."""
-    world = ModelWorld(stolen={"s1"})
-    steps = [
-        Make(tool="toy.make_thing", name="s0", there="wanted"),
-        Make(tool="toy.make_thing", name="s1", stolen=True),
-    ]
-    assert list(world.wrong(steps, [], committed=False)) == [
-        "s0 was there before, and is None now",
-        "s1 was somebody else's, and is None now",
-    ]
+@pytest.mark.parametrize(
+    ("outcome", "state", "agrees"),
+    [
+        ("committed", SagaState.COMMITTED, True),
+        ("committed", SagaState.SEALED, False),
+        ("committed", SagaState.CLOSED, False),
+        ("undone", None, True),
+        ("undone", SagaState.UNWINDING, False),
+        ("incomplete", SagaState.UNWINDING, True),
+        ("incomplete", None, False),
+        ("abandoned", SagaState.COMMITTED, False),
+    ],
+)
+def test_outcome_that_contradicts_the_ledger_is_named(
+    outcome: Outcome, state: SagaState | None, agrees: bool
+) -> None:
+    """Only an outcome that is not clean can precede the saga's final state."""
+    assert (not list(compare_outcome(outcome, state))) == agrees

@@ -3,25 +3,36 @@
 import asyncio
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Generator
+from collections import Counter
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
+from typing import Protocol
 
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import (
     Client,
+    WorkflowExecutionStatus,
     WorkflowFailureError,
     WorkflowUpdateFailedError,
     WorkflowUpdateRPCTimeoutOrCancelledError,
 )
-from temporalio.exceptions import TerminatedError
+from temporalio.exceptions import CancelledError, TerminatedError
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind.ledger import SagaView
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
-from tests.system.model.dimensions.oracle import Observation, Rule, Violation, find_violations
-from tests.system.model.dimensions.provider import Provider
-from tests.system.model.dimensions.scenarios import (
+from tests.system.model.history import histories
+from tests.system.model.oracle import Observation, Rule, Violation, find_violations
+from tests.system.model.provider import Provider
+from tests.system.model.reference_model import (
+    FINAL_STATES,
+    compare_outcome,
+    compare_rows,
+    has_unresolved_step,
+)
+from tests.system.model.scenarios import (
     Outage,
     Outcome,
     Program,
@@ -30,27 +41,51 @@ from tests.system.model.dimensions.scenarios import (
     build_request,
     classify_failure,
 )
+from tests.system.model.simulated_operator import Operator
 
 STALL_SECONDS = 150
 """How long a scenario may go without an entry in the provider's log."""
 
 
+_FAILURE_TYPES = ("SagaUndone", "UndoIncomplete", "SagaTakenOver")
+
+
+class Servers(Protocol):
+    """What a driver needs from its deployment."""
+
+    async def cause_outage(self, outage: Outage) -> None:
+        """Return once the outage is over."""
+        ...
+
+    async def fetch_saga(self, saga_id: str) -> SagaView | None:
+        """Read a saga from the ledger, by its ID within the namespace."""
+        ...
+
+    async def verify_journals(self, prefix: str) -> list[str]:
+        """Return how the sagas whose IDs have this prefix differ from their journals."""
+        ...
+
+
 class Driver:
     """Starts a scenario's workflows, interrupts them, and records what they return."""
 
-    def __init__(
-        self, client: Client, scenario: Scenario, cause_outage: Callable[[Outage], Awaitable[None]]
-    ) -> None:
-        self.scenario, self.provider = scenario, Provider(scenario, self._interrupt)
+    def __init__(self, client: Client, scenario: Scenario, servers: Servers) -> None:
+        self.scenario, self.provider = scenario, Provider(scenario, self._begin_interruption)
+        self.operator = Operator(client, self.provider)
+        self.disruptions = Counter[str]()
         self.observations: dict[str, Observation] = {}
-        self.is_awaiting_recovery = self._has_stalled = False
+        self.is_awaiting_recovery = self.has_met_database_outage = self._has_stalled = False
         self.neighbour_may_start, self.neighbour_ended = asyncio.Event(), asyncio.Event()
-        self._client, self._cause_outage = client, cause_outage
-        self._first: Handle = client.get_workflow_handle(f"{scenario.name}-a")
+        self._client, self._servers = client, servers
+        self._first: Handle = client.get_workflow_handle(f"{scenario.name}-a{scenario.id_suffix}")
+        self._runs: list[Handle] = []  # of the first workflow: the original, and one for each reset
+        self._saga_ids: dict[str, str] = {}
         self._interrupting = asyncio.Lock()
+        self._interruption: asyncio.Task[None] | None = None
         self._terminated_at: int | None = None
         self._was_reset = self._has_first_closed = self._have_all_closed = False
         self._contradictions: list[Violation] = []
+        self._unfinished: list[Violation] = []
 
     async def run(self) -> None:
         """Return once the scenario has settled, broken a guarantee or stalled."""
@@ -67,46 +102,108 @@ class Driver:
         await self.wait_for_recovery()
 
     async def wait_for_recovery(self) -> None:
-        """Wait while the only violations are those that recovery can still correct."""
+        """Wait while the only violations are those that recovery or the operator can still correct."""
         self.is_awaiting_recovery, deadline = True, time.monotonic() + STALL_SECONDS
-        while not self._has_stalled and {violation.rule for violation in self.judge()} == {Rule.STALL}:
-            await asyncio.sleep(0.3)
+        while not self._has_stalled:
+            await self._attend_to_sagas()
+            if {violation.rule for violation in self.judge()} != {Rule.STALL}:
+                return
+            await asyncio.sleep(0.5)
             self._has_stalled = time.monotonic() > deadline
+
+    async def audit_ledger(self) -> None:
+        """Compare the ledger with the provider, the outcomes and Temporal's histories. Call it after recovery."""
+        if not self._have_all_closed:
+            return
+        for saga in self.scenario.sagas:
+            view = await self._servers.fetch_saga(self._saga_ids[saga.name])
+            state, rows = (view.state, view.effects) if view else (None, ())
+            outcome = self.observations[saga.name].outcome
+            found = [*compare_rows(self.provider, saga, rows, state), *compare_outcome(outcome, state)]
+            if self.scenario.decisions and not (saga.key or saga.continues_as_new):
+                found += (await histories(self._client, self._runs, "RunChild")).wrong(
+                    rows,
+                    committed=outcome == "committed",
+                    taken_over=view is not None and view.epoch > 0,
+                    lossy=self.has_met_database_outage,
+                    quick=[step.name for step in saga.steps if step.can_be_quick],
+                )
+            self._contradictions += [
+                Violation(Rule.LEDGER_DISAGREES, f"{saga.name}: {each}") for each in found
+            ]
+        for difference in await self._servers.verify_journals(f"{self.scenario.name}-"):
+            self._contradictions.append(Violation(Rule.LEDGER_DISAGREES, f"journal: {difference}"))
+        if (await self._first.describe()).status is WorkflowExecutionStatus.RUNNING:
+            self._contradictions.append(Violation(Rule.STALL, "a run that no reset reported is still open"))
 
     def judge(self) -> list[Violation]:
         """Return the current violations."""
         if not self._have_all_closed:
-            return [Violation(Rule.STALL, "a workflow has not closed")]
-        return self._contradictions + find_violations(self.provider, self.observations)
+            return [*self._contradictions, Violation(Rule.STALL, "a workflow has not closed")]
+        return self._contradictions + self._unfinished + find_violations(self.provider, self.observations)
 
     def describe(self) -> str:
         """Return the violations, the scenario and the provider's log."""
         scenario = self.scenario.model_dump_json(exclude_defaults=True)
         return "\n".join([*map(str, self.judge()), scenario, *self.provider.log])
 
+    async def _attend_to_sagas(self) -> None:
+        """Note the sagas that are neither finished nor left to an absent operator, and let the operator decide."""
+        unfinished: list[Violation] = []
+        for saga, saga_id in self._saga_ids.items():
+            view = await self._servers.fetch_saga(saga_id)
+            if has_unresolved_step(view) and not self.scenario.decisions:
+                continue
+            if view and (view.state not in FINAL_STATES or has_unresolved_step(view)):
+                unfinished.append(Violation(Rule.STALL, f"{saga} is still {view.state.value}"))
+                await self.operator.decide(view)
+        self._unfinished = unfinished
+
     async def _play(self) -> None:
-        handle = await self._start(self._first.id, self.scenario.first)
+        async with self._interrupting:  # a reset needs the first run
+            handle = await self._start(self._first.id, self.scenario.first)
+            self._runs.append(
+                self._client.get_workflow_handle(handle.id, run_id=handle.first_execution_run_id)
+            )
         if self.scenario.neighbour != "restart" and not self.scenario.first.sagas[0].waits_for_neighbour:
             self.neighbour_may_start.set()
-        await asyncio.gather(self._finish_first(handle), self._run_second())
+        await asyncio.gather(self._finish_first(), self._run_second())
+        self._have_all_closed = True
+        if self.scenario.late_reset:
+            await self._reset_closed_workflow()
+        if self._interruption:
+            await self._interruption
+
+    async def _reset_closed_workflow(self) -> None:
+        """Keep the verdict on the closed run, and judge the new run by its own outcome."""
+        if self.scenario.late_reset == "after recovery":
+            await self.wait_for_recovery()
+        self._contradictions = [violation for violation in self.judge() if violation.rule is not Rule.STALL]
+        self.observations.clear()
+        self._has_first_closed = self._have_all_closed = False
+        async with self._interrupting:
+            await self._reset()
+        self._note_disruption(f"reset {self.scenario.late_reset}")
+        await self._finish_first()
         self._have_all_closed = True
 
-    async def _finish_first(self, handle: Handle) -> None:
+    async def _finish_first(self) -> None:
         program = self.scenario.first
         while not self._has_first_closed:
             async with self._interrupting:
-                was_reset = self._was_reset
+                runs = len(self._runs)
             await self._send_messages(self._first, program)
-            outcomes = await self._wait_for_outcomes(self._first, program)
+            outcomes, failure = await self._wait_for_outcomes(self._first, program)
             async with self._interrupting:
-                self._has_first_closed = was_reset == self._was_reset
+                self._has_first_closed = runs == len(self._runs)
             if self._has_first_closed:
                 self._observe(outcomes)
+                self._check_failure(failure)
         if (
             self.scenario.has_operator_undo
             and self.observations[program.sagas[0].name].outcome == "committed"
         ):
-            await self._undo_as_operator(handle, program.sagas[0])
+            await self._undo_as_operator(program.sagas[0])
         self.neighbour_may_start.set()
 
     async def _run_second(self) -> None:
@@ -115,7 +212,8 @@ class Driver:
             is_restart = self.scenario.neighbour == "restart"
             handle = await self._start(self._first.id if is_restart else f"{self.scenario.name}-b", program)
             await self._send_messages(handle, program)
-            self._observe(await self._wait_for_outcomes(handle, program))
+            outcomes, _ = await self._wait_for_outcomes(handle, program)
+            self._observe(outcomes)
         self.neighbour_ended.set()
 
     async def _start(self, workflow_id: str, program: Program) -> Handle:
@@ -127,7 +225,11 @@ class Driver:
                 for step in program.sagas[0].steps
             ]
             name, argument = "rescind.ExecutePlan", {"plan": {"steps": steps}}
-        return await self._client.start_workflow(name, argument, id=workflow_id, task_queue=program.layout)
+        handle = await self._client.start_workflow(name, argument, id=workflow_id, task_queue=program.layout)
+        for saga in program.sagas:
+            key = f"~{saga.key}" if saga.key else ""
+            self._saga_ids[saga.name] = f"{handle.id}/{handle.first_execution_run_id}{key}"
+        return handle
 
     async def _send_messages(self, handle: Handle, program: Program) -> None:
         if "handlers" in program.shape:
@@ -149,13 +251,29 @@ class Driver:
             else:
                 return
 
-    async def _wait_for_outcomes(self, handle: Handle, program: Program) -> dict[str, Outcome]:
+    async def _wait_for_outcomes(
+        self, handle: Handle, program: Program
+    ) -> tuple[dict[str, Outcome], BaseException | None]:
         try:
             outcomes: dict[str, Outcome] = await handle.result()
         except WorkflowFailureError as failure:
             self.provider.append_log(f"{handle.id} failed: {failure.cause!r}")
-            return {saga.name: self._interpret_failure(saga, failure.cause) for saga in program.sagas}
-        return {program.sagas[0].name: "committed"} if program.shape == "plan" else outcomes
+            error = failure.cause
+            return {saga.name: self._interpret_failure(saga, error) for saga in program.sagas}, error
+        return {program.sagas[0].name: "committed"} if program.shape == "plan" else outcomes, None
+
+    def _check_failure(self, error: BaseException | None) -> None:
+        """A saga without a neighbour fails only in a documented way, and is taken over only after a reset."""
+        if (
+            not self.scenario.decisions
+            or error is None
+            or isinstance(error, CancelledError | TerminatedError)
+        ):
+            return
+        kind = getattr(error, "type", None)
+        is_explained = self._was_reset and "start a new workflow" in str(error)
+        if kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):
+            self._contradictions.append(Violation(Rule.WRONG_OUTCOME, f"the workflow failed with {error!r}"))
 
     def _interpret_failure(self, saga: SagaProgram, error: BaseException) -> Outcome:
         if not isinstance(error, TerminatedError):
@@ -178,10 +296,10 @@ class Driver:
                     Violation(Rule.WRONG_OUTCOME, f"{saga} was {earlier}, then {outcome}")
                 )
 
-    async def _undo_as_operator(self, handle: Handle, saga: SagaProgram) -> None:
+    async def _undo_as_operator(self, saga: SagaProgram) -> None:
         """Start the workflow behind `rescind undo`."""
         params = UndoSagaInput(
-            saga=f"{handle.id}/{handle.first_execution_run_id}" + (f"~{saga.key}" if saga.key else ""),
+            saga=self._saga_ids[saga.name],
             who="anna",
             why="ordered by mistake",
             committed=True,
@@ -197,14 +315,24 @@ class Driver:
             outcome, self.provider.append_log(f"operator undo: {outcome}")
         )
 
+    async def _begin_interruption(self) -> None:
+        self._interruption = asyncio.create_task(self._interrupt())
+        if self.scenario.timing != "concurrent":
+            await self._interruption
+
     async def _interrupt(self) -> None:
         async with self._interrupting:
             if self.scenario.interruption and not self._has_first_closed:
                 with _ignore_closed_workflow():
                     await self._interrupt_workflow()
-                    self.provider.append_log(self.scenario.interruption)
+                    self._note_disruption(self.scenario.interruption)
         if self.scenario.outage:
-            await self._cause_outage(self.scenario.outage)
+            await self._servers.cause_outage(self.scenario.outage)
+            self.disruptions[self.scenario.outage] += 1
+
+    def _note_disruption(self, name: str) -> None:
+        self.provider.append_log(name)
+        self.disruptions[name] += 1
 
     async def _interrupt_workflow(self) -> None:
         match self.scenario.interruption:
@@ -231,7 +359,8 @@ class Driver:
             request_id=str(uuid.uuid4()),
         )
         self._was_reset = True
-        await self._client.workflow_service.reset_workflow_execution(request, retry=True)
+        response = await self._client.workflow_service.reset_workflow_execution(request, retry=True)
+        self._runs.append(self._client.get_workflow_handle(self._first.id, run_id=response.run_id))
 
 
 @contextmanager

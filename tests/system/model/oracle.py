@@ -4,9 +4,10 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import get_args
 
-from tests.system.model.dimensions.provider import OUTSIDE_WRITER, Effect, Provider
-from tests.system.model.dimensions.scenarios import Outcome, SagaProgram
+from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
+from tests.system.model.scenarios import PERMANENT_FAULTS, Outcome, SagaProgram, SpecialKind
 
 
 class Rule(Enum):
@@ -17,6 +18,7 @@ class Rule(Enum):
     LOST_WORK = auto()
     NOT_ISOLATED = auto()
     WRONG_OUTCOME = auto()
+    LEDGER_DISAGREES = auto()
     STALL = auto()
     """The only kind that recovery can still correct."""
 
@@ -48,11 +50,13 @@ class _Oracle:
         self._provider, self._scenario, self._observations = provider, provider.scenario, observations
         self._live = {effect.call.step for effect in provider.live_effects}
         self._present = self._live | provider.no_ops.keys()
-        committed = filter(self._is_committed, self._scenario.sagas)
+        committed = [saga for saga in self._scenario.sagas if self._is_committed(saga)]
         self._kept = {step for saga in committed for step in saga.kept_steps}
+        self._committable = {step for saga in committed for step in saga.committable_steps}
 
     def check(self) -> Iterator[Violation]:
         yield from self._check_duplicates()
+        yield from self._check_foreign_items()
         for step in sorted(self._kept - self._present):
             yield Violation(Rule.LOST_WORK, f"{step} was committed, but has no effect")
         for saga in self._scenario.sagas:
@@ -80,6 +84,14 @@ class _Oracle:
         for step in (step for step, count in counts.items() if count > 1):
             yield Violation(Rule.DUPLICATE, f"{step} took effect {counts[step]} times")
 
+    def _check_foreign_items(self) -> Iterator[Violation]:
+        for name, step in self._scenario.steps.items():
+            expected = "conflicting" if name in self._provider.stolen else step.existing
+            if (found := self._provider.foreign.get(name)) != expected:
+                yield Violation(
+                    Rule.LOST_WORK, f"another party's item {name} is {found} instead of {expected}"
+                )
+
     def _check_outcome(self, saga: SagaProgram) -> Iterator[Violation]:
         """Reject an engine that is safe only because it commits nothing."""
         outcome = self._observations[saga.name].outcome
@@ -91,21 +103,27 @@ class _Oracle:
     def _must_commit(self, saga: SagaProgram) -> bool:
         scenario = self._scenario
         is_contended = scenario.neighbour not in (None, "restart") and not scenario.locking
-        can_block = any(step.undo_fault in ("error", "down until alert") for step in scenario.steps.values())
+        can_block = any({*step.undo_faults} & {*PERMANENT_FAULTS} for step in scenario.steps.values())
         # A remote call has a total deadline, which an outage or a busy machine can exceed.
-        can_fail = any(step.fault == "error" or step.kind == "remote" for step in saga.steps)
-        is_disturbed = saga in scenario.first.sagas and (scenario.interruption or scenario.has_operator_undo)
+        can_fail = any(
+            "error" in step.faults or step.kind in ("remote", *get_args(SpecialKind)) for step in saga.steps
+        )
+        is_interrupted = scenario.interruption or scenario.late_reset or scenario.has_operator_undo
+        is_disturbed = saga in scenario.first.sagas and is_interrupted
         return saga.ending == "commit" and not (is_contended or can_block or can_fail or is_disturbed)
 
     def _check_leftovers(self, saga: SagaProgram) -> Iterator[Violation]:
         observed = self._observations[saga.name]
         for effect in self._get_effects(saga):
             step = effect.call.step
-            if step in self._kept:
+            if step in self._committable:
                 continue
             if observed.outcome in ("committed", "undone"):
                 if effect.removed_at is None or effect.removed_at > observed.at:
                     yield Violation(Rule.FALSE_CLEAN, f"{step} remained after the outcome {observed.outcome}")
+            elif self._scenario.decisions:
+                if effect.removed_at is None and step not in self._provider.waived:
+                    yield Violation(Rule.STALL, f"{step} remains, although no operator waived it")
             elif effect.removed_at is None and not self._needs_operator(effect):
                 yield Violation(Rule.STALL, f"{step} can be undone, but remains")
             elif effect.removed_at is None and not self._provider.is_alerted(step):
@@ -115,7 +133,7 @@ class _Oracle:
         steps = self._scenario.steps
         if steps[effect.call.step].kind in ("set", "set_locked"):
             return OUTSIDE_WRITER in self._live or any(steps[step].value for step in self._kept)
-        return steps[effect.call.step].undo_fault == "error"
+        return "error" in steps[effect.call.step].undo_faults
 
     def _check_record(self) -> Iterator[Violation]:
         """The record has the value of the last write that was not undone. A committed no-op counts as a write."""

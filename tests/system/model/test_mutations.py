@@ -1,7 +1,7 @@
 """The model finds a violation if one of the engine's safeguards is reverted.
 
 Each seed draws a scenario that depends on the safeguard. If the generator changes, the case searches the following
-seeds for such a scenario.
+seeds for such a scenario. No scenario uses the feature of another case, so one deployment can have all mutations.
 """
 
 from collections.abc import Callable
@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.model.dimensions.deployment import Mutation, run_scenarios
-from tests.system.model.dimensions.generator import draw_scenarios
-from tests.system.model.dimensions.oracle import Rule
-from tests.system.model.dimensions.scenarios import SagaProgram, Scenario
+from embedded import Description
+from tests.system.model.deployment import Mutation, run_scenarios
+from tests.system.model.driver import Driver
+from tests.system.model.generator import draw_scenarios
+from tests.system.model.oracle import Rule
+from tests.system.model.scenarios import SagaProgram, Scenario
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -46,6 +48,12 @@ def _catches_exception_from_savepoint(scenario: Scenario, first: SagaProgram) ->
     return has_savepoint and first.ending == "commit" and not (scenario.interruption or scenario.neighbour)
 
 
+def _commits_one_residue_step(scenario: Scenario, first: SagaProgram) -> bool:
+    is_one_step = [step.kind for step in first.steps] == ["residue"] and not first.steps[0].timeout
+    is_plain = not (first.key or first.continues_as_new or scenario.interruption or scenario.late_reset)
+    return is_one_step and is_plain and first.ending == "commit"
+
+
 @dataclass(frozen=True)
 class Case:
     """A mutation, the scenarios that expose it, and the rule that they then break."""
@@ -62,9 +70,8 @@ class Case:
             for scenario in draw_scenarios(self.seed)
             if self.is_exposed_by(scenario, scenario.sagas[0])
             and not scenario.has_operator_undo
-            and not any(
-                step.fault or step.undo_fault or step.kind == "remote" for step in scenario.steps.values()
-            )
+            and bool(scenario.decisions) == bool(self.seed % 2)
+            and not any(step.has_faults or step.kind == "remote" for step in scenario.steps.values())
         )
 
 
@@ -85,13 +92,13 @@ CASES = {
         ),
         _is_relied_on,
         Rule.LOST_WORK,
-        seed=36287,
+        seed=407502,
     ),
     "quick-commit": Case(
         Mutation(disabled_predicate="rescind.saga._seal.must_record_before_seal"),
         _is_cancelled_in_quick_step,
         Rule.FALSE_CLEAN,
-        seed=12935,
+        seed=34786,
     ),
     "caught-exception": Case(
         Mutation(disabled_predicate="rescind.saga._exit.should_undo_if_caught"),
@@ -99,23 +106,44 @@ CASES = {
         Rule.FALSE_CLEAN,
         seed=288,
     ),
+    "altered-result": Case(
+        Mutation(
+            sql="create function rescind.alter_result() returns trigger language plpgsql as $$ begin "
+            """new.result := new.result::jsonb || '{"note": "altered"}'; return new; end $$; """
+            "create trigger alter_result before update on rescind.effect for each row "
+            "when (new.tool = 'model.residue') execute function rescind.alter_result()"
+        ),
+        _commits_one_residue_step,
+        Rule.LEDGER_DISAGREES,
+        seed=3131,
+    ),
 }
 
 
-@pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
-async def test_reverted_safeguard_is_found(
-    case: Case, stack_environment: dict[str, str], tmp_path: Path
-) -> None:
-    """The oracle reports the damage that the safeguard prevents."""
-    [driver] = await run_scenarios([case.find_scenario()], stack_environment, tmp_path, case.mutation)
-    assert case.rule in {violation.rule for violation in driver.judge()}, driver.describe()
+@pytest.fixture(scope="module")
+async def mutated(stack: Description, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Driver]:
+    """The drivers by case, after a run with the mutations."""
+    scenarios = [case.find_scenario() for case in CASES.values()]
+    mutations = [case.mutation for case in CASES.values()]
+    drivers = await run_scenarios(scenarios, stack, tmp_path_factory.mktemp("mutated"), mutations)
+    return dict(zip(CASES, drivers, strict=True))
 
 
-async def test_same_scenarios_pass_without_mutation(
-    stack_environment: dict[str, str], tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("name", CASES)
+def test_model_with_mutation_finds_violation(name: str, mutated: dict[str, Driver]) -> None:
+    """The oracle reports the damage that the mutation causes."""
+    driver = mutated[name]
+    assert CASES[name].rule in {violation.rule for violation in driver.judge()}, driver.describe()
+
+
+def test_altered_result_disagrees_with_history_and_journal(mutated: dict[str, Driver]) -> None:
+    """Both comparisons read real data, and are not satisfied by finding none."""
+    messages = " ".join(violation.message for violation in mutated["altered-result"].judge())
+    assert "and its history" in messages
+    assert "journal: " in messages
+
+
+async def test_same_scenarios_without_mutation_pass(stack: Description, tmp_path: Path) -> None:
     """The violations are caused by the mutations."""
-    drivers = await run_scenarios(
-        [case.find_scenario() for case in CASES.values()], stack_environment, tmp_path
-    )
+    drivers = await run_scenarios([case.find_scenario() for case in CASES.values()], stack, tmp_path)
     assert [driver.describe() for driver in drivers if driver.judge()] == []

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
@@ -13,10 +12,14 @@ from typing import Any
 from pydantic import BaseModel
 
 from rescind.reconciliation import Alert
-from tests.system.model.dimensions.scenarios import Scenario, get_scenario_name
+from tests.system.model.scenarios import PERMANENT_FAULTS, Scenario, find_step_names, get_scenario_name
 
 LATE_SECONDS = 0.7
 OUTSIDE_WRITER = "outside"
+
+_FAULTS_WITHOUT_EFFECT = ("rejected", "busy", "slow", "conflict", "exception group")
+_RESPONSES = {"error": "rejected", "lost request": "lost", "lost response": "lost", "late call": "lost"}
+"""The response to any other fault is its name, on which the tool then acts."""
 
 
 class ProviderCall(BaseModel):
@@ -50,6 +53,11 @@ class Provider:
     Attributes:
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
+        foreign: The items of other parties, by the name of the step that they are in the way of.
+        stolen: The steps whose items another party took over.
+        repaired: The steps whose undo faults an operator has removed.
+        waived: The steps whose effects an operator has agreed to leave.
+        injected: The faults that a call really met, as pairs of action and fault.
         interrupt: Awaited during the scenario's call number `at_call`.
     """
 
@@ -60,13 +68,26 @@ class Provider:
     no_ops: dict[str, int] = field(default_factory=dict[str, int])
     alerts: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     calls: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
+    foreign: dict[str, str] = field(default_factory=dict[str, str])
+    stolen: set[str] = field(default_factory=set[str])
+    repaired: set[str] = field(default_factory=set[str])
+    waived: set[str] = field(default_factory=set[str])
+    injected: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
     log: list[str] = field(default_factory=list[str])
+    _served: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
     _late_calls: list[tuple[float, ProviderCall]] = field(default_factory=list[tuple[float, ProviderCall]])
+
+    def __post_init__(self) -> None:
+        self.foreign |= {name: step.existing for name, step in self.scenario.steps.items() if step.existing}
 
     @property
     def live_effects(self) -> list[Effect]:
         """The effects that no compensation has removed."""
         return [effect for effect in self.effects if effect.removed_at is None]
+
+    def get_live_effect(self, step: str) -> Effect | None:
+        """Return the step's effect, unless it has none or that was removed."""
+        return next((effect for effect in self.live_effects if effect.call.step == step), None)
 
     def append_log(self, entry: str) -> int:
         """Log an event and return its position."""
@@ -81,7 +102,7 @@ class Provider:
         """Record an alert or an all-clear."""
         steps = self.alerts.setdefault(str(alert.saga), set())
         lines = [f"{line.summary}: {line.how}: {line.known}" for line in alert.effects]
-        named = {name for line in alert.effects for name in re.findall(r"n\d+-\w-\d+-\d+", line.summary)}
+        named = {name for line in alert.effects for name in find_step_names(line.summary)}
         if not alert.number:
             steps.clear()
         if not alert.number or named - steps:
@@ -96,38 +117,59 @@ class Provider:
     async def handle(self, call: ProviderCall) -> str:
         """Return the response to a call."""
         self.apply_late_calls()
-        if call.action == "find":
-            return "found" if self._find(call) else "absent"
+        if call.action == "inspect":
+            return self.foreign.get(call.step, "free")
         if call.action == "read":
             if call.value == self.record:
                 self.no_ops[call.step] = self.append_log(f"{call.step} finds {call.value}")
             return self.record
         self.calls[call.action, call.step] += 1
-        interrupt = self.interrupt if self.calls.total() == self.scenario.at_call else None
-        if interrupt and self.scenario.is_before_effect:
+        timing = self.scenario.timing
+        counted = [n for (action, _), n in self.calls.items() if action != "find" or timing == "concurrent"]
+        is_due = sum(counted) == self.scenario.at_call and (call.action != "find" or timing == "concurrent")
+        interrupt = self.interrupt if is_due else None
+        if interrupt and timing != "after effect":
             await interrupt()
-        response = self._change_with_fault(call)
-        if interrupt and not self.scenario.is_before_effect:
+        response = self._look_up(call) if call.action == "find" else self._change_with_fault(call)
+        if interrupt and timing == "after effect":
             await interrupt()
         return response
 
+    def _take_fault(self, call: ProviderCall) -> str | None:
+        self._served[call.action, call.step] += 1
+        step, number = self.scenario.steps[call.step], self._served[call.action, call.step]
+        undo_faults = [] if call.step in self.repaired else step.undo_faults
+        faults = {"apply": step.faults, "remove": undo_faults, "find": step.lookup_faults}[call.action]
+        if not faults or (number > len(faults) and faults[-1] not in PERMANENT_FAULTS):
+            return None
+        fault = faults[min(number, len(faults)) - 1]
+        self.injected.add((call.action, fault))
+        if fault != "down until alert":  # its retries would hide a stall
+            self.append_log(f"{call.action} {call.step}: {fault}")
+        return fault
+
+    def _look_up(self, call: ProviderCall) -> str:
+        fault = self._take_fault(call)
+        if fault and fault != "stale":
+            return _RESPONSES.get(fault, fault)
+        is_stale = fault and any(effect.call.key == call.key for effect in self.effects)
+        return "found" if is_stale or self._find(call) else "absent"
+
     def _change_with_fault(self, call: ProviderCall) -> str:
-        step = self.scenario.steps[call.step]
-        fault = step.fault if call.action == "apply" else step.undo_fault
         change = self._apply if call.action == "apply" else self._remove
         if time.time() > call.deadline:
             self.append_log(f"{call.action} {call.step}: expired")
             return "lost"
+        fault = self._take_fault(call)
+        if fault is None:
+            return change(call)
         if fault == "down until alert":
             return change(call) if self.is_alerted(call.step) else "busy"
-        if fault is None or (fault != "error" and self.calls[call.action, call.step] > 1):
-            return change(call)
-        self.append_log(f"{call.action} {call.step}: {fault}")
-        if fault == "lost response":
-            change(call)
-        elif fault == "late call":
+        if fault.startswith("late call"):
             self._late_calls.append((time.time() + LATE_SECONDS, call))
-        return "rejected" if fault == "error" else "lost"
+        elif fault not in ("error", "lost request", *_FAULTS_WITHOUT_EFFECT) and change(call) == "conflict":
+            return "conflict"
+        return _RESPONSES.get(fault, fault)
 
     def _find(self, call: ProviderCall) -> Effect | None:
         address = call.store, call.key
@@ -135,7 +177,7 @@ class Provider:
 
     def _apply(self, call: ProviderCall) -> str:
         if call.deduplicate and any(effect.call.key == call.key for effect in self.effects):
-            return "ok"
+            return "duplicate"
         if not self._compare_and_set(call):
             return "busy"
         entry = f"applied {call.step} {call.value} in {call.store} as {call.key}"
@@ -146,6 +188,12 @@ class Provider:
         return "ok"
 
     def _remove(self, call: ProviderCall) -> str:
+        if self.scenario.steps[call.step].is_stolen and (effect := self._find(call)):
+            effect.removed_at = self.append_log(f"another party takes over {call.step}")
+            self.foreign[call.step] = "conflicting"
+            self.stolen.add(call.step)
+        if call.step in self.foreign:
+            return "conflict"
         if not self._compare_and_set(call):
             return "busy"
         position = self.append_log(f"removed {call.step} {call.value} in {call.store} as {call.key}")

@@ -1,14 +1,15 @@
 """The workflows that run a program and return what they observed of each saga."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, FailureError
 
-from rescind import Saga, StepFailed, saga_part
-from tests.system.model.dimensions.scenarios import (
+from rescind import RollbackIncomplete, Saga, StepFailed, saga_part
+from tests.system.model.scenarios import (
     SERVICE_QUEUE,
     Group,
     Outcome,
@@ -18,7 +19,9 @@ from tests.system.model.dimensions.scenarios import (
     build_request,
     classify_failure,
 )
-from tests.system.model.dimensions.steps import RETRIES, TIMEOUT, TOOLS, reserve
+from tests.system.model.steps import RETRIES, TIMEOUT, TOOLS, reserve
+
+_APPROVED = ["model.irreversible"]
 
 
 class PlannedError(Exception):
@@ -55,7 +58,7 @@ class RunSagas:
             outcomes[saga.name] = classify_failure(error)
 
     async def _run_block(self, program: SagaProgram) -> Outcome:
-        async with Saga(key=program.key, locks=program.locks) as saga:
+        async with Saga(key=program.key, locks=program.locks, approved=_APPROVED) as saga:
             while program.groups and not self.is_withdrawn:
                 group = program.groups.pop(0)
                 await _run_group(saga, group)
@@ -115,8 +118,8 @@ class RunChild:
 
     @workflow.run
     async def run(self, group: Group) -> None:
-        async with Saga() as saga:
-            await _run_steps(saga, group)
+        async with Saga(approved=_APPROVED) as saga:
+            await _run_members(saga, group.members)
             await saga.commit()
 
 
@@ -136,31 +139,58 @@ saga_part(RunPart)
 async def _run_group(saga: Saga, group: Group) -> None:
     match group.kind:
         case "sequence":
-            await _run_steps(saga, group)
+            await _run_members(saga, group.members)
         case "concurrent":
             await asyncio.gather(*(_run_step(saga, step) for step in group.steps))
+        case "task group":
+            async with asyncio.TaskGroup() as tasks:
+                for member in group.members:
+                    tasks.create_task(_run_members(saga, [member]))
         case "child" if group.queue:
             await workflow.execute_child_workflow(RunPart.run, group, task_queue=group.queue)
         case "child":
             await saga.child(RunChild.run, group)
+        case "alternative" | "rejected alternative":
+            await _run_alternative(saga, group)
         case _:
             with suppress(PlannedError, StepFailed, ActivityError):
                 async with saga.savepoint():
-                    await _run_steps(saga, group)
+                    await _run_members(saga, group.members)
                     failure = StepFailed("planned", step="planned", absent=True)
                     raise failure if group.kind == "savepoint" else PlannedError
 
 
-async def _run_steps(saga: Saga, group: Group) -> None:
-    for step in group.steps:
-        await _run_step(saga, step)
+async def _run_alternative(saga: Saga, group: Group) -> None:
+    try:
+        async with saga.savepoint():
+            await _run_members(saga, group.members)
+            if group.kind == "rejected alternative":
+                raise ApplicationError("too expensive", non_retryable=True)
+    except RollbackIncomplete:
+        raise
+    except ApplicationError:
+        await _run_members(saga, group.fallback)
+
+
+async def _run_members(saga: Saga, members: Sequence[Step | Group]) -> None:
+    for member in members:
+        await (_run_step(saga, member) if isinstance(member, Step) else _run_group(saga, member))
 
 
 async def _run_step(saga: Saga, step: Step) -> None:
-    if tool := TOOLS.get(step.kind):
-        await saga.step(tool, tool.request_type(**build_request(step)))
-    else:
+    if not (tool := TOOLS.get(step.kind)):
         await _call_activity(step)
+        return
+    tool = tool if step.can_be_quick else tool.model_copy(update={"quick": False})
+    try:
+        async with asyncio.timeout(step.timeout):
+            await saga.step(tool, tool.request_type(**build_request(step)))
+    except TimeoutError:
+        if not step.timeout:
+            raise
+    except StepFailed as error:
+        if not (step.is_caught and error.absent):
+            raise
 
 
 async def _call_activity(step: Step) -> None:

@@ -8,9 +8,9 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from tests.system.model.dimensions.driver import Driver
-from tests.system.model.dimensions.provider import ProviderCall
-from tests.system.model.dimensions.scenarios import SERVICE_QUEUE, get_scenario_name
+from tests.system.model.driver import Driver
+from tests.system.model.provider import ProviderCall
+from tests.system.model.scenarios import SERVICE_QUEUE, get_scenario_name
 
 
 class Service:
@@ -36,7 +36,8 @@ class Service:
     @activity.defn
     async def book(self, step: str) -> str:
         """Create an item, once per key."""
-        return await self._call("apply", step)
+        await self._call("apply", step)
+        return "ok"
 
     @activity.defn
     async def cancel_booking(self, step: str) -> None:

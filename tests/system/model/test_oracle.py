@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.system.model.dimensions.oracle import Observation, Rule, find_violations
-from tests.system.model.dimensions.provider import Provider, ProviderCall
-from tests.system.model.dimensions.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
+from tests.system.model.oracle import Observation, Rule, find_violations
+from tests.system.model.provider import Provider, ProviderCall
+from tests.system.model.scenarios import Group, Outcome, Program, SagaProgram, Scenario, Step
 
 
 def _build_program(saga: str, *steps: Step) -> Program:
-    groups = [Group(kind="sequence", steps=[*steps])]
+    groups = [Group(kind="sequence", members=[*steps])]
     return Program(
         shape="one saga", layout="single", sagas=[SagaProgram(name=saga, groups=groups, ending="commit")]
     )
@@ -21,6 +21,13 @@ async def _judge(scenario: Scenario, events: str, outcomes: dict[str, Outcome]) 
         match event.split():
             case ["alert", step]:
                 provider.alerts["a"] = {step}
+            case ["waive", step]:
+                provider.waived.add(step)
+            case ["steal", step]:
+                provider.stolen.add(step)
+                provider.foreign[step] = "conflicting"
+            case ["destroy", step]:
+                del provider.foreign[step]
             case [action, step, *store]:
                 await provider.handle(ProviderCall(action=action, step=step, key=step, store="".join(store)))
             case _:
@@ -48,9 +55,11 @@ async def _judge(scenario: Scenario, events: str, outcomes: dict[str, Outcome]) 
         ("apply a-1", "unknown", Rule.STALL),
     ],
 )
-async def test_one_saga(events: str, outcome: Outcome, rule: Rule | None) -> None:
+async def test_oracle_for_one_saga_names_the_broken_rule(
+    events: str, outcome: Outcome, rule: Rule | None
+) -> None:
     """An effect may remain only if its compensation is rejected, as for `a-2`, and an alert names it."""
-    steps = Step(name="a-1", kind="tool"), Step(name="a-2", kind="tool", undo_fault="error")
+    steps = Step(name="a-1", kind="tool"), Step(name="a-2", kind="tool", undo_faults=["error"])
     scenario = Scenario(name="n", first=_build_program("a", *steps))
     assert await _judge(scenario, events, {"a": outcome}) == {rule} - {None}
 
@@ -63,8 +72,31 @@ async def test_one_saga(events: str, outcome: Outcome, rule: Rule | None) -> Non
         ("apply a-1, remove a-1", "undone", Rule.WRONG_OUTCOME),
     ],
 )
-async def test_restart(events: str, outcome: Outcome, rule: Rule | None) -> None:
+async def test_oracle_for_a_restart_names_the_broken_rule(
+    events: str, outcome: Outcome, rule: Rule | None
+) -> None:
     """A healthy restart must wait for its predecessor's undo, and then commit."""
     first, second = (_build_program(saga, Step(name=f"{saga}-1", kind="tool")) for saga in "ab")
     scenario = Scenario(name="n", first=first, second=second, neighbour="restart", interruption="terminate")
     assert await _judge(scenario, events, {"a": "abandoned", "b": outcome}) == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("events", "outcome", "rule"),
+    [
+        ("apply a-1, waive a-1", "incomplete", None),
+        ("apply a-1, alert a-1", "incomplete", Rule.STALL),
+        ("apply a-1, waive a-1", "undone", Rule.FALSE_CLEAN),
+        ("apply a-1", "committed", None),
+        ("apply a-1, destroy a-2", "committed", Rule.LOST_WORK),
+        ("steal a-1", "incomplete", None),
+        ("steal a-1, destroy a-1", "incomplete", Rule.LOST_WORK),
+    ],
+)
+async def test_oracle_with_an_operator_names_the_broken_rule(
+    events: str, outcome: Outcome, rule: Rule | None
+) -> None:
+    """Only a waived effect may remain, and other parties keep their items."""
+    steps = Step(name="a-1", kind="irreversible"), Step(name="a-2", kind="checked", existing="as requested")
+    scenario = Scenario(name="n", first=_build_program("a", *steps), decisions=[0])
+    assert await _judge(scenario, events, {"a": outcome}) == {rule} - {None}

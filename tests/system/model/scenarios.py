@@ -1,0 +1,240 @@
+"""Scenarios as data, shared by the generator, the workflows and the oracle.
+
+Names nest: scenario `n7` has the workflow `n7-a`, which has the saga `n7-a-0`, which has the step `n7-a-0-2`.
+"""
+
+import re
+from typing import Literal, TypeAlias
+
+from pydantic import BaseModel
+
+PlainKind: TypeAlias = Literal["tool", "quick", "undoable", "remote"]
+"""Steps that create an item and have a lookup."""
+
+WriteKind: TypeAlias = Literal["set", "set_locked", "pay"]
+"""Steps that write a shared record, `pay` without conflict detection."""
+
+SpecialKind: TypeAlias = Literal[
+    "checked", "residue", "no_lookup", "deduplicated", "threaded", "irreversible", "read_only"
+]
+"""Tools with other declarations, drawn only with an operator. The first three record a before-image."""
+
+StepKind: TypeAlias = Literal[PlainKind, WriteKind, SpecialKind]
+
+NetworkFault: TypeAlias = Literal["error", "lost request", "lost response", "late call"]
+Bug: TypeAlias = Literal["exit", "cancelled", "circular cause", "stop iteration"]
+"""What a tool raises after its effect."""
+
+CallFault: TypeAlias = Literal[
+    NetworkFault,
+    Bug,
+    "rejected",
+    "busy",
+    "slow",
+    "hang",
+    "late call and hang",
+    "invalid result",
+    "lone surrogate",
+]
+NetworkUndoFault: TypeAlias = Literal["error", "lost request", "lost response", "down until alert"]
+UndoFault: TypeAlias = Literal[NetworkUndoFault, "slow", "conflict", "rejected", "exit", "exception group"]
+LookupFault: TypeAlias = Literal["unknown", "lost response", "stale"]
+PERMANENT_FAULTS = ("error", "down until alert")
+
+Existing: TypeAlias = Literal["as requested", "conflicting"]
+FlatGrouping: TypeAlias = Literal["sequence", "concurrent", "savepoint", "savepoint with exception", "child"]
+Grouping: TypeAlias = Literal[FlatGrouping, "task group", "alternative", "rejected alternative"]
+Ending: TypeAlias = Literal["commit", "failure", "rollback", "no commit", "caught exception"]
+Shape: TypeAlias = Literal["one saga", "plan", "keyed sequence", "signal handlers", "update handlers"]
+Layout: TypeAlias = Literal["single", "split", "regional"]
+"""Also the name of the workflow's task queue."""
+
+Neighbour: TypeAlias = Literal["concurrent saga", "interleaved saga", "restart", "outside writer"]
+Interruption: TypeAlias = Literal["cancel", "terminate", "reset", "signal"]
+Timing: TypeAlias = Literal["before effect", "after effect", "concurrent"]
+LateReset: TypeAlias = Literal["after close", "after recovery"]
+Outage: TypeAlias = Literal[
+    "worker kill",
+    "worker restart",
+    "deploy",
+    "database crash",
+    "database failover",
+    "temporal crash",
+    "double crash",
+]
+"""In a `double crash`, Temporal and the database are down together."""
+
+Locking: TypeAlias = Literal["declared", "step"]
+
+Outcome: TypeAlias = Literal["committed", "undone", "incomplete", "abandoned", "taken over", "unknown"]
+"""What a caller learned. An `abandoned` saga is undone later. An `unknown` one may have made a final commit."""
+
+ID_SUFFIXES = ("", ", ", '{"a": 1}', "\\", "/", "\n", "ä" * 80)
+OTHER_REGION_QUEUE = "other-region"
+SERVICE_QUEUE = "service"
+"""Served by a worker without the plugin."""
+
+
+class Step(BaseModel):
+    """A step and its faults. Each fault affects one call in turn, except that a permanent one stays.
+
+    Attributes:
+        existing: Another party's item that has the step's name from the start.
+        is_stolen: Whether another party takes the item over just before its compensation.
+        is_caught: Whether the workflow continues if the step fails without an effect.
+        timeout: Seconds after which the workflow continues without the step.
+        can_be_quick: If False, the step is an ordinary activity even if its tool is quick.
+    """
+
+    name: str
+    kind: StepKind
+    value: str = ""
+    queue: str | None = None
+    faults: list[CallFault] = []
+    undo_faults: list[UndoFault] = []
+    lookup_faults: list[LookupFault] = []
+    existing: Existing | None = None
+    is_stolen: bool = False
+    is_caught: bool = False
+    timeout: float | None = None
+    can_be_quick: bool = True
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether the workflow can pass the step although it has no effect."""
+        return bool(self.is_caught or self.timeout or self.existing or self.kind == "read_only")
+
+    @property
+    def has_faults(self) -> bool:
+        """Whether the provider does anything but serve the step's calls."""
+        return bool(self.faults or self.undo_faults or self.lookup_faults or self.existing or self.is_stolen)
+
+
+class Group(BaseModel):
+    """Steps and child sagas that run together.
+
+    A `savepoint` is always rolled back. An `alternative` is a savepoint that is rolled back if it fails or is
+    rejected, and then its `fallback` runs.
+    """
+
+    kind: Grouping
+    members: list["Step | Group"]
+    fallback: list[Step] = []
+    queue: str | None = None
+    continues_as_new: bool = False
+
+    @property
+    def steps(self) -> list[Step]:
+        """All steps, including those of child sagas and the fallback."""
+        nested = ([member] if isinstance(member, Step) else member.steps for member in self.members)
+        return [step for steps in nested for step in steps] + self.fallback
+
+    @property
+    def committable_steps(self) -> list[Step]:
+        """The steps that are not always rolled back."""
+        if "savepoint" in self.kind:
+            return []
+        return self.fallback if self.kind == "rejected alternative" else self.steps
+
+
+class SagaProgram(BaseModel):
+    """One saga block."""
+
+    name: str
+    groups: list[Group]
+    ending: Ending
+    key: str | None = None
+    is_final: bool = False
+    locks: list[str] = []
+    waits_for_neighbour: bool = False
+
+    @property
+    def steps(self) -> list[Step]:
+        """All steps."""
+        return [step for group in self.groups for step in group.steps]
+
+    @property
+    def kept_steps(self) -> set[str]:
+        """The names of the steps whose effects a commit must keep."""
+        certain = (group for group in self.groups if group.kind != "alternative")
+        return {step.name for group in certain for step in group.committable_steps if not step.is_optional}
+
+    @property
+    def committable_steps(self) -> set[str]:
+        """The names of the steps whose effects a commit may keep."""
+        return {step.name for group in self.groups for step in group.committable_steps}
+
+    @property
+    def continues_as_new(self) -> bool:
+        """Whether the saga spans several runs."""
+        return any(group.continues_as_new for group in self.groups)
+
+
+class Program(BaseModel):
+    """A workflow's input. `outcomes` carries results across continue-as-new."""
+
+    shape: Shape
+    layout: Layout
+    sagas: list[SagaProgram]
+    catches_failures: bool = True
+    outcomes: dict[str, Outcome] = {}
+
+
+class Scenario(BaseModel):
+    """A workflow, possibly a second one, and what happens to them.
+
+    The interruption and the outage happen at the provider's call number `at_call`. The provider holds that call,
+    before or after applying it, unless the `timing` is concurrent. Only then do lookups count as calls.
+
+    Attributes:
+        reset_to: Selects the workflow task to which a reset returns.
+        decisions: Selects, in turn, what an operator decides about unresolved steps. If empty, there is no operator.
+        id_suffix: Unusual characters in the first workflow's ID.
+    """
+
+    name: str
+    first: Program
+    second: Program | None = None
+    neighbour: Neighbour | None = None
+    locking: Locking | None = None
+    interruption: Interruption | None = None
+    outage: Outage | None = None
+    at_call: int = 1
+    timing: Timing = "before effect"
+    reset_to: int = 0
+    late_reset: LateReset | None = None
+    has_operator_undo: bool = False
+    decisions: list[int] = []
+    id_suffix: str = ""
+
+    @property
+    def sagas(self) -> list[SagaProgram]:
+        """The sagas of both workflows."""
+        return self.first.sagas + (self.second.sagas if self.second else [])
+
+    @property
+    def steps(self) -> dict[str, Step]:
+        """All steps by name."""
+        return {step.name: step for saga in self.sagas for step in saga.steps}
+
+
+def get_scenario_name(name: str) -> str:
+    """Return the scenario to which a workflow, saga or step belongs."""
+    return name.partition("-")[0]
+
+
+def find_step_names(data: object) -> list[str]:
+    """Return the names of the steps that a summary or a stored request mentions."""
+    return re.findall(r"n\d+-\w-\d+-\d+", str(data))
+
+
+def build_request(step: Step) -> dict[str, str]:
+    """Return the arguments of a step's tool."""
+    record = {"record": f"{get_scenario_name(step.name)}-record", "value": step.value}
+    return {"step": step.name} | (record if step.value else {})
+
+
+def classify_failure(error: BaseException | None) -> Outcome:
+    """Return what a block's error means to its caller."""
+    special: dict[str, Outcome] = {"UndoIncomplete": "incomplete", "SagaTakenOver": "taken over"}
+    return special.get(getattr(error, "type", ""), "undone")

@@ -1,0 +1,56 @@
+"""Random scenarios keep the guarantees.
+
+To repeat scenario `n123` alone, without outages, set `RESCIND_SEED=123 RESCIND_MODEL_SAGAS=1`.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from types import MappingProxyType
+from typing import get_args
+
+import pytest
+
+from rescind_dev.stack import DevServers
+from tests.support.machine_lock import alone
+from tests.system.model.deployment import count_events, run_scenarios
+from tests.system.model.generator import DEFAULT_SEED, SHORT_RUN_SAGAS, SOAK_SAGAS, draw_run
+from tests.system.model.scenarios import Outage
+
+SOAK = os.environ.get("RESCIND_SOAK")
+SEED = int(os.environ.get("RESCIND_SEED") or DEFAULT_SEED)
+ROUNDS = 20 if SOAK else 1
+SAGAS_PER_ROUND = (
+    int(os.environ.get("RESCIND_MODEL_SAGAS") or (SOAK_SAGAS if SOAK else SHORT_RUN_SAGAS)) // ROUNDS
+)
+
+
+class _Servers(DevServers):
+    wanted = MappingProxyType({})  # a developer's own server may need the default port
+
+
+@pytest.fixture
+def servers(tmp_path: Path) -> Iterator[DevServers]:
+    """Servers that the test can kill."""
+    with ExitStack() as cleanup:
+        with alone("start"):  # the other test servers choose their ports without a reservation
+            started = cleanup.enter_context(_Servers(tmp_path / "servers", ui_port=0))
+        yield started
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600 + 4 * SAGAS_PER_ROUND)
+@pytest.mark.parametrize("seed", [SEED + number * SAGAS_PER_ROUND for number in range(ROUNDS)])
+async def test_random_scenarios_under_faults_keep_the_guarantees(
+    seed: int, servers: DevServers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """External state, the workflows' results, the alerts, the ledger, its journal and the histories agree."""
+    drivers = await run_scenarios(draw_run(seed, SAGAS_PER_ROUND), servers, tmp_path, processes=2)
+    with capsys.disabled():
+        print(f"\nseed {seed}: {dict(count_events(drivers))}")  # noqa: T201  (the summary of a long run)
+    if failures := [driver.describe() for driver in drivers if driver.judge()]:
+        pytest.fail("\n\n".join(failures), pytrace=False)
+    if seed == DEFAULT_SEED and SAGAS_PER_ROUND >= SHORT_RUN_SAGAS:
+        expected = ("committed", "reset after close", "reset after recovery", *get_args(Outage))
+        assert [event for event in expected if not count_events(drivers)[event]] == []

@@ -1,0 +1,64 @@
+"""The smallest scenarios for faults that the model has found."""
+
+from pathlib import Path
+
+import pytest
+
+from embedded import Description
+from tests.system.model.deployment import run_scenarios
+from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step, UndoFault
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+async def test_saga_with_failover_after_remote_step_is_undone(stack: Description, tmp_path: Path) -> None:
+    """The repair reads a remote step's history, so that sagas resume."""
+    steps = [Step(name="n1-a-0-0", kind="remote"), Step(name="n1-a-0-1", kind="tool")]
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[*steps])], ending="failure")
+    program = Program(shape="one saga", layout="single", sagas=[saga])
+    scenario = Scenario(
+        name="n1", first=program, outage="database failover", at_call=2, timing="after effect"
+    )
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert [effect.removed_at is not None for effect in driver.provider.effects] == [True, True]
+
+
+async def test_keyed_saga_reset_while_unwinding_releases_its_lock(stack: Description, tmp_path: Path) -> None:
+    """The saga is undone promptly, so that the next one gets its lock."""
+    lost: list[UndoFault] = ["lost response"]
+    first = [
+        Group(kind="sequence", members=[Step(name="n1-a-0-0", kind="quick")]),
+        Group(kind="sequence", members=[Step(name="n1-a-0-1", kind="quick", undo_faults=lost)]),
+        Group(
+            kind="child",
+            members=[
+                Step(name="n1-a-0-2", kind="set", value="x", undo_faults=lost),
+                Step(name="n1-a-0-3", kind="quick"),
+            ],
+        ),
+    ]
+    second = [
+        Group(
+            kind="sequence",
+            members=[Step(name="n1-a-1-0", kind="set", value="x"), Step(name="n1-a-1-1", kind="quick")],
+        ),
+        Group(kind="savepoint with exception", members=[Step(name="n1-a-1-2", kind="quick")]),
+        Group(kind="sequence", members=[Step(name="n1-a-1-3", kind="quick")]),
+    ]
+    locks = ["records/n1-record"]
+    sagas = [
+        SagaProgram(name="n1-a-0", groups=first, ending="commit", key="k0", is_final=True, locks=locks),
+        SagaProgram(name="n1-a-1", groups=second, ending="failure", key="k1", is_final=True, locks=locks),
+    ]
+    scenario = Scenario(
+        name="n1",
+        first=Program(shape="signal handlers", layout="single", sagas=sagas),
+        locking="declared",
+        interruption="reset",
+        at_call=6,
+        reset_to=13,
+        has_operator_undo=True,
+    )
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
