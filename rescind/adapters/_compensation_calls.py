@@ -10,9 +10,8 @@ from pydantic import JsonValue
 
 from rescind.adapters._declaration import get_adapter
 from rescind.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
-from rescind.adapters._signature import AdaptedSignature
+from rescind.adapters._signature import AdaptedSignature, encode_value, get_payload_converter
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
-from rescind.adapters._value_encoding import encode_value, get_payload_converter
 from rescind.contract._models import FrozenModel
 
 Declaration: TypeAlias = UndoableActivity | RemoteDeclaration

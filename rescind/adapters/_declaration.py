@@ -13,16 +13,23 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind._temporal_compat import get_activity_definition, get_activity_name
-from rescind.adapters._awaitables import wait_if_awaitable
-from rescind.adapters._idempotency_key import provide_key
+from rescind.adapters._activity_context import provide_key, wait_if_awaitable
 from rescind.adapters._lookup import AdaptedLookup, find_lookup_problem, verify_undo
-from rescind.adapters._signature import AdaptedSignature, AnyFunction, get_set_fields, is_async
-from rescind.adapters._undo_arguments import CallArguments, UndoArgs, find_undo_args_problem, match_by_name
-from rescind.adapters._value_encoding import decode_value, get_payload_converter
-from rescind.contract._catalogue import AnyTool
+from rescind.adapters._signature import (
+    AdaptedSignature,
+    AnyFunction,
+    CallArguments,
+    UndoArgs,
+    decode_value,
+    find_undo_args_problem,
+    get_payload_converter,
+    get_set_fields,
+    is_async,
+    match_by_name,
+)
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import Absent, Applied, Call, Receipt, Repeat, Restoration, Unknown
-from rescind.contract._tool import Risk, Tool, ToolOptions
+from rescind.contract._tool import AnyTool, Risk, Tool, ToolOptions
 from rescind.evidence import REFUSED, Evidence
 
 _DEFAULT_UNDO_TIMEOUT = timedelta(minutes=1)

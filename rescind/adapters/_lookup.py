@@ -19,18 +19,22 @@ from typing import Any, Literal, cast
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-from rescind.adapters._activity_info import use_forward_activity_id
-from rescind.adapters._awaitables import wait_if_awaitable
-from rescind.adapters._idempotency_key import idempotency_key, provide_key
+from rescind.adapters._activity_context import (
+    idempotency_key,
+    provide_key,
+    use_forward_activity_id,
+    wait_if_awaitable,
+)
 from rescind.adapters._signature import (
     AdaptedSignature,
     AnyFunction,
     count_accepted_arguments,
+    encode_value,
     get_function_name,
+    get_payload_converter,
     get_set_fields,
     is_async,
 )
-from rescind.adapters._value_encoding import encode_value, get_payload_converter
 from rescind.contract._models import Absent, Applied, Call, FrozenModel, Grade, Restoration, Unknown
 
 

@@ -7,8 +7,8 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import ParamSpec, TypeVar
 
+from rescind.contract._activity_checks import find_unknown_options, list_option_names
 from rescind.contract._errors import ToolRefused
-from rescind.contract._option_names import find_unknown_options, list_option_names
 from rescind.contract._tool import Tool
 
 P = ParamSpec("P")

@@ -23,9 +23,16 @@ from typing_extensions import Unpack
 from rescind.adapters._declaration import explicit_undo_call, find_error_overlap, read_error_names
 from rescind.adapters._lookup import AdaptedLookup, Observation, verify_undo
 from rescind.adapters._option_checks import check_options
-from rescind.adapters._signature import AdaptedSignature, get_set_fields, require_activity_name
-from rescind.adapters._undo_arguments import CallArguments, find_undo_args_problem
-from rescind.adapters._value_encoding import decode_value, encode_value, get_payload_converter
+from rescind.adapters._signature import (
+    AdaptedSignature,
+    CallArguments,
+    decode_value,
+    encode_value,
+    find_undo_args_problem,
+    get_payload_converter,
+    get_set_fields,
+    require_activity_name,
+)
 from rescind.contract._errors import SagaRefused, ToolRefused
 from rescind.contract._models import Absent, Applied, Call, Receipt, Repeat, Request, Restoration, Unknown
 from rescind.contract._sensitive import DeclaredAs

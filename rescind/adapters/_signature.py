@@ -7,25 +7,117 @@ import inspect
 import sys
 import typing
 import warnings
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Annotated, Any, cast
+from types import SimpleNamespace
+from typing import Annotated, Any, Self, cast
 
-from pydantic import JsonValue, SerializerFunctionWrapHandler, create_model, model_serializer, model_validator
-from temporalio.converter import PayloadConverter
+from pydantic import (
+    GetCoreSchemaHandler,
+    GetJsonSchemaHandler,
+    JsonValue,
+    PydanticUserError,
+    SerializerFunctionWrapHandler,
+    TypeAdapter,
+    create_model,
+    model_serializer,
+    model_validator,
+)
+from pydantic_core import CoreSchema, from_json, to_json
+from pydantic_core.core_schema import no_info_plain_validator_function
+from temporalio import activity, workflow
+from temporalio.api.common.v1 import Payload
+from temporalio.converter import PayloadConverter, value_to_type
 
 from rescind._temporal_compat import get_activity_definition
-from rescind.adapters._value_encoding import (
-    DecodableAs,
-    decode_value,
-    encode_value,
-    get_payload_converter,
-    wrap_payload,
-)
 from rescind.contract._errors import ToolRefused
 from rescind.contract._models import Request, Result
 from rescind.contract._sensitive import DeclaredAs
+
+_PAYLOAD_WRAPPER_KEY = "rescind.payload"
+"""Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
+
+
+def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
+    """Encode a value as JSON for the ledger and for reports."""
+    payload = converter.to_payload(value)
+    match (
+        payload.metadata["encoding"] if len(payload.metadata) == 1 else None
+    ):  # JSON cannot keep other metadata
+        case b"json/plain":
+            with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
+                return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
+        case b"binary/null":
+            return None
+        case _:
+            pass
+    return wrap_payload(payload)
+
+
+def wrap_payload(payload: Payload) -> JsonValue:
+    """Encode a payload as an opaque JSON value."""
+    return {_PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
+
+
+def decode_value(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
+    """Decode a value into what the activity would receive without a saga."""
+    if value is None:
+        return None
+    wrapped = _get_wrapped_payload(value)
+    if wrapped is None:
+        payload = Payload(metadata={"encoding": b"json/plain"}, data=to_json(value))
+    else:
+        payload = Payload.FromString(b64decode(wrapped))
+    return converter.from_payload(payload, hint)
+
+
+def _get_wrapped_payload(value: object) -> str | None:
+    fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
+    return str(fields[_PAYLOAD_WRAPPER_KEY]) if fields.keys() == {_PAYLOAD_WRAPPER_KEY} else None
+
+
+def get_payload_converter() -> PayloadConverter:
+    """Return the worker's payload converter, or the default one outside a worker."""
+    if workflow.in_workflow():
+        return workflow.payload_converter()
+    return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
+
+
+class DecodableAs:
+    """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
+
+    def __init__(self, hint: Any) -> None:
+        self._hint = hint
+
+    def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
+        """Reject plan arguments that the activity could not decode."""
+        return no_info_plain_validator_function(self._validate_value)
+
+    def __get_pydantic_json_schema__(self, _: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        """Return the JSON schema shown to planners."""
+        try:
+            return handler(TypeAdapter(self._hint).core_schema)
+        except Exception:  # noqa: BLE001  (a type without a schema accepts any value)
+            return {}
+
+    def _validate_value(self, value: object) -> object:
+        if value is None or self._hint is Any or _get_wrapped_payload(value) is not None:
+            return value
+        with suppress(Exception):
+            value_to_type(self._hint, value)
+            return value
+        with suppress(Exception):
+            decode_value(cast("JsonValue", value), self._hint, get_payload_converter())
+            return value
+        try:
+            TypeAdapter(self._hint).validate_json(to_json(value))
+        except PydanticUserError:  # only the application's converter knows this type
+            if activity.in_activity():
+                raise ValueError(f"the payload converter cannot read this value as {self._hint}") from None
+        return value
+
 
 AnyFunction = Callable[..., Any]
 
@@ -237,3 +329,85 @@ def _get_call_target(function: Any) -> Any:
     is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
     is_partial = type(cast("object", function)) is functools.partial
     return cast("Any", function) if is_function or is_partial else function.__call__
+
+
+UndoArgs = Callable[[Any, Any], Sequence[Any]]
+
+_USAGE = "pass undo_args=lambda args, result: [...]"
+
+
+class CallArguments(SimpleNamespace):
+    """The first argument of `undo_args`: `args.order`, `args["order"]` and `args[0]` all work."""
+
+    def __getitem__(self, key: str | int | slice) -> Any:
+        return vars(self)[key] if isinstance(key, str) else list(vars(self).values())[key]
+
+    def __len__(self) -> int:
+        return len(vars(self))
+
+
+def match_by_name(activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> UndoArgs:
+    """Return an `undo_args` that passes arguments by name, or raise `ToolRefused` if they do not fit."""
+    parameters = AdaptedSignature(undo, activity_name).parameters.values()
+    for item in parameters:
+        source = forward.parameters.get(item.name)
+        if source is None and (item.default is NO_DEFAULT or item.is_variadic):
+            problem = "which the activity does not take"
+        elif source and (
+            source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)
+        ):
+            problem = "which has another type in the activity"
+        else:
+            continue
+        message = f"the undo {get_function_name(undo)} takes {item.name!r}, {problem}; {_USAGE}"
+        raise ToolRefused(activity_name, [message])
+
+    def build(args: CallArguments, _: object) -> list[Any]:
+        values = ((item, vars(args).get(item.name, item.default)) for item in parameters)
+        return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
+
+    return build
+
+
+def _are_compatible(first: Any, second: Any) -> bool:
+    return Any in (first, second) or first == second
+
+
+def find_undo_args_problem(
+    undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
+) -> str | None:
+    """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
+    if inspect.iscoroutinefunction(undo_args) or 2 not in count_accepted_arguments(undo_args):
+        return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
+    if not _is_self_contained(undo_args):
+        return None
+    args = CallArguments(**dict.fromkeys(forward.parameters, _Placeholder()))
+    try:
+        count = len(undo_args(args, _Placeholder()))
+    except Exception as error:  # noqa: BLE001  (most errors only show that real values are needed)
+        if isinstance(error, AttributeError) and error.obj is args:
+            return (
+                f"undo_args reads args.{error.name}, but the parameters are ({', '.join(forward.parameters)})"
+            )
+        return None
+    if isinstance(undo, str) or count in count_accepted_arguments(undo):
+        return None
+    return f"undo_args returns {count} arguments, which the undo {get_function_name(undo)} does not accept"
+
+
+def _is_self_contained(function: AnyFunction) -> bool:
+    if not inspect.isfunction(function) or function.__closure__:
+        return False
+    return not inspect.getclosurevars(function).globals
+
+
+class _Placeholder:
+    """Has every attribute and item, but cannot decide a branch or a loop."""
+
+    __iter__ = __bool__ = None
+
+    def __getattr__(self, _: str) -> Self:
+        return self
+
+    def __getitem__(self, _: object) -> Self:
+        return self

@@ -13,13 +13,13 @@ from temporalio.workflow import unsafe
 from typing_extensions import Unpack
 
 from rescind._temporal_compat import get_activity_name, get_workflow_name
+from rescind.adapters._activity_context import idempotency_key as idempotency_key  # noqa: PLC0414  (re-exported)
 from rescind.adapters._declaration import (
     UndoableDeclaration,
     find_error_overlap,
     get_adapter,
     read_error_names,
 )
-from rescind.adapters._idempotency_key import idempotency_key as idempotency_key  # noqa: PLC0414  (re-exported)
 from rescind.adapters._option_checks import check_options
 from rescind.adapters._signature import (
     AdaptedSignature,

@@ -14,13 +14,12 @@ from pydantic import ValidationError
 from temporalio import activity
 from typing_extensions import Unpack
 
-from rescind.adapters._awaitables import wait_if_awaitable
+from rescind.adapters._activity_context import wait_if_awaitable
 from rescind.adapters._declaration import get_adapter
 from rescind.adapters._undoable import undoable
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
-from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import ToolRefused, format_validation_errors
-from rescind.contract._tool import Risk, ToolOptions
+from rescind.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.evidence import Refused
 from rescind.evidence._exception_utils import error_message
 

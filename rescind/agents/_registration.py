@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from temporalio import workflow
 
 from rescind.agents._errors import agent_config_error
-from rescind.saga._routing_interceptor import find_unregistered_tools
+from rescind.saga._interceptor import find_unregistered_tools
 
 
 def require_registered_tools(tools: Iterable[str], check_id: str) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from temporalio import workflow
 
-from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import AnyTool
 from rescind.saga._savepoint import Mark
 from rescind.saga._state import SagaContext
 

@@ -28,11 +28,11 @@ from rescind.agents._outcome import AgentOutcome
 from rescind.agents._payloads import Function
 from rescind.agents._state import Limits
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
-from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import ToolRefused
+from rescind.contract._tool import AnyTool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga
-from rescind.saga._agent_requests import AGENT_STATE_PATCH, ActivityKind, activity_classifier, mark_agent_run
+from rescind.saga._outbound import AGENT_STATE_PATCH, ActivityKind, activity_classifier, mark_agent_run
 from rescind.saga._saga import get_current_saga
 
 _MODEL_NODE_KEY = "rescind_model_node"

@@ -7,13 +7,11 @@ from enum import StrEnum
 from pydantic import Field
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import StepFailed
 from rescind.contract._models import FrozenModel
-from rescind.contract._tool import Risk
-from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
-from rescind.protocol._proof import Proof
-from rescind.protocol._step_record import PendingApproval
+from rescind.contract._tool import AnyTool, Risk
+from rescind.protocol._operator_input import OperatorName, OperatorNote, Proof, StepName, parse_update_input
+from rescind.protocol._report import PendingApproval
 
 NOT_APPROVED = "NotApproved"
 """The failure type of a step whose approval was rejected or has expired."""

@@ -7,9 +7,8 @@ from temporalio.common import SearchAttributeKey
 
 from rescind.approvals._decisions import Verdict
 from rescind.contract._models import FrozenModel
-from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._payloads import StepRef
-from rescind.protocol._proof import Identity, Proof
+from rescind.protocol._operator_input import Identity, Proof
+from rescind.protocol._payloads import ActivitySpec, StepRef
 from rescind.protocol._states import GateState
 from rescind.protocol._system_workflows import UndoSagaInput
 

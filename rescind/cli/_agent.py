@@ -28,7 +28,7 @@ from rescind.cli._plan import format_plan_markdown, render_plan_preview
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._tools import ToolLoader, select_tools
-from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import AnyTool
 from rescind.protocol._formatting import escape_control_characters
 
 _NO_MODEL_MESSAGE = """\

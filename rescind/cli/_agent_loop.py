@@ -11,7 +11,7 @@ from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
-from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import AnyTool
 from rescind.plans import PlanRequest
 
 

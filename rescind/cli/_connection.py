@@ -23,7 +23,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.encryption._config import EncryptionConfig
 from rescind.ledger._discovery import use_local_dev_servers
-from rescind.protocol._task_queues import get_companion_queue
+from rescind.protocol._keys import get_companion_queue
 
 DEFAULT_ADDRESS = "localhost:7233"
 CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds

@@ -15,7 +15,7 @@ from rescind.cli._ledger_retention import export_to_file, parse_age, purge_and_p
 from rescind.encryption._config import EncryptionConfig
 from rescind.ledger import Ledger, LedgerError, Verified, install
 from rescind.ledger._discovery import use_local_dev_servers
-from rescind.ledger._install_sql import build_install_sql, load_sql_scripts
+from rescind.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
 from rescind.protocol._formatting import escape_control_characters
 

@@ -16,8 +16,7 @@ import typer
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.encryption._config import EncryptionConfig
 from rescind.ledger import Ledger, LedgerError, Verified
-from rescind.ledger._export_file import verify_export
-from rescind.ledger._retention import PurgeResult
+from rescind.ledger._retention import PurgeResult, verify_export
 
 _STANDARD_STREAM = Path("-")
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}

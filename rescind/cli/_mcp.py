@@ -18,8 +18,8 @@ from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._options import HelpPanel
 from rescind.cli._run_worker import configure_logging
 from rescind.cli._tools import ToolLoader, select_tools
-from rescind.contract._catalogue import AnyTool
 from rescind.contract._errors import RescindError
+from rescind.contract._tool import AnyTool
 from rescind.evidence import NothingHappened
 from rescind.plans._catalogue_entry import entries
 from rescind.protocol._formatting import escape_control_characters

@@ -29,7 +29,7 @@ from rescind.cli._watch import follow_keyed_saga, follow_saga
 from rescind.ledger import OpenGate, SagaSummary, SagaView
 from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
 from rescind.protocol._keys import parse_saga_id, split_saga_id
-from rescind.protocol._search_attributes import StateAttributeValue
+from rescind.protocol._saga_activities import StateAttributeValue
 from rescind.protocol._states import SagaState
 
 _MAX_APPROVALS_LISTED = 1000

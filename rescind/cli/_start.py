@@ -14,8 +14,8 @@ from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._rerun_guard import confirm_rerun
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import UNREACHABLE_STATUSES, follow_saga
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
+from rescind.protocol._payloads import truncate_summary
 
 
 @dataclass(frozen=True, slots=True)

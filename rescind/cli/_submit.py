@@ -38,11 +38,11 @@ from rescind.protocol._system_workflows import (
     reconciliation_id,
 )
 from rescind.reconciliation import Action, Answer
-from rescind.reconciliation._client import get_saga_task_queue
+from rescind.reconciliation._workflow import get_saga_task_queue
 from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
+from rescind.worker._origin import has_activity_workers
 from rescind.worker._start_recovery import choose_application_queue
-from rescind.worker._step_queues import has_activity_workers
 from rescind.worker._workflow_status import describe_owner_workflow
 
 _UPDATE_TIMEOUT_SECONDS = 20.0

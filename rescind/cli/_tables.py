@@ -11,7 +11,7 @@ from rescind.cli._terminal import Text
 from rescind.ledger import SagaSummary, SagaView
 from rescind.ledger._report import strip_namespace
 from rescind.protocol._report import Outcome, SagaReport, StepReport
-from rescind.protocol._search_attributes import StateAttributeValue
+from rescind.protocol._saga_activities import StateAttributeValue
 from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._system_workflows import format_undo_reason
 from rescind.recovery._claim_activity import format_duration

@@ -7,7 +7,7 @@ from typing import Any, cast
 from rescind.cli._find_saga import get_short_name
 from rescind.ledger import JournalLine, SagaView
 from rescind.ledger._report import strip_namespace
-from rescind.protocol._proof import IdentityMethod
+from rescind.protocol._operator_input import IdentityMethod
 
 _EVENT_LABELS = {
     "begin": "started",

@@ -2,22 +2,124 @@
 
 from __future__ import annotations
 
+import dis
 import functools
 import inspect
 import json
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from types import UnionType
+from difflib import get_close_matches
+from types import CodeType, FunctionType, ModuleType, UnionType
 from typing import Any
 
-from pydantic import BaseModel, Secret, SecretBytes, SecretStr
+from pydantic import AliasChoices, BaseModel, Secret, SecretBytes, SecretStr
 from pydantic.errors import PydanticInvalidForJsonSchema
 
 from rescind._temporal_compat import get_activity_definition
-from rescind.contract._blocking_calls import find_blocking_call
 from rescind.contract._models import Absent, Applied, Call, Receipt, Request, Restoration, Result, Unknown
 from rescind.contract._serialization import find_round_trip_problems
+
+BLOCKING_PACKAGES = frozenset({"boto3", "botocore", "docker", "requests", "smtplib", "subprocess", "urllib3"})
+"""Packages in which every call blocks."""
+
+BLOCKING_FUNCTIONS = frozenset(
+    {
+        "time.sleep",
+        "psycopg.connect",
+        "psycopg.Connection.connect",
+        "psycopg.connection.Connection.connect",
+        "urllib.request.urlopen",
+        "socket.create_connection",
+    }
+)
+"""Blocking functions in other packages."""
+
+
+def find_blocking_call(activity: Callable[..., Any]) -> str | None:
+    """Return the name of a blocking function that the activity uses, or None.
+
+    The scan follows functions in the activity's own module. It misses clients that are injected or created in other
+    modules, and ignores the exceptions and constants of blocking packages.
+    """
+    function = inspect.unwrap(activity)
+    function = getattr(function, "__func__", function)
+    return next(_iter_blocking_calls(function, set()), None) if isinstance(function, FunctionType) else None
+
+
+def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Iterator[str]:
+    if function in seen:
+        return
+    seen.add(function)
+    for name, attributes in _iter_global_references(function.__code__):
+        value = function.__globals__.get(name)
+        if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
+            if not inspect.iscoroutinefunction(value):
+                yield from _iter_blocking_calls(value, seen)
+        elif (path := _get_name_if_blocking(value, attributes)) is not None:
+            yield path
+    for module in _iter_imported_modules(function.__code__):
+        if module.split(".")[0] in BLOCKING_PACKAGES:
+            yield module
+
+
+def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None:
+    path = value.__name__ if isinstance(value, ModuleType) else _get_qualified_name(value)
+    for attribute in attributes:
+        if path in BLOCKING_FUNCTIONS:
+            break
+        value, path = getattr(value, attribute, None), f"{path}.{attribute}"
+    if not callable(value) or (inspect.isclass(value) and issubclass(value, BaseException)):
+        return None
+    blocks = path in BLOCKING_FUNCTIONS or path.split(".")[0] in BLOCKING_PACKAGES
+    return path if blocks else None
+
+
+def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield each global name that the code loads, with the attribute chain that follows it."""
+    name, attributes = "", list[str]()
+    for instruction in dis.get_instructions(code):
+        if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and name:
+            attributes.append(str(instruction.argval))
+            continue
+        if name:
+            yield name, tuple(attributes)
+        name, attributes = (str(instruction.argval), []) if instruction.opname == "LOAD_GLOBAL" else ("", [])
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _iter_global_references(constant)
+
+
+def _iter_imported_modules(code: CodeType) -> Iterator[str]:
+    for instruction in dis.get_instructions(code):
+        if instruction.opname == "IMPORT_NAME":
+            yield str(instruction.argval)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _iter_imported_modules(constant)
+
+
+def _get_qualified_name(value: object) -> str:
+    return f"{getattr(value, '__module__', '')}.{getattr(value, '__qualname__', '')}"
+
+
+def list_option_names(model: type[BaseModel]) -> set[str]:
+    """Return the keywords that a model's constructor accepts."""
+    aliases = (field.validation_alias for field in model.model_fields.values())
+    choices = (choice for alias in aliases if isinstance(alias, AliasChoices) for choice in alias.choices)
+    return {*model.model_fields, *map(str, choices)}
+
+
+def find_unknown_options(
+    owner: str, given: Iterable[str], known: Collection[str], fixes: Mapping[str, str]
+) -> Iterator[str]:
+    """Describe each unknown option with its entry in `fixes`, or else with the most similar known option."""
+    for name in given:
+        if name not in known:
+            similar = get_close_matches(name, known, n=1)
+            guess = f"did you mean {similar[0]}=?" if similar else f"remove it, or see help({owner})"
+            yield f"{owner} has no option {name}; {fixes.get(name, guess)}"
+
 
 _RESERVED_ACTIVITY_PREFIX = "rescind."
 

@@ -1,7 +1,6 @@
 """Encryption of payloads in Temporal and in the ledger."""
 
 from rescind.encryption._config import EncryptionConfig
-from rescind.encryption._keys import EncryptionError, KeyRing
-from rescind.encryption._strict_keys import StrictKeyRing
+from rescind.encryption._keys import EncryptionError, KeyRing, StrictKeyRing
 
 __all__ = ["EncryptionConfig", "EncryptionError", "KeyRing", "StrictKeyRing"]

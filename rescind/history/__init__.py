@@ -3,7 +3,7 @@
 A history consists of the sagas whose IDs start with a prefix. Changes are ordered by the rest of the ID.
 """
 
-from rescind.history._list import fetch_changes
+from rescind.history._activities import fetch_changes
 from rescind.history._payloads import (
     MAX_CHANGES,
     Change,

@@ -8,19 +8,55 @@ from typing import Any
 
 from temporalio import activity
 
-from rescind.history._list import fetch_changes
+from rescind.contract._errors import truncate_text
 from rescind.history._payloads import (
     FIND_UNDO_OBSTACLE_ACTIVITY,
     LIST_CHANGES_ACTIVITY,
+    Change,
     ChangePage,
     HistoryQuery,
     UndoTarget,
 )
-from rescind.ledger._report import strip_namespace
+from rescind.ledger import Ledger, SagaView
+from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._report import MAX_REPORT_STEPS, StepReport
+from rescind.protocol._states import OUTSTANDING_STATES
 from rescind.protocol._system_workflows import choose_operations_queue
+from rescind.worker._origin import has_activity_workers
 from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._step_queues import has_activity_workers
+
+_MAX_ERROR_CHARS = 300
+"""Keeps a full page within Temporal's payload limit."""
+
+
+async def fetch_changes(ledger: Ledger, namespace_id: str, query: HistoryQuery) -> ChangePage:
+    """Return a page of changes, newest first. Its cost does not depend on the length of the history."""
+    prefix = f"{namespace_id}/{query.prefix}"
+    views = await ledger.list_changes(
+        prefix, query.limit + 1, ids=query.changes, since=query.since, before=query.before
+    )
+    changes = [_to_change(view, prefix) for view in views[: query.limit]]
+    return ChangePage(changes=changes, has_more=len(views) > query.limit)
+
+
+def _to_change(view: SagaView, prefix: str) -> Change:
+    report = build_report_from_ledger(view)
+    steps = [_shorten_error(step) for step in report.steps[-MAX_REPORT_STEPS:]]
+    counts = report.tally if len(steps) < len(report.steps) else None
+    outstanding = (effect for effect in view.effects if effect.state in OUTSTANDING_STATES and effect.changed)
+    return Change(
+        id=view.id.removeprefix(prefix).partition("/")[0],
+        started=view.started,
+        report=report.model_copy(update={"steps": steps, "counts": counts}),
+        tools=sorted({effect.tool for effect in outstanding}),
+        min_version=view.min_version or 0,
+    )
+
+
+def _shorten_error(step: StepReport) -> StepReport:
+    return step.model_copy(update={"error": step.error and truncate_text(step.error, _MAX_ERROR_CHARS)})
+
 
 _WORKER_CHECKS, _WORKER_CHECK_SECONDS = 10, 0.5
 """A system worker that has just started may not have polled yet."""

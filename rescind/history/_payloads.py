@@ -10,10 +10,9 @@ from typing import Annotated
 from pydantic import Field
 
 from rescind.contract._models import FrozenModel, Grade
-from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._operator_input import OperatorName
-from rescind.protocol._report import Outcome, SagaReport, StepReport
-from rescind.protocol._step_record import Record
+from rescind.protocol._payloads import ActivitySpec
+from rescind.protocol._report import Outcome, Record, SagaReport, StepReport
 
 MAX_CHANGES = 100
 """The limit for one page and one undo. It bounds payloads and the calling workflow's history."""

@@ -29,9 +29,9 @@ from rescind.history._payloads import (
     UndoTarget,
     list_residue,
 )
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import parse_saga_id
+from rescind.protocol._payloads import truncate_summary
 from rescind.protocol._report import MAX_REPORT_STEPS, Outcome, SagaReport
 from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._system_workflows import (
@@ -42,7 +42,7 @@ from rescind.protocol._system_workflows import (
 )
 from rescind.recovery._payloads import UNDO_REFUSED
 from rescind.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, preview_undo
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._scheduling import start_internal_activity
 
 
 async def list_changes(query: HistoryQuery) -> ChangePage:

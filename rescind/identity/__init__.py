@@ -5,7 +5,7 @@ from rescind.identity._login import LoginVerifier
 from rescind.identity._policy import Operator, OperatorPolicy
 from rescind.identity._ssh import sign_statement
 from rescind.identity._statement import Statement
-from rescind.protocol._proof import Proof
+from rescind.protocol._operator_input import Proof
 
 __all__ = [
     "LoginVerifier",

@@ -11,7 +11,7 @@ from pathlib import Path
 from rescind.identity._errors import PolicyError, ProofRejected, SigningError
 from rescind.identity._policy import Operator, OperatorPolicy
 from rescind.identity._statement import Statement
-from rescind.protocol._proof import Proof
+from rescind.protocol._operator_input import Proof
 
 SSH_SIGNATURE_PREFIX = "-----BEGIN SSH SIGNATURE-----"
 KEY_VARIABLE = "RESCIND_SSH_KEY"

@@ -10,7 +10,7 @@ from rescind.identity._login import LoginVerifier
 from rescind.identity._policy import Operator, OperatorPolicy
 from rescind.identity._ssh import SSH_SIGNATURE_PREFIX, require_ssh_keygen, verify_ssh_signature
 from rescind.identity._statement import Statement, require_fresh
-from rescind.protocol._proof import IdentityMethod, Proof
+from rescind.protocol._operator_input import IdentityMethod, Proof
 
 
 class ProofVerifier:

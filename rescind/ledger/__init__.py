@@ -13,8 +13,8 @@ from rescind.ledger._errors import (
     SagaPurged,
     TakenOver,
 )
-from rescind.ledger._export_file import ExportResult, verify_export
 from rescind.ledger._install import install
+from rescind.ledger._operator_calls import LookupFinding, OpenEffect, OpenSaga, UnresolvedReason
 from rescind.ledger._recovery import Claimed, EffectOutline, Extent, SagaOutline, Unfinished
 from rescind.ledger._results import (
     ApproverVote,
@@ -35,8 +35,7 @@ from rescind.ledger._results import (
     Wait,
 )
 from rescind.ledger._results import LedgerRefusal as Refused
-from rescind.ledger._retention import PurgedSaga, PurgeResult
-from rescind.ledger._unresolved import LookupFinding, OpenEffect, OpenSaga, UnresolvedReason
+from rescind.ledger._retention import ExportResult, PurgedSaga, PurgeResult, verify_export
 from rescind.ledger._verify import Difference, Verified
 from rescind.ledger._views import EffectView, JournalLine, OpenTool, SagaSummary, SagaView
 from rescind.protocol._keys import seal_digest

@@ -7,15 +7,17 @@ from pydantic import JsonValue
 
 from rescind.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger._approvals import ApprovalMethods
-from rescind.ledger._browse import BrowseCalls
-from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
+from rescind.ledger._connection import (
+    ResultDecoder,
+    object_decoder,
+    single_value_decoder,
+    tagged_union_decoder,
+)
 from rescind.ledger._errors import LedgerError
-from rescind.ledger._identity import IdentityCalls
+from rescind.ledger._failover import RestoreCalls
 from rescind.ledger._locks import LockCalls, dump_isolation
+from rescind.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls
 from rescind.ledger._recovery import RecoveryCalls
-from rescind.ledger._resource_paths import hash_text, index_by_path
-from rescind.ledger._restore import RestoreCalls
 from rescind.ledger._results import (
     Blocked,
     Busy,
@@ -37,18 +39,19 @@ from rescind.ledger._results import (
 )
 from rescind.ledger._retention import RetentionCalls
 from rescind.ledger._routes import RouteCalls
-from rescind.ledger._unresolved import UnresolvedCalls
 from rescind.ledger._values import (
     JsonDocument,
     StoredJson,
     encode_jsonb,
     encode_optional_jsonb,
+    hash_text,
+    index_by_path,
     truncate_message,
 )
 from rescind.ledger._verify import StoredSagaRows, Verified
-from rescind.ledger._views import ViewCalls
+from rescind.ledger._views import BrowseCalls, ViewCalls
+from rescind.protocol._payloads import UndoOrder
 from rescind.protocol._states import RecordState, SagaState, UndoOutcome
-from rescind.protocol._undo_order import UndoOrder
 
 _DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
     go=Go, replay=Replay, busy=Busy, blocked=Blocked, refused=LedgerRefusal

@@ -1,17 +1,17 @@
 """Calls the ledger's SQL functions and maps their errors."""
 
-from collections.abc import Generator, Sequence
+import functools
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from types import TracebackType
-from typing import LiteralString, Self, TypeVar
+from typing import Annotated, Any, LiteralString, Self, TypeAlias, TypeVar
 
 import psycopg
+from pydantic import Discriminator, Tag, TypeAdapter
 from temporalio.converter import PayloadCodec
 
 from rescind.encryption._config import EncryptionConfig, get_key_fingerprints
-from rescind.ledger._cipher import decrypt_result, encode_parameter, encrypt_parameter, has_ciphertext
-from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
 from rescind.ledger._errors import (
     EffectFenced,
     IllegalTransition,
@@ -23,9 +23,43 @@ from rescind.ledger._errors import (
     TakenOver,
 )
 from rescind.ledger._pool import ConnectionPool, PasswordCallback, PooledConnection
-from rescind.ledger._version import VERSION
+from rescind.ledger._values import decrypt_result, encode_parameter, encrypt_parameter, has_ciphertext
 
 T = TypeVar("T")
+
+ResultDecoder: TypeAlias = Callable[[bytes], T]
+
+
+def object_decoder(result_type: Any) -> ResultDecoder[Any]:
+    """Return a decoder that validates the whole object as `result_type`."""
+
+    @functools.cache
+    def adapter() -> TypeAdapter[Any]:  # lazy: building all adapters took a tenth of startup time
+        return TypeAdapter(result_type)
+
+    return lambda response: adapter().validate_json(response)
+
+
+def single_value_decoder(result_type: Any) -> ResultDecoder[Any]:
+    """Return a decoder for the object's only value, whatever its key."""
+    decoder: ResultDecoder[dict[str, Any]] = object_decoder(dict[str, result_type])
+    return lambda response: next(iter(decoder(response).values()))
+
+
+def tagged_union_decoder(**result_types: Any) -> ResultDecoder[Any]:
+    """Return a decoder that selects the type by the object's `answer` key."""
+    union: Any = None
+    for name, result_type in result_types.items():
+        tagged: Any = Annotated[result_type, Tag(name)]
+        union = tagged if union is None else union | tagged
+    return object_decoder(Annotated[union, Discriminator(_get_result_tag)])
+
+
+def _get_result_tag(response: dict[str, Any]) -> Any:
+    return response["answer"]
+
+
+VERSION = 5
 
 
 @dataclass(frozen=True, slots=True)

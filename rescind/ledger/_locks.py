@@ -7,13 +7,11 @@ from typing import Literal
 
 from pydantic import JsonValue
 
-from rescind.ledger._connection import LedgerConnection
-from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder
-from rescind.ledger._identity import dump_author
-from rescind.ledger._resource_paths import index_by_path, to_resource_path
+from rescind.ledger._connection import LedgerConnection, ResultDecoder, object_decoder, single_value_decoder
+from rescind.ledger._operator_calls import dump_author
 from rescind.ledger._results import Blocked, EffectAddress, StepIsolation
-from rescind.ledger._values import JsonDocument, truncate_message
-from rescind.protocol._proof import Identity
+from rescind.ledger._values import JsonDocument, index_by_path, to_resource_path, truncate_message
+from rescind.protocol._operator_input import Identity
 from rescind.protocol._states import SagaState
 
 

@@ -5,12 +5,17 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from rescind.ledger._connection import LedgerConnection
-from rescind.ledger._decoders import ResultDecoder, object_decoder, single_value_decoder, tagged_union_decoder
-from rescind.ledger._identity import dump_author
+from rescind.ledger._connection import (
+    LedgerConnection,
+    ResultDecoder,
+    object_decoder,
+    single_value_decoder,
+    tagged_union_decoder,
+)
+from rescind.ledger._operator_calls import dump_author
 from rescind.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
 from rescind.ledger._values import StoredJson, truncate_message
-from rescind.protocol._proof import Identity
+from rescind.protocol._operator_input import Identity
 from rescind.protocol._states import SagaState
 
 

@@ -6,13 +6,7 @@ from rescind.contract._models import Grade, Restoration
 from rescind.ledger import EffectView, Ledger, SagaSummary, SagaView
 from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._keys import parse_saga_id, split_saga_id
-from rescind.protocol._report import (
-    CompensationStatus,
-    Outcome,
-    SagaReport,
-    StepReport,
-    get_step_undo_status,
-)
+from rescind.protocol._report import CompensationStatus, Outcome, SagaReport, StepReport, get_step_undo_status
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)

@@ -8,9 +8,9 @@ from typing import Annotated, TypeAlias
 from pydantic import Field
 
 from rescind.ledger._values import StoredJson
-from rescind.protocol._proof import IdentityMethod
+from rescind.protocol._operator_input import IdentityMethod
+from rescind.protocol._payloads import UndoOrder
 from rescind.protocol._states import GateState, RecordState, SagaState
-from rescind.protocol._undo_order import UndoOrder
 
 StoredOrigin: TypeAlias = dict[str, StoredJson] | None
 """A serialized `StepOrigin`, or None if an earlier release recorded the step."""

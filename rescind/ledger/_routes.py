@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 from pydantic import BaseModel
 
-from rescind.ledger._connection import LedgerConnection
-from rescind.ledger._decoders import ResultDecoder, single_value_decoder
+from rescind.ledger._connection import LedgerConnection, ResultDecoder, single_value_decoder
 from rescind.ledger._values import JsonDocument
 
 

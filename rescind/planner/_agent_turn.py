@@ -33,7 +33,7 @@ from rescind.agents._payloads import (
 )
 from rescind.planner._constants import MODEL_FAILED
 from rescind.planner._llm import InvalidModelResponseError, open_model_client
-from rescind.worker._heartbeats import auto_heartbeat
+from rescind.worker._attempt import auto_heartbeat
 
 AGENT_PROMPT = """\
 Achieve the user's goal by calling functions. You see the result of each call before you choose the next.

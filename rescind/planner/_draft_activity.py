@@ -18,7 +18,7 @@ from rescind.plans import CatalogueEntry, Checked, Plan, Problem, ProblemCode, S
 from rescind.plans._payloads import ASK_MODEL, PlanDraftResult, PlanProgress, Question
 from rescind.plans._preview import validate_replan
 from rescind.plans._redaction import redact_secrets
-from rescind.worker._heartbeats import auto_heartbeat
+from rescind.worker._attempt import auto_heartbeat
 
 
 def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., Any]]:

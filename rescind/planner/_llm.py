@@ -18,7 +18,7 @@ from rescind.contract._errors import RescindError, truncate_text
 from rescind.parsing import Unreadable, parse_document
 from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
 from rescind.plans._redaction import redact_secrets_in_text
-from rescind.protocol._model_requests import is_permanent_status
+from rescind.protocol._payloads import is_permanent_status
 
 _MAX_ERROR_CHARS = 300
 _MAX_RETRY_AFTER_SECONDS = 30.0

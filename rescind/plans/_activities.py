@@ -9,7 +9,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind.adapters._remote import REMOTE_DECLARATIONS
-from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import AnyTool
 from rescind.plans import _payloads
 from rescind.plans._preview import format_replan, validate_replan
 from rescind.plans._redaction import redact_secrets

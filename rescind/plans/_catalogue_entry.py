@@ -13,10 +13,8 @@ from pydantic import Field
 
 from rescind.adapters._undoable import get_safeguard_warnings
 from rescind.approvals import approvals_for
-from rescind.contract._catalogue import AnyTool
-from rescind.contract._grade import CertifiedGrade
-from rescind.contract._models import FrozenModel
-from rescind.contract._tool import Risk
+from rescind.contract._models import CertifiedGrade, FrozenModel
+from rescind.contract._tool import AnyTool, Risk
 from rescind.plans._schema import copy_model_schema
 from rescind.protocol._conformance_report import certified_grades, read_certificates
 

@@ -12,9 +12,9 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
-from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import StepFailed, get_cause_message
 from rescind.contract._sensitive import find_secrets, find_sensitive_names, mask_fields, mask_text
+from rescind.contract._tool import AnyTool, Catalogue
 from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
 from rescind.plans._payloads import (
     ExecutedStep,

@@ -14,7 +14,7 @@ from temporalio.common import RetryPolicy
 from rescind.contract._errors import truncate_text
 from rescind.contract._models import FrozenModel
 from rescind.plans._plan import Plan, PlanOptions, Problem, Step
-from rescind.protocol._activity_spec import ActivitySpec
+from rescind.protocol._payloads import ActivitySpec
 
 ASK_MODEL = "rescind.ask_model"
 """Name of the activity that requests a plan from the model."""

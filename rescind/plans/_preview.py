@@ -11,11 +11,10 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 
 from rescind.approvals import approvals_for
-from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import truncate_text
-from rescind.contract._grade import CertifiedGrade
-from rescind.contract._models import FrozenModel
+from rescind.contract._models import CertifiedGrade, FrozenModel
 from rescind.contract._sensitive import find_sensitive_names, mask_fields
+from rescind.contract._tool import AnyTool, get_activity_names
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
 from rescind.plans._graph import from_bitset, to_bitset

@@ -22,10 +22,10 @@ from rescind.plans._executor import PlanExecutor
 from rescind.plans._plan import Problem, Step
 from rescind.plans._redaction import has_redaction_marker
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
-from rescind.protocol._activity_spec import choose_heartbeat_timeout
 from rescind.protocol._formatting import escape_control_characters
+from rescind.protocol._payloads import choose_heartbeat_timeout
 from rescind.saga._saga import Saga
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._scheduling import start_internal_activity
 
 SCHEDULE_TO_START_TIMEOUT = timedelta(seconds=20)
 """The worker that has the API key polls continuously, so a longer wait means that it has exited."""

@@ -20,10 +20,9 @@ from rescind.recovery._activities import create_recovery_activities
 from rescind.recovery._preview_workflow import PreviewUndoWorkflow
 from rescind.recovery._release_locks import ReleaseLocksWorkflow
 from rescind.recovery._sweep_alerts import SendSweepAlert
-from rescind.recovery._sweep_schedule import SWEEP_ID, keep_sweeping
-from rescind.recovery._sweep_workflow import Sweeping, SweepWorkflow
+from rescind.recovery._sweep_workflow import SWEEP_ID, Sweeping, SweepWorkflow, keep_sweeping
 from rescind.recovery._undo_workflow import UndoSagaWorkflow
-from rescind.saga._remote_call_workflow import RemoteCallWorkflow
+from rescind.saga._remote_step import RemoteCallWorkflow
 from rescind.worker._approvals import create_approval_activities
 from rescind.worker._runtime import WorkerRuntime
 

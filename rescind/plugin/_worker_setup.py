@@ -2,28 +2,40 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from asyncio import CancelledError
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any, cast
 
-from temporalio.worker import Interceptor, Worker, WorkerConfig
+from temporalio.converter import DataConverter, WithSerializationContext, WorkflowSerializationContext
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import Interceptor, Worker, WorkerConfig, WorkflowRunner
+from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
-from rescind._temporal_compat import get_activity_name, get_workflow_name
+from rescind._temporal_compat import (
+    NoSerializationContextRunner,
+    get_activity_name,
+    get_workflow_name,
+    is_tested_sdk,
+)
 from rescind.adapters._remote import REMOTE_DECLARATIONS
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.contract._catalogue import AnyTool, Catalogue
+from rescind.contract._sensitive import mask_text
+from rescind.contract._tool import AnyTool, Catalogue
+from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger._routes import WorkerRoute
-from rescind.plugin._companion import create_companion, run_with_companion
-from rescind.plugin._routing import ActivityRouter
-from rescind.plugin._stranded_activities import ActivityMover
+from rescind.plugin._routing import ActivityMover, ActivityRouter, create_companion, run_with_companion
 from rescind.plugin._system_worker import build_system_activities
+from rescind.protocol._formatting import escape_control_characters
+from rescind.protocol._keys import get_companion_queue
+from rescind.protocol._payloads import FailedAttempt
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
-from rescind.protocol._task_queues import get_companion_queue
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._failover import FailoverWatcher, run_in_background
-from rescind.worker._foreign_calls import ForeignCallInterceptor
 from rescind.worker._forward import create_forward_activity, create_read_only_activity
+from rescind.worker._interceptors import ForeignCallInterceptor
 from rescind.worker._remote_steps import (
     build_remote_tools,
     create_begin_remote_activity,
@@ -156,3 +168,98 @@ def _build_tool_activities(tool: AnyTool, runtime: WorkerRuntime) -> Activities:
     if tool.lookup:
         activities.append(create_settle_activity(tool, runtime))
     return activities
+
+
+_BUG_TYPES = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    ImportError,
+    LookupError,
+    NameError,
+    NotImplementedError,
+    RecursionError,
+    TypeError,
+)
+"""Exception types that suggest a bug, so their traceback is kept."""
+
+
+class ToolTracebackFilter(logging.Filter):
+    """Drops tracebacks of tool failures from the `temporalio.activity` logger. Other activities are unaffected."""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Shorten the record in place; never drop it."""
+        error = record.exc_info[1] if record.exc_info else None
+        if isinstance(error, ApplicationError) and any(
+            isinstance(detail, FailedAttempt) for detail in error.details
+        ):
+            root = [cause for cause in iter_causes(error) if not isinstance(cause, CancelledError)][-1]
+            if not isinstance(root, _BUG_TYPES):
+                error_type = error.type if root is error else type(root).__name__
+                message = " ".join(escape_control_characters(mask_text(error_message(root))).split())
+                record.msg, record.args = f"{record.getMessage()}: {error_type}: {message}", ()
+                record.exc_info = record.exc_text = None
+        return True
+
+
+TOOL_TRACEBACK_FILTER = ToolTracebackFilter()
+"""A single instance, so that adding it for each worker installs it once."""
+
+
+_PASSTHROUGH_MODULES = ("rescind", "pydantic", "pydantic_core", "psycopg", "stamina", "typing_extensions")
+_PROBE_CONTEXT = WorkflowSerializationContext(namespace="", workflow_id="")
+
+
+def with_passthrough(
+    runner: SandboxedWorkflowRunner, tools: Iterable[AnyTool], workflows: Iterable[type], *, strict: bool
+) -> SandboxedWorkflowRunner:
+    """Return the runner with Rescind and the tools' modules passed through the sandbox.
+
+    By default each tool's whole top-level package passes, because the catalogue and provider clients usually live
+    there. The sandbox cannot detect non-determinism in such a package, so its workflows are named in a warning. With
+    `strict`, only tool modules pass that have no workflow in or below them.
+    """
+    tool_modules = {str(tool.forward.__module__) for tool in tools}
+    packages = {_top_level_package(module) for module in tool_modules} - {"rescind"}
+    exposed = [cls for cls in workflows if _top_level_package(cls.__module__) in packages - {"__main__"}]
+    if strict:
+        packages = {name for name in tool_modules if not any(_is_defined_in(name, cls) for cls in exposed)}
+    elif exposed:
+        _LOG.warning(
+            "These workflows run outside Temporal's sandbox, so non-deterministic code in them is not detected: %s. "
+            "They share a package with tools (%s), which is passed through. Replay their histories with "
+            "RescindPlugin(strict_sandbox=True), then enable that option.",
+            ", ".join(sorted(cls.__name__ for cls in exposed)),
+            ", ".join(sorted({_top_level_package(cls.__module__) for cls in exposed})),
+        )
+    restrictions = runner.restrictions.with_passthrough_modules(*_PASSTHROUGH_MODULES, *sorted(packages))
+    return dataclasses.replace(runner, restrictions=restrictions)
+
+
+def _top_level_package(module: str) -> str:
+    return module.partition(".")[0]
+
+
+def _is_defined_in(module: str, cls: type) -> bool:
+    return f"{cls.__module__}.".startswith(f"{module}.")
+
+
+def skip_serialization_context(runner: WorkflowRunner, converter: DataConverter) -> WorkflowRunner:
+    """Return a faster runner if the converter uses no serialization context. A custom runner is kept."""
+    if (
+        not is_tested_sdk()
+        or type(runner) is not SandboxedWorkflowRunner
+        or _uses_serialization_context(converter)
+    ):
+        return runner
+    return NoSerializationContextRunner(restrictions=runner.restrictions, runner_class=runner.runner_class)
+
+
+def _uses_serialization_context(converter: DataConverter) -> bool:
+    parts = (converter.payload_codec, converter.failure_converter)
+    return (
+        converter.external_storage is not None
+        or any(isinstance(part, WithSerializationContext) for part in parts)
+        # Every composite converter accepts a context, but returns itself if none of its members uses it.
+        or converter.payload_converter is not converter.with_context(_PROBE_CONTEXT).payload_converter
+    )

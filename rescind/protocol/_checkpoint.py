@@ -10,7 +10,7 @@ from temporalio.api.common.v1 import Payload
 from rescind.contract._errors import SagaRefused
 from rescind.contract._models import FrozenModel
 from rescind.protocol._payloads import SagaRef
-from rescind.protocol._step_record import Record, has_no_outstanding_effect
+from rescind.protocol._report import Record, has_no_outstanding_effect
 
 SAGA_HEADER = "rescind-saga"
 """Carries the checkpoint. Payload codecs skip headers by default, so it must contain no request data."""
@@ -164,3 +164,29 @@ def _extend_ranges(ranges_by_name: dict[str, NumberRanges], name: str, numbers: 
             ranges.append((number, number))
     if ranges:
         ranges_by_name[name] = tuple(ranges)
+
+
+KEYED_SAGAS_HEADER = "rescind-keyed-sagas"
+
+
+class InterruptedSaga(FrozenModel):
+    """A saga that the next run must undo. `on_failure` holds the names of its notifier activities."""
+
+    checkpoint: SagaCheckpoint
+    on_failure: tuple[str, ...] = ()
+
+
+class KeyedSagasHeader(FrozenModel):
+    """The value of the header. Like a checkpoint, it contains no request data.
+
+    Attributes:
+        run_id: The run that wrote the header. Temporal also copies the header to retries of the next run.
+        execution: The part of the saga IDs that separates cron runs and workflow retries.
+        resumable: The sagas whose blocks continued as new, by escaped key.
+        interrupted: The other sagas that had not ended, by escaped key.
+    """
+
+    run_id: str = ""
+    execution: str = ""
+    resumable: dict[str, SagaCheckpoint] = Field(default={})
+    interrupted: dict[str, InterruptedSaga] = Field(default={})

@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from rescind.contract._errors import RescindError
-from rescind.contract._grade import CertifiedGrade
-from rescind.contract._models import FrozenModel
+from rescind.contract._models import CertifiedGrade, FrozenModel
 from rescind.protocol._formatting import escape_markdown
 
 

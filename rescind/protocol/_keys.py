@@ -141,3 +141,16 @@ def seal_digest(keys: Iterable[str]) -> str:
     """Hash the applied keys, in any order. Sealing compares this digest with the ledger's."""
     ordered = sorted(key.encode() for key in set(keys))
     return hashlib.sha256(b"".join(b"%d:%b," % (len(key), key) for key in ordered)).hexdigest()
+
+
+_COMPANION_SUFFIX = ".rescind"
+
+
+def get_companion_queue(task_queue: str) -> str:
+    """Return the companion queue of an application's task queue."""
+    return shorten_id(task_queue, MAX_ID_BYTES - len(_COMPANION_SUFFIX)) + _COMPANION_SUFFIX
+
+
+def get_application_queue(task_queue: str) -> str:
+    """Return the application's task queue for a queue name from a workflow history."""
+    return task_queue.removesuffix(_COMPANION_SUFFIX)

@@ -10,12 +10,11 @@ from pydantic import JsonValue
 from pydantic_core import to_json, to_jsonable_python
 from temporalio.common import RetryPolicy
 
-from rescind.contract._catalogue import AnyTool
 from rescind.contract._models import FrozenModel
 from rescind.contract._sensitive import find_sensitive_names
-from rescind.protocol._activity_spec import ActivitySpec
+from rescind.contract._tool import AnyTool
 from rescind.protocol._keys import request_digest, shorten_id
-from rescind.protocol._payloads import SagaRef
+from rescind.protocol._payloads import ActivitySpec, SagaRef
 
 ResourceName: TypeAlias = str | tuple[str, ...]
 """A path such as `crm/o-17`, or its segments if one of them can contain a slash."""

@@ -6,8 +6,7 @@ from pydantic import Field, JsonValue
 
 from rescind.contract._models import FrozenModel
 from rescind.evidence._classification import AttemptOutcome
-from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._payloads import ForwardInput, SagaRef, StepRef, StepResult
+from rescind.protocol._payloads import ActivitySpec, ForwardInput, SagaRef, StepRef, StepResult
 
 REMOTE_CALL_WORKFLOW = "rescind.RemoteCall"
 

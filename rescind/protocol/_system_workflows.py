@@ -9,11 +9,10 @@ from pydantic import BaseModel, Field
 
 from rescind.contract._errors import truncate_text
 from rescind.contract._models import FrozenModel
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
-from rescind.protocol._operator_input import MAX_NOTE_CHARS, OperatorName
-from rescind.protocol._proof import Proof
+from rescind.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, Proof
+from rescind.protocol._payloads import truncate_summary
 
 OPERATIONS_QUEUE = "rescind-operations"
 """The task queue of the system worker that runs alongside each application worker.

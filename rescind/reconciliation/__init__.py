@@ -3,9 +3,9 @@
 from rescind.protocol._system_workflows import Reconciled, reconciliation_id
 from rescind.reconciliation._alerts import Alert, AlertChannel, OpenLine, Pace, Severity
 from rescind.reconciliation._alerts import SweepFinding as Question
-from rescind.reconciliation._client import ensure_reconciliation
 from rescind.reconciliation._payloads import Action, Answer, OperatorInput
 from rescind.reconciliation._search_attributes import SearchAttributesMissing, ensure_search_attributes
+from rescind.reconciliation._workflow import ensure_reconciliation
 from rescind.saga._system_workflows import open_reconciliation
 
 # Names of earlier releases.

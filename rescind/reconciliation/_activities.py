@@ -28,15 +28,13 @@ from rescind.ledger import (
 from rescind.ledger._report import build_report_from_ledger
 from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
-from rescind.protocol._origin import parse_origin
-from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, SagaRef
-from rescind.protocol._proof import Identity
+from rescind.protocol._operator_input import Identity
+from rescind.protocol._payloads import GENERIC_SETTLE_ACTIVITY, SagaRef, parse_origin
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.reconciliation import _reconciler
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import AlertConfig
-from rescind.reconciliation._client import get_saga_task_queue
 from rescind.reconciliation._payloads import (
     ACTIONS_CHECKED_BY_LOOKUP,
     Action,
@@ -47,15 +45,21 @@ from rescind.reconciliation._payloads import (
     action_rejected_error,
 )
 from rescind.reconciliation._search_attributes import SAGA_ATTRIBUTE, SEVERITY_ATTRIBUTE
+from rescind.reconciliation._workflow import get_saga_task_queue
+from rescind.worker._approvals import identify_author, identify_undo_requester
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._authorization import identify_author, identify_undo_requester
 from rescind.worker._failures import truncated_message
-from rescind.worker._receipts import StoredStep, read_call, upgrade_step
-from rescind.worker._recovery_request import retry_cleared_conflicts
-from rescind.worker._result import serialize_result, tag_result_version
+from rescind.worker._origin import choose_undo_spec, find_local_tool, has_activity_workers
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
-from rescind.worker._search_attributes import has_attributes, has_state_attribute
-from rescind.worker._step_queues import choose_undo_spec, find_local_tool, has_activity_workers
+from rescind.worker._saga_activities import has_attributes, has_state_attribute
+from rescind.worker._start_recovery import retry_cleared_conflicts
+from rescind.worker._tool_values import (
+    StoredStep,
+    read_call,
+    serialize_result,
+    tag_result_version,
+    upgrade_step,
+)
 
 _MAX_ERROR_CHARS = 600
 """Limit for errors in activity results. The ledger keeps the full text."""

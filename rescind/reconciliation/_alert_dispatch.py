@@ -12,8 +12,8 @@ from temporalio.exceptions import ActivityError, is_cancelled_exception
 
 from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
-from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import parse_saga_id, provider_key
+from rescind.protocol._payloads import ActivitySpec
 from rescind.protocol._system_workflows import ReconcileInput, ReconciliationProgress
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
 from rescind.reconciliation._payloads import (

@@ -11,9 +11,15 @@ from temporalio.exceptions import ApplicationError
 
 from rescind.contract._models import FrozenModel
 from rescind.ledger import UnresolvedReason
-from rescind.protocol._operator_input import OperatorName, OperatorNote, StepName, parse_update_input
+from rescind.protocol._operator_input import (
+    Identity,
+    OperatorName,
+    OperatorNote,
+    Proof,
+    StepName,
+    parse_update_input,
+)
 from rescind.protocol._payloads import StepRef, UndoSpec
-from rescind.protocol._proof import Identity, Proof
 from rescind.protocol._states import RecordState, SagaState
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.reconciliation._alerts import Pace

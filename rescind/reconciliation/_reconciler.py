@@ -15,12 +15,15 @@ from temporalio.workflow import ActivityHandle
 from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_cause_message, get_failure_type
 from rescind.contract._models import Restoration
 from rescind.ledger import UnresolvedReason
-from rescind.protocol._activity_spec import ActivitySpec
 from rescind.protocol._keys import parse_saga_id
 from rescind.protocol._operator_input import format_decision_summary
-from rescind.protocol._payloads import SagaRef, StepRef, StepResult, UndoInput, UndoSpec
-from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
+from rescind.protocol._payloads import ActivitySpec, SagaRef, StepRef, StepResult, UndoInput, UndoSpec
+from rescind.protocol._saga_activities import (
+    MARK_STUCK_ACTIVITY,
+    STATE_ATTRIBUTE,
+    STATE_ATTRIBUTE_PATCH,
+    StateAttributeValue,
+)
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import ReconcileInput
 from rescind.reconciliation._alert_dispatch import (
@@ -44,9 +47,8 @@ from rescind.reconciliation._payloads import (
 )
 from rescind.reconciliation._search_attributes import MAX_KEYWORD_BYTES, SAGA_ATTRIBUTE, SEVERITY_ATTRIBUTE
 from rescind.reconciliation._ui_details import format_reconciliation_details
-from rescind.saga import _step_activities
-from rescind.saga._start_activity import start_internal_activity
-from rescind.saga._step_queues import STEP_ORIGINS_PATCH, StepQueues
+from rescind.saga import _scheduling
+from rescind.saga._scheduling import STEP_ORIGINS_PATCH, StepQueues, start_internal_activity
 
 LIST_UNRESOLVED_ACTIVITY = ActivitySpec(
     "rescind.look_what_is_open", SagaRef, ReconciliationStatus, wait_for_cancellation=False
@@ -381,7 +383,7 @@ class ReconcileActivityCaller:
         activity_id = self._next_activity_id(f"{step.step}/undo")
         summary = f"undo: {step.summary}"
         name = str(reversal.compensate)
-        return _step_activities.start_activity_with_undo_options(
+        return _scheduling.start_activity_with_undo_options(
             name,
             params,
             Restoration,
@@ -396,7 +398,7 @@ class ReconcileActivityCaller:
         """Repeat the lookup for a step that is in doubt."""
         params, summary = self._build_step_ref(step, epoch), f"look up outcome: {step.summary}"
         activity_id, name = self._next_activity_id(f"{step.step}/settle"), reversal.settle
-        return _step_activities.start_activity_with_undo_options(
+        return _scheduling.start_activity_with_undo_options(
             name, params, StepResult, activity_id, summary, reversal=reversal, queue=self._queue
         )
 

@@ -13,7 +13,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind.approvals._payloads import WAITS_FOR_ATTRIBUTE
 from rescind.contract._errors import RescindError
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE
+from rescind.protocol._saga_activities import STATE_ATTRIBUTE
 
 SAGA_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindSaga")
 

@@ -1,9 +1,8 @@
 """Undoes sagas whose workflow has closed: undo after completion, and the sweeper."""
 
 from rescind.protocol._system_workflows import UndoSagaInput, undo_id
-from rescind.recovery._ledger_restore import reconcile_restored_ledger
-from rescind.recovery._sweep_schedule import SWEEP_ID, fetch_sweep_count, keep_sweeping
-from rescind.recovery._sweep_workflow import Sweeping
+from rescind.recovery._ledger_rebuild import reconcile_restored_ledger
+from rescind.recovery._sweep_workflow import SWEEP_ID, Sweeping, fetch_sweep_count, keep_sweeping
 from rescind.worker._start_recovery import start_undo
 
 # Names of earlier releases.

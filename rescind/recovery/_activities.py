@@ -17,8 +17,7 @@ from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery._claim_activity import SagaClaimer
 from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
-from rescind.recovery._preview_activity import UndoPreviewBuilder
-from rescind.recovery._preview_step import preview_step
+from rescind.recovery._preview_activity import UndoPreviewBuilder, preview_step
 from rescind.recovery._preview_workflow import (
     PREVIEW_STEP_ACTIVITY,
     PREVIEW_UNDO_ACTIVITY,
@@ -31,7 +30,7 @@ from rescind.recovery._release_locks import RELEASE_LOCKS_ACTIVITY, ReleaseLocks
 from rescind.recovery._sweep_activity import Sweeper
 from rescind.recovery._sweep_workflow import SWEEP_ACTIVITY, IdleSweepRef, SweepInput, SweepResult
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
-from rescind.worker._search_attributes import has_state_attribute
+from rescind.worker._saga_activities import has_state_attribute
 
 _DELETE_TIMEOUT = timedelta(seconds=5)
 

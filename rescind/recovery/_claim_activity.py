@@ -10,27 +10,33 @@ from temporalio.client import WorkflowQueryFailedError
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind.contract._catalogue import Catalogue
 from rescind.contract._models import Restoration
+from rescind.contract._tool import Catalogue
 from rescind.identity._errors import ProofRejected
 from rescind.ledger import EffectOutline, Extent, Refusal, Refused, SagaOutline, TakenOver, Unfinished
 from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key, parse_saga_id
 from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT
-from rescind.protocol._origin import parse_origin
-from rescind.protocol._proof import Identity, IdentityMethod
-from rescind.protocol._report import MAX_REPORT_STEPS, SagaReport, count_by_status, select_report_steps
+from rescind.protocol._operator_input import Identity, IdentityMethod
+from rescind.protocol._payloads import parse_origin
+from rescind.protocol._report import (
+    MAX_REPORT_STEPS,
+    Record,
+    SagaReport,
+    count_by_status,
+    has_no_outstanding_effect,
+    select_report_steps,
+)
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import SWEEPER_NAME, UndoSagaInput, undo_id
 from rescind.recovery._payloads import ClaimSagaResult, undo_rejected_error
 from rescind.recovery._undo_workflow import summarize_critical_steps, undo_approval_digest
 from rescind.saga._saga import QUERY
-from rescind.worker._admission import admit_undo
-from rescind.worker._authorization import identify_undo_requester, select_outstanding_effects
+from rescind.worker._approvals import identify_undo_requester, select_outstanding_effects
 from rescind.worker._failures import taken_over_error
+from rescind.worker._isolation import admit_undo
+from rescind.worker._origin import choose_undo_spec, find_local_tool
 from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._step_queues import choose_undo_spec, find_local_tool
 from rescind.worker._workflow_status import SagaWorkflowState, describe_saga_owner
 
 _REPORT_QUERY_TIMEOUT = timedelta(seconds=15)

@@ -12,18 +12,18 @@ from datetime import timedelta
 from pydantic import JsonValue
 from temporalio.client import Client
 
-from rescind.contract._catalogue import AnyTool
+from rescind.contract._tool import AnyTool
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.ledger._failover import REPAIR_EPOCH
 from rescind.protocol._payloads import build_undo_spec
 from rescind.recovery._history_scan import scan_histories
 from rescind.recovery._ledger_rebuild import LedgerRebuilder
-from rescind.recovery._sweep_schedule import fetch_sweep_count
-from rescind.worker._admission import build_step_isolation
-from rescind.worker._attempt_memory import AttemptMemory
-from rescind.worker._duplicates import can_duplicate, choose_repeat
-from rescind.worker._recovery_request import request_recovery
+from rescind.recovery._sweep_workflow import fetch_sweep_count
+from rescind.worker._existing_activities import can_duplicate, choose_repeat
+from rescind.worker._isolation import build_step_isolation
+from rescind.worker._ledger import AttemptMemory
 from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._start_recovery import request_recovery
 
 _LOG = logging.getLogger(__name__)
 

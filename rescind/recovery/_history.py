@@ -16,7 +16,7 @@ from temporalio.converter import DataConverter
 
 from rescind.contract._models import Restoration
 from rescind.contract._tool import ATTEMPT_OVERHEAD, MAX_QUICK_TIMEOUT
-from rescind.encryption._failures import decode_failure_messages
+from rescind.encryption._config import decode_failure_messages
 from rescind.encryption._keys import EncryptionError, is_encrypted, make_missing_key_error
 from rescind.protocol._keys import prefix_with_saga_key
 from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepRef, StepResult, UndoInput

@@ -8,9 +8,9 @@ from pydantic import Field
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._models import FrozenModel
-from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._proof import Identity
-from rescind.protocol._step_record import Record, StepCounts
+from rescind.protocol._operator_input import Identity
+from rescind.protocol._payloads import ActivitySpec
+from rescind.protocol._report import Record, StepCounts
 from rescind.protocol._system_workflows import UndoSagaInput
 
 UNDO_REFUSED = "UndoRefused"

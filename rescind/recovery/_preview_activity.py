@@ -5,17 +5,22 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
 from typing import Protocol
 
 from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind.contract._errors import truncate_and_escape
+from rescind.contract._models import Absent, Applied, Unknown, find_response_only_names
+from rescind.contract._sensitive import find_sensitive_names
+from rescind.contract._tool import AnyTool
 from rescind.ledger import EffectOutline, SagaOutline
 from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.protocol._formatting import mask_stored_request
 from rescind.protocol._keys import make_effect_key
-from rescind.protocol._origin import parse_origin
+from rescind.protocol._payloads import parse_origin
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind.recovery._claim_activity import (
     explain_missing_saga,
@@ -24,7 +29,6 @@ from rescind.recovery._claim_activity import (
     undo_window_seconds_left,
 )
 from rescind.recovery._payloads import MAX_PREVIEW_STEPS
-from rescind.recovery._preview_step import IRREVERSIBLE_MESSAGE, preview_step
 from rescind.recovery._preview_workflow import (
     MAX_CONCURRENT_CHECKS,
     PreviewStepInput,
@@ -33,10 +37,118 @@ from rescind.recovery._preview_workflow import (
     StepCheck,
     StepUndoPreview,
 )
-from rescind.worker._conflicts import format_conflict
-from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._step_queues import find_local_tool
+from rescind.worker import _tool_values
+from rescind.worker._attempt import AttemptContext, forbid_before_image
+from rescind.worker._failures import truncated_message
+from rescind.worker._isolation import format_conflict
+from rescind.worker._origin import find_local_tool
+from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
+from rescind.worker._tool_values import serialize_result
 from rescind.worker._workflow_status import SagaWorkflowState, describe_saga_owner
+
+IRREVERSIBLE_MESSAGE = "the step is irreversible"
+
+_LOOKUP_TIMEOUT = timedelta(seconds=10)
+
+_MAX_FINDING_CHARS = 300
+
+
+async def preview_step(runtime: WorkerRuntime, params: PreviewStepInput) -> StepUndoPreview:
+    """Complete a step's preview with this worker's tool, without writing anything."""
+    preview, tool = (
+        params.preview.model_copy(update={"left": None, "stays": False}),
+        runtime.catalogue.get(params.tool),
+    )
+    recorded = await runtime.ledger.fetch_step(runtime.effect_address(params))
+    if tool is None or recorded is None:
+        left = f"the tool {params.tool!r} is not registered on the worker; an operator must undo the step"
+        return preview.model_copy(update={"left": left})
+    stored = _tool_values.to_stored_step(params.key, recorded)
+    found = None
+    if params.run_lookup and tool.lookup and stored.request is not None:
+        found = await _run_lookup(runtime, tool, stored)
+    try:
+        kept, unreadable = _explain_kept(tool, stored, preview.state, found), None
+    except _tool_values.UnreadableStepError as error:
+        kept, unreadable = None, str(error)
+    finding, has_changed = _describe_lookup(
+        tool, stored, found, is_applied=preview.state is RecordState.APPLIED
+    )
+    update = {
+        "risk": tool.risk.value,
+        "undo": "" if kept else tool.description,
+        "left": kept or (params.preview.left if preview.state is RecordState.IN_DOUBT else unreadable),
+        "stays": bool(kept) and preview.state is RecordState.APPLIED,
+        "found": preview.found or finding,
+        "conflict": preview.conflict or has_changed,
+    }
+    return preview.model_copy(update=update)
+
+
+def _explain_kept(
+    tool: AnyTool, stored: _tool_values.StoredStep, state: RecordState, found: LookupResult | None
+) -> str | None:
+    """Return why the effect is meant to remain. Raise `UnreadableStepError` if the undo could not read the step."""
+    if tool.compensate is None:
+        return IRREVERSIBLE_MESSAGE
+    if tool.stands(_tool_values.read_call(tool, stored).request):
+        return "the request specifies that the effect is kept"
+    try:
+        _tool_values.read_receipt(tool, stored)
+    except _tool_values.UnreadableResultError:
+        if state is not RecordState.INTENDED and not isinstance(
+            found, Applied
+        ):  # else the lookup supplies it
+            raise
+    return None
+
+
+async def _run_lookup(runtime: WorkerRuntime, tool: AnyTool, stored: _tool_values.StoredStep) -> LookupResult:
+    limit = min(tool.undo_timeout, _LOOKUP_TIMEOUT)
+    try:
+        before, loop = _tool_values.upgrade_step(tool, stored).before, asyncio.get_running_loop()
+        attempt = AttemptContext(
+            before, forbid_before_image, compute_attempt_deadline(limit), loop, is_preview=True
+        )
+        async with asyncio.timeout(limit.total_seconds()):
+            return await runtime.run_lookup(tool, _tool_values.read_call(tool, stored), attempt, limit=limit)
+    except Exception as error:  # noqa: BLE001  (any lookup error is shown in the preview)
+        return Unknown(why=f"it failed with {type(error).__name__}: {truncated_message(error)}")
+
+
+def _describe_lookup(
+    tool: AnyTool, stored: _tool_values.StoredStep, found: LookupResult | None, *, is_applied: bool
+) -> tuple[str | None, bool]:
+    """Return a description of the lookup's result and whether the undo should expect a conflict."""
+    match found:
+        case None:
+            return None, False
+        case Absent():
+            return "not found by its lookup: it was removed or replaced", False
+        case Unknown(why=reason):
+            return f"the lookup was inconclusive: {truncate_and_escape(reason)}"[:_MAX_FINDING_CHARS], False
+        case Applied(result=result):
+            recorded = _tool_values.upgrade_step(tool, stored).result
+            changed = _list_changed_fields(tool, recorded, serialize_result(tool, result).value)
+            if changed and is_applied:
+                return f"exists, but was changed since: {', '.join(changed)}"[:_MAX_FINDING_CHARS], True
+            return "exists", False
+
+
+def _list_changed_fields(tool: AnyTool, before: JsonValue, now: JsonValue) -> list[str]:
+    """Return the result fields that differ, ignoring `changed`. For an object, name its members as `field.member`."""
+    ignored, names = {"changed", *find_response_only_names(tool.result_type)}, list[str]()
+    for name, old, new in _iter_differences(before, now):
+        if name not in ignored:
+            members = () if name in find_sensitive_names(tool.result_type) else _iter_differences(old, new)
+            names += [f"{name}.{truncate_and_escape(member)}" for member, _, _ in members] or [name]
+    return names
+
+
+def _iter_differences(before: JsonValue, now: JsonValue) -> Iterator[tuple[str, JsonValue, JsonValue]]:
+    if isinstance(before, dict) and isinstance(now, dict):
+        yield from ((name, old, now[name]) for name, old in before.items() if now.get(name, old) != old)
+
 
 _MAX_PREVIEW_LOOKUPS = 100
 """Only the newest steps are looked up. The rest are listed without a lookup result."""

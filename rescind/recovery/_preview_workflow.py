@@ -13,12 +13,10 @@ from temporalio.exceptions import ActivityError
 from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.contract._tool import Risk
-from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._payloads import StepRef
+from rescind.protocol._payloads import ActivitySpec, StepRef
 from rescind.protocol._report import SagaReport
 from rescind.protocol._states import RecordState, SagaState
-from rescind.saga._start_activity import start_internal_activity
-from rescind.saga._step_queues import STEP_ORIGINS_PATCH, is_schedule_to_start_timeout
+from rescind.saga._scheduling import STEP_ORIGINS_PATCH, is_schedule_to_start_timeout, start_internal_activity
 
 PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 

@@ -12,14 +12,12 @@ from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 
 from rescind.contract._errors import truncate_and_escape
-from rescind.encryption._context import get_workflow_converter
-from rescind.encryption._failures import decode_failure_messages
+from rescind.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind.ledger import Unfinished
 from rescind.ledger._report import strip_namespace
-from rescind.protocol._keys import parse_saga_id, prefix_with_saga_key
+from rescind.protocol._keys import get_application_queue, parse_saga_id, prefix_with_saga_key
 from rescind.protocol._states import SagaState
 from rescind.protocol._system_workflows import OPERATIONS_QUEUES, undo_id
-from rescind.protocol._task_queues import get_application_queue
 from rescind.reconciliation._alerts import SweepFinding
 from rescind.recovery import _sweep_alerts
 from rescind.recovery._sweep_workflow import Sweeping

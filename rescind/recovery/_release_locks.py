@@ -11,11 +11,10 @@ from rescind.contract._models import FrozenModel
 from rescind.identity._errors import ProofRejected
 from rescind.identity._statement import Statement
 from rescind.ledger._locks import LockEntry
-from rescind.protocol._activity_spec import ActivitySpec
-from rescind.protocol._operator_input import OperatorName, OperatorNote
-from rescind.protocol._proof import Proof
-from rescind.saga._start_activity import start_internal_activity
-from rescind.worker._authorization import identify_author
+from rescind.protocol._operator_input import OperatorName, OperatorNote, Proof
+from rescind.protocol._payloads import ActivitySpec
+from rescind.saga._scheduling import start_internal_activity
+from rescind.worker._approvals import identify_author
 from rescind.worker._runtime import WorkerRuntime
 
 RELEASE_LOCKS_WORKFLOW = "rescind.ReleaseLocks"

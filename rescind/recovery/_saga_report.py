@@ -18,8 +18,7 @@ from temporalio.client import Client, WorkflowHandle, WorkflowQueryFailedError, 
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._temporal_compat import get_handle_client
-from rescind.encryption._context import get_workflow_converter
-from rescind.encryption._failures import decode_failure_messages
+from rescind.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind.encryption._keys import EncryptionError
 from rescind.protocol import _saga_activities as activities
 from rescind.protocol._checkpoint import SAGA_HEADER

@@ -24,13 +24,9 @@ from rescind.recovery import _sweep_alerts
 from rescind.recovery._progress import ProgressCheck
 from rescind.recovery._sweep_workflow import SweepInput, SweepResult
 from rescind.worker._failures import truncated_message
-from rescind.worker._recovery_request import RecoveryOutcome, SagaRecovery
 from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._workflow_status import (
-    OwnerWorkflowStatus,
-    SagaWorkflowState,
-    describe_workflow_or_none,
-)
+from rescind.worker._start_recovery import RecoveryOutcome, SagaRecovery
+from rescind.worker._workflow_status import OwnerWorkflowStatus, SagaWorkflowState, describe_workflow_or_none
 
 T = TypeVar("T")
 

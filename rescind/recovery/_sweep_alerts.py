@@ -15,13 +15,13 @@ from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 from rescind.contract._errors import get_cause_message
 from rescind.contract._models import FrozenModel
 from rescind.ledger import LedgerBehind
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import provider_key
+from rescind.protocol._payloads import truncate_summary
 from rescind.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
 from rescind.recovery._claim_activity import format_duration
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._scheduling import start_internal_activity
 
 SWEEP_ALERT_WORKFLOW = "rescind.Ask"
 

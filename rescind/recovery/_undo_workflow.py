@@ -9,7 +9,6 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind.contract._catalogue import Catalogue
 from rescind.contract._errors import (
     StepFailed,
     UndoIncomplete,
@@ -18,17 +17,20 @@ from rescind.contract._errors import (
     raise_if_taken_over,
 )
 from rescind.contract._models import Grade, Restoration
-from rescind.contract._tool import Risk
+from rescind.contract._tool import Catalogue, Risk
 from rescind.ledger import EffectOutline
 from rescind.protocol._formatting import format_step_summary, mask_stored_request
 from rescind.protocol._keys import approval_digest, make_effect_key
-from rescind.protocol._origin import parse_origin
-from rescind.protocol._payloads import UndoInput
-from rescind.protocol._report import CompensationStatus, Outcome, SagaReport
-from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY
-from rescind.protocol._search_attributes import StateAttributeValue
+from rescind.protocol._payloads import UndoInput, parse_origin
+from rescind.protocol._report import (
+    CompensationStatus,
+    Outcome,
+    Record,
+    SagaReport,
+    has_no_outstanding_effect,
+)
+from rescind.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAttributeValue
 from rescind.protocol._states import OUTSTANDING_STATES, RecordState
-from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.protocol._system_workflows import (
     REQUESTED_UNDO_PREFIX,
     SYSTEM_WORKFLOW_VERSION,
@@ -39,15 +41,14 @@ from rescind.reconciliation._payloads import Action, OperatorActionInput, Operat
 from rescind.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
 from rescind.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
 from rescind.saga._approvals import ApprovalCoordinator
+from rescind.saga._block import raise_unwind_outcome
 from rescind.saga._concurrency import run_shielded
-from rescind.saga._failure_messages import raise_unwind_outcome
 from rescind.saga._saga import QUERY
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._scheduling import StepQueues, start_internal_activity
 from rescind.saga._state import SagaContext
-from rescind.saga._step_queues import StepQueues
 from rescind.saga._system_workflows import open_reconciliation
 from rescind.saga._unwind import finish_unwind, undo_steps
-from rescind.worker._step_queues import find_local_tool
+from rescind.worker._origin import find_local_tool
 
 _UNDO_APPROVAL_STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_question`."""

@@ -1,7 +1,5 @@
 """Holds irreversible steps until they are approved, rejected or expired."""
 
-# No `from __future__ import annotations`: Temporal would recompile the handlers' annotations in every run.
-
 import asyncio
 from datetime import timedelta
 from typing import NoReturn, cast
@@ -30,20 +28,29 @@ from rescind.approvals._payloads import (
     RecordDecisionInput,
     RequestApprovalInput,
 )
-from rescind.contract._catalogue import AnyTool
-from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
-from rescind.contract._tool import Risk
-from rescind.protocol._activity_spec import truncate_summary
+from rescind.contract._errors import (
+    SagaRefused,
+    StepFailed,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind.contract._tool import AnyTool, Risk
 from rescind.protocol._keys import approval_digest
 from rescind.protocol._operator_input import format_decision_summary
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE, StateAttributeValue
+from rescind.protocol._payloads import StepNeedsApproval, add_approval_reason, truncate_summary
+from rescind.protocol._report import PendingApproval, Record
+from rescind.protocol._saga_activities import STATE_ATTRIBUTE, StateAttributeValue
 from rescind.protocol._states import GateState, RecordState
-from rescind.protocol._step_record import PendingApproval, Record
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.saga._concurrency import raise_if_evicted
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._preconditions import check_size_and_throttle
+from rescind.saga._scheduling import start_internal_activity
 from rescind.saga._state import SagaContext
-from rescind.saga._step import raise_if_cancelled
+from rescind.saga._step import execute_step, raise_if_cancelled
+
+# No `from __future__ import annotations`: Temporal would recompile the handlers' annotations in every run.
+
 
 _EXPIRY_MARGIN = timedelta(milliseconds=50)
 """Added to the timer so that the request has also expired by the ledger's clock."""
@@ -340,3 +347,50 @@ def _raise_approval_failure(record: Record, error: Exception) -> NoReturn:
     # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
     message = f"{record.step} failed: {record.error} (nothing of it was begun)"
     raise StepFailed(message, step=record.step, absent=True) from error
+
+
+async def execute_step_with_approvals(
+    context: SagaContext,
+    approvals: ApprovalCoordinator,
+    tool: AnyTool,
+    record: Record,
+    *,
+    approval: str | None,
+    asked: bool,
+) -> None:
+    """Run a step like `execute_step`, and wait for each approval that its tool requests."""
+    while True:
+        try:
+            with context.throttle.count_running():
+                return await execute_step(context, tool, record, approval=approval, asked=asked)
+        except StepFailed as error:
+            if not _is_approval_request(record, error):
+                raise
+            approval, asked = get_cause_message(error), True
+        await _wait_for_approval(approvals, tool, record, approval)
+        await check_size_and_throttle(context, tool.name, record.request)
+
+
+def _is_approval_request(record: Record, error: StepFailed) -> bool:
+    return (
+        get_failure_type(error.__cause__ or error) == StepNeedsApproval.__name__
+        and not record.settlings  # settling fences a step, which then cannot run again
+        and workflow.patched("rescind-tool-requests-approval")
+    )
+
+
+async def _wait_for_approval(
+    approvals: ApprovalCoordinator, tool: AnyTool, record: Record, reason: str
+) -> None:
+    raise_if_cancelled()
+    approvals.require_update_handlers(tool.name)
+    request = record.request
+    record.state, record.error, record.ended = RecordState.INTENDED, None, None
+    record.request = add_approval_reason(request, reason)
+    try:
+        await approvals.wait_for_approval(
+            record, risk=tool.risk, approvers=2 if tool.risk is Risk.CRITICAL else 1
+        )
+    finally:
+        record.request = request
+    raise_if_cancelled()

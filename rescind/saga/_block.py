@@ -6,22 +6,219 @@ import asyncio
 import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
+from typing import NoReturn
 from weakref import WeakSet
 
 from temporalio import workflow
-from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError
+from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError, is_cancelled_exception
 
+from rescind._temporal_compat import has_runnable_tasks
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
-from rescind.contract._errors import SagaRefused, SagaTakenOver, StepFailed
+from rescind.approvals._decisions import is_denied
+from rescind.contract._errors import (
+    SagaRefused,
+    SagaTakenOver,
+    SagaUndone,
+    StepFailed,
+    UndoIncomplete,
+    error_if_serializable,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind.contract._models import Grade
 from rescind.protocol._checkpoint import SagaCheckpoint
-from rescind.protocol._report import Outcome, SagaReport
-from rescind.saga import _exit, _preconditions
+from rescind.protocol._keys import parse_saga_id, seal_digest
+from rescind.protocol._payloads import SealInput
+from rescind.protocol._report import Outcome, SagaReport, sort_newest_first
+from rescind.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
+from rescind.saga import _exit, _preconditions, _scheduling
 from rescind.saga._concurrency import raise_if_evicted, redeliver_cancellation, run_shielded, wait_shielded
-from rescind.saga._failure_messages import raise_unwind_outcome
-from rescind.saga._seal import seal_saga
+from rescind.saga._scheduling import are_quick_steps_enabled, start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._step import raise_if_cancelled
-from rescind.saga._unwind import unwind_child_saga, unwind_saga
+from rescind.saga._unwind import make_record_from_effect, undo_step, unwind_child_saga, unwind_saga
+
+_MAX_LISTED_STEPS = 10
+
+
+def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
+    """Raise the error that ends the workflow, or return to let the original cancellation propagate.
+
+    `error` caused the unwind. `raised` left the block: `error`, a group containing it, or None for a missing commit.
+    """
+    if report.outcome is Outcome.CANCELED:
+        if raised is not None and is_cancelled_exception(raised):
+            return
+        raise asyncio.CancelledError from error
+    _raise_saga_failure(report, error)
+
+
+def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
+    message = f"{report.failed_at} failed: {report.error}" if report.failed_at else f"{report.error}"
+    if report.outcome is Outcome.INCOMPLETE:
+        raise UndoIncomplete(
+            f"{message}. The undo is NOT complete; an operator must resolve: {_format_unresolved_steps(report)}. The "
+            f"rest is undone{_format_residue(report)}{_format_untracked_calls(report)}",
+            report,
+        ) from error_if_serializable(error)
+    undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
+    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(
+        error
+    )  # a retry gets new sagas only with keys
+    raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
+        error
+    )
+
+
+def _is_retryable(error: BaseException) -> bool:
+    """Return whether the workflow's retry policy would retry this error. A failed step counts as a failed activity."""
+    policy = workflow.info().retry_policy
+    if policy is None or is_cancelled_exception(error):
+        return False
+    if isinstance(error, ApplicationError):
+        is_final = is_denied(error) if isinstance(error, StepFailed) else error.non_retryable
+        return not is_final and error.type not in (policy.non_retryable_error_types or ())
+    return type(error).__name__ not in (policy.non_retryable_error_types or ())
+
+
+def _format_unresolved_steps(report: SagaReport) -> str:
+    listed = report.left[:_MAX_LISTED_STEPS]
+    entries = [f"{step.summary} is {step.state.value}: {step.error or 'no reason known'}" for step in listed]
+    if more := report.tally.standing - len(listed):
+        entries.append(f"and {more} more, which are in the ledger")
+    return "; ".join(entries)
+
+
+def _format_untracked_calls(report: SagaReport) -> str:
+    """List the calls that had no undo, so that "undone" does not overstate the result."""
+    listed = report.beside[:_MAX_LISTED_STEPS]
+    more = len(report.beside) - len(listed)
+    return (
+        f". Ran without an undo: {', '.join(listed)}{f' and {more} more' if more else ''}" if listed else ""
+    )
+
+
+def _format_undone_count(steps: int) -> str:
+    if not steps:
+        return "Nothing had been changed"
+    return "1 step took effect and was undone" if steps == 1 else f"{steps} steps took effect and were undone"
+
+
+def _format_residue(report: SagaReport) -> str:
+    if not report.tally.residue:
+        return ""
+    residue = [
+        f"{step.step}: {step.restoration.detail}"
+        for step in report.steps
+        if step.restoration and step.restoration.grade is Grade.RESIDUE
+    ]
+    more = report.tally.residue - len(residue[:_MAX_LISTED_STEPS])
+    suffix = f"; and from {more} more steps" if more else ""
+    return f", but residue remains: {'; '.join(residue[:_MAX_LISTED_STEPS])}{suffix}"
+
+
+async def seal_saga(context: SagaContext) -> BaseException | None:
+    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
+
+    A child saga is sealed with its root.
+    """
+    if dropped := await find_dropped_steps(context):
+        return SagaRefused(
+            f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
+            "every step before `saga.commit()`"
+        )
+    if context.parent is not None:
+        context.set_headline("done, as a child saga")
+        return None
+    was_cancelled = workflow.cancellation_reason() is not None
+    context.has_recorded_seal = must_record_before_seal(context)
+    if not context.has_recorded_seal:
+        await context.local_activities.end_task_if_required()
+    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
+    is_provisional = context.has_recorded_seal and (context.local_activities.was_used or not context.final)
+    final = context.final and not is_provisional
+    error = await _run_seal(context, "seal", final=final)
+    if error and await _undo_unclaimed_steps(context, error):
+        error = await _run_seal(context, "seal-2", final=final)
+    if error or not is_provisional:
+        return error
+    if not was_cancelled and workflow.cancellation_reason() is not None:
+        return asyncio.CancelledError(workflow.cancellation_reason())
+    return context.abort_cause or (await _run_seal(context, "commit", final=True) if context.final else None)
+
+
+def must_record_before_seal(context: SagaContext) -> bool:
+    """Return whether the seal must be a regular activity, which runs only once the history has the decision.
+
+    A local seal saves a workflow task, but Temporal can discard the task in which it ran. That is harmless only if the
+    seal can still be undone, every step is in the history, and no new event can send a repeated task elsewhere.
+    """
+    if context.key:
+        return True
+    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
+    # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
+    return (is_needed or workflow.unsafe.is_replaying()) and workflow.patched("rescind-records-before-seal")
+
+
+async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
+    keys = context.get_applied_keys()
+    context.set_headline("done")
+    params = SealInput(
+        saga=context.saga,
+        epoch=context.epoch,
+        digest=seal_digest(keys),
+        table=context.render_table("done"),
+        final=final,
+        untracked_calls=tuple(context.untracked_calls) if context.key and final else (),
+    )
+    context.closed = True
+    summary = f"done: {len(keys)} steps applied"
+    try:
+        if context.has_recorded_seal:
+            await start_internal_activity(SEAL_ACTIVITY, params, activity_id, summary)
+        else:
+            await _scheduling.start_seal_activity(params, summary)
+    # A local activity's failure is not wrapped in an ActivityError.
+    except (ActivityError, ApplicationError) as error:
+        raise_if_taken_over(error)
+        cause = error.cause if context.has_recorded_seal else None
+        return cause if isinstance(cause, ApplicationError) else error
+    return None
+
+
+async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
+    """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
+    is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
+    if not is_possible or not workflow.patched("rescind-undoes-unclaimed-quick-steps"):
+        return False
+    summary = "find the steps of a discarded workflow task"
+    unclaimed = await start_internal_activity(
+        FIND_UNCLAIMED_STEPS_ACTIVITY, context.make_unwind_input(), "unclaimed", summary
+    )
+    known = {record.step for record in context.records}
+    origin = "from a discarded workflow task"
+    records = [
+        make_record_from_effect(effect, origin) for effect in unclaimed.standing if effect.step not in known
+    ]
+    context.records += records
+    for record in sort_newest_first(records):
+        await undo_step(context, record, whole=False)
+    return bool(records)
+
+
+async def find_dropped_steps(context: SagaContext) -> list[str]:
+    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
+
+    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
+    """
+    is_possible = (
+        workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
+    )
+    if not context.key and not (is_possible and workflow.patched("rescind-rejects-unawaited-steps")):
+        return []
+    await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
+    return context.starting_steps.get_dropped()
+
 
 _TAKEN_OVER = "taken over by another workflow"
 

@@ -24,17 +24,15 @@ from temporalio.workflow import ChildWorkflowHandle
 from rescind._temporal_compat import get_workflow_name
 from rescind.contract._errors import StepFailed, get_cause_message, get_failure_type, raise_if_taken_over
 from rescind.contract._models import FrozenModel
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import parse_saga_id, shorten_id
-from rescind.protocol._payloads import ChildWorkflowRef
-from rescind.protocol._report import SagaReport
+from rescind.protocol._payloads import ChildWorkflowRef, truncate_summary
+from rescind.protocol._report import Record, SagaReport
 from rescind.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Record
 from rescind.saga._concurrency import await_shielded
-from rescind.saga._start_activity import SHORT_IDS_PATCH, start_internal_activity
+from rescind.saga._scheduling import SHORT_IDS_PATCH, start_internal_activity
 from rescind.saga._state import SagaContext
 from rescind.saga._step import raise_if_cancelled
 

@@ -13,9 +13,9 @@ from temporalio.workflow import ActivityHandle
 
 from rescind.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
 from rescind.protocol import _locks
-from rescind.protocol._step_record import Record
+from rescind.protocol._report import Record
 from rescind.saga._concurrency import is_workflow_cancelled
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._scheduling import start_internal_activity
 from rescind.saga._state import SagaContext, is_savepoint_rolled_back
 
 T = TypeVar("T")

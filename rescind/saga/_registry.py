@@ -11,7 +11,7 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind.contract._errors import SagaRefused
-from rescind.protocol._keyed_sagas import KEYED_SAGAS_HEADER, KeyedSagasHeader
+from rescind.protocol._checkpoint import KEYED_SAGAS_HEADER, KeyedSagasHeader
 from rescind.protocol._keys import escape_saga_key, parse_saga_id
 from rescind.protocol._report import SagaReport
 from rescind.saga._block import SagaBlock

@@ -15,19 +15,20 @@ from temporalio.exceptions import is_cancelled_exception
 from rescind.contract._errors import SagaRefused, truncate_and_escape
 from rescind.contract._models import RequestT, ToolResultT
 from rescind.contract._sensitive import find_secrets, find_sensitive_names
-from rescind.contract._stored_models import parse_stored_model
+from rescind.contract._serialization import parse_stored_model
 from rescind.contract._tool import Tool
 from rescind.protocol._checkpoint import SagaCheckpoint
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT, ResourceName
 from rescind.protocol._payloads import ForwardInput, build_undo_spec
 from rescind.protocol._report import SagaReport
-from rescind.saga import _exit, _preconditions, _step_activities
-from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers
+from rescind.saga import _exit, _preconditions, _scheduling
+from rescind.saga._approvals import ApprovalCoordinator, count_required_approvers, execute_step_with_approvals
 from rescind.saga._block import SagaBlock
 from rescind.saga._child import ChildInputT, ChildResultT, run_child_saga
 from rescind.saga._concurrency import is_cancellation_handled, mark_cancellation_handled
 from rescind.saga._locks import acquire_declared_locks, require_first_execution, validate_locks
+from rescind.saga._preconditions import require_plugin
 from rescind.saga._registry import (
     QUERY,
     SagaRegistry,
@@ -44,10 +45,8 @@ from rescind.saga._savepoint import (
     undo_abandoned_steps,
     wait_for_rollbacks,
 )
-from rescind.saga._setup_checks import require_plugin
 from rescind.saga._state import SagaContext, get_inherited_checkpoint
 from rescind.saga._step import get_default_step_name, raise_if_cancelled
-from rescind.saga._tool_approval import execute_step_with_approvals
 
 __all__ = ["QUERY", "Saga", "get_current_saga", "get_saga_context", "saga_of_this_workflow"]
 
@@ -239,7 +238,7 @@ class Saga:
             self._context.has_read_only_step = True
             ref = self._context.make_read_only_ref(name, tool.name)
             with self._context.throttle.count_running():
-                step_result = await _step_activities.start_read_only_activity(
+                step_result = await _scheduling.start_read_only_activity(
                     tool, ForwardInput(**ref.model_dump(), request=request_json), summary
                 )
             if names := find_sensitive_names(tool.request_type, tool.result_type):

@@ -13,14 +13,17 @@ from temporalio import workflow
 
 from rescind.contract._errors import RollbackIncomplete
 from rescind.protocol._payloads import ReadUndoOrderInput
-from rescind.protocol._report import sort_newest_first
+from rescind.protocol._report import Record, has_no_outstanding_effect, sort_newest_first
 from rescind.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind.protocol._states import CLEARED_STATES
-from rescind.protocol._step_record import Record, has_no_outstanding_effect
 from rescind.saga import _exit, _unwind
-from rescind.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
-from rescind.saga._parallel_undo import PARALLEL_UNDO_PATCH
-from rescind.saga._start_activity import start_internal_activity
+from rescind.saga._concurrency import (
+    PARALLEL_UNDO_PATCH,
+    is_workflow_cancelled,
+    raise_if_evicted,
+    run_shielded,
+)
+from rescind.saga._scheduling import start_internal_activity
 from rescind.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind.saga._step import raise_if_cancelled
 

@@ -23,14 +23,12 @@ from rescind.protocol._checkpoint import SAGA_HEADER, BeginUnwindInput, ChildSag
 from rescind.protocol._keys import SagaId
 from rescind.protocol._locks import DEFAULT_LOCK_TIMEOUT
 from rescind.protocol._payloads import StepRef, UndoSpec
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
+from rescind.protocol._report import Record, StepCounts
+from rescind.protocol._saga_activities import STATE_ATTRIBUTE, STATE_ATTRIBUTE_PATCH, StateAttributeValue
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Record, StepCounts
 from rescind.saga import _ui_details
-from rescind.saga._concurrency import InFlightTasks, StartingSteps, StepThrottle
-from rescind.saga._local_activities import LocalActivityPolicy
-from rescind.saga._parallel_undo import limit_concurrent_steps
-from rescind.saga._step_queues import StepQueues
+from rescind.saga._concurrency import InFlightTasks, StartingSteps, StepThrottle, limit_concurrent_steps
+from rescind.saga._scheduling import LocalActivityPolicy, StepQueues
 from rescind.saga._ui_details import current_live_details
 
 

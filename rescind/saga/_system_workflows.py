@@ -16,12 +16,11 @@ from temporalio.exceptions import (
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_cause_message
-from rescind.protocol._activity_spec import truncate_summary
 from rescind.protocol._formatting import escape_markdown
 from rescind.protocol._keys import MAX_ID_BYTES
-from rescind.protocol._report import SagaReport, StepReport, count_by_status
+from rescind.protocol._payloads import truncate_summary
+from rescind.protocol._report import Record, SagaReport, StepCounts, StepReport, count_by_status
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import Record, StepCounts
 from rescind.protocol._system_workflows import (
     RECONCILE_WORKFLOW,
     REFRESH_SIGNAL,
@@ -35,7 +34,7 @@ from rescind.protocol._system_workflows import (
     undo_id,
 )
 from rescind.saga._child import wait_for_child
-from rescind.saga._start_activity import SHORT_IDS_PATCH
+from rescind.saga._scheduling import SHORT_IDS_PATCH
 from rescind.saga._state import SagaContext
 
 _MAX_START_ATTEMPTS = 3

@@ -17,9 +17,14 @@ from rescind.protocol._formatting import (
     table_row,
 )
 from rescind.protocol._keys import parse_saga_id
-from rescind.protocol._report import SagaReport
+from rescind.protocol._report import (
+    PendingApproval,
+    Record,
+    SagaReport,
+    StepCounts,
+    has_no_outstanding_effect,
+)
 from rescind.protocol._states import RecordState
-from rescind.protocol._step_record import PendingApproval, Record, StepCounts, has_no_outstanding_effect
 
 MAX_TABLE_ROWS = 30
 

@@ -1,6 +1,6 @@
 """Test utilities: conformance checks for tools and fault injection for sagas."""
 
-from rescind.contract._grade import CertifiedGrade
+from rescind.contract._models import CertifiedGrade
 from rescind.protocol._conformance_report import (
     Certificate,
     Law,

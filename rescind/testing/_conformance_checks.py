@@ -12,10 +12,18 @@ from pydantic_core import to_json
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind.contract._catalogue import AnyTool
-from rescind.contract._grade import CertifiedGrade
-from rescind.contract._models import Applied, Grade, Repeat, Request, Restoration, Result, Unknown
-from rescind.contract._response_only import find_response_only_names
+from rescind.contract._models import (
+    Applied,
+    CertifiedGrade,
+    Grade,
+    Repeat,
+    Request,
+    Restoration,
+    Result,
+    Unknown,
+    find_response_only_names,
+)
+from rescind.contract._tool import AnyTool
 from rescind.protocol._payloads import StepResult
 from rescind.protocol._states import RecordState
 from rescind.testing import _world

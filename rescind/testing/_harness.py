@@ -16,10 +16,9 @@ from pydantic import BaseModel, JsonValue
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._errors import RescindError
 from rescind.contract._models import Request, Restoration
-from rescind.contract._tool import ATTEMPT_OVERHEAD, Retries
+from rescind.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Blocked,
@@ -37,11 +36,11 @@ from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
 from rescind.protocol._states import RecordState, UndoOutcome
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._call import build_tool_call
 from rescind.worker._failures import lookup_failed_error
 from rescind.worker._forward import create_forward_activity
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
 from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind.worker._tool_values import build_tool_call
 from rescind.worker._undo import create_undo_activity
 
 T = TypeVar("T")

@@ -6,8 +6,7 @@ from contextlib import contextmanager
 
 from temporalio.workflow import unsafe
 
-from rescind.contract._catalogue import AnyTool
-from rescind.contract._tool import Tool
+from rescind.contract._tool import AnyTool, Tool
 
 EXTRAS = {
     "rescind.tools.docker": "docker",

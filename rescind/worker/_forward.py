@@ -15,15 +15,12 @@ from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import RetryState, TimeoutType
 
-from rescind.adapters._activity_info import override_info
+from rescind.adapters._activity_context import collect_provided_keys, override_info
 from rescind.adapters._declaration import get_adapter, is_declared_rejection
-from rescind.adapters._idempotency_key import collect_provided_keys
 from rescind.adapters._lookup import Baseline, dump_baseline, parse_baseline
-from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable
-from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown
-from rescind.contract._request_reads import record_reads
-from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind.contract._models import Absent, Applied, Call, Repeat, Result, Unknown, record_reads
+from rescind.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
 from rescind.evidence import REFUSED, Evidence, NothingHappened, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
@@ -38,7 +35,6 @@ from rescind.ledger import (
     TakenOver,
 )
 from rescind.ledger._results import Blocked, StepIsolation
-from rescind.protocol._approval_reason import add_approval_reason
 from rescind.protocol._keys import approval_digest, parse_saga_id, request_digest
 from rescind.protocol._payloads import (
     MAX_PAYLOAD_BYTES,
@@ -46,28 +42,41 @@ from rescind.protocol._payloads import (
     StepRef,
     StepResult,
     UsedResources,
+    add_approval_reason,
     get_changed_flag,
 )
 from rescind.protocol._states import RecordState
-from rescind.worker import _duplicates, _failures, _receipts, _runtime
-from rescind.worker._admission import admit_step, build_step_isolation
-from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._authorization import reject_forbidden_pre_approval
-from rescind.worker._call import add_defaults, build_call_from_input, record_baseline, run_precondition_check
-from rescind.worker._call_options import CallOptions, is_definite_failure, timeout_error
-from rescind.worker._cancellation import CallCancelled, CancellationRelay
-from rescind.worker._conflicts import store_before_image
-from rescind.worker._heartbeats import (
+from rescind.worker import _existing_activities, _failures, _runtime, _tool_values
+from rescind.worker._approvals import reject_forbidden_pre_approval
+from rescind.worker._attempt import (
+    AttemptContext,
+    approved_reason,
     counted_attempt_number,
     discount_earlier_attempts,
+    forbid_before_image,
     mark_attempt_uncounted,
     watch_own_heartbeats,
 )
+from rescind.worker._existing_activities import (
+    CallCancelled,
+    CallOptions,
+    CancellationRelay,
+    CompletedCall,
+    is_definite_failure,
+    timeout_error,
+)
+from rescind.worker._isolation import admit_step, build_step_isolation, store_before_image
 from rescind.worker._ledger import WorkerLedger
 from rescind.worker._origin import build_origin, current_origin
-from rescind.worker._require_approval import approved_reason
-from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
-from rescind.worker._shared_effects import CompletedCall
+from rescind.worker._tool_values import (
+    SerializedResult,
+    add_defaults,
+    build_call_from_input,
+    record_baseline,
+    run_precondition_check,
+    serialize_result,
+    tag_result_version,
+)
 
 _FREE_LOOKUP_SECONDS = 1.0
 """A lookup before the call takes this much from the attempt's overhead, and the rest from the call's timeout."""
@@ -97,8 +106,8 @@ class ForwardAttempt:
         self.attempt_number = self.counted_attempts = 0
         default_limit = 0 if tool.retriable else tool.retries.tries
         self.max_attempts = (default_limit if params.tries is None else params.tries) or math.inf
-        self.repeat = _duplicates.choose_repeat(tool, has_own_heartbeats=params.beats_itself)
-        self.may_duplicate = _duplicates.can_duplicate(tool, self.repeat)
+        self.repeat = _existing_activities.choose_repeat(tool, has_own_heartbeats=params.beats_itself)
+        self.may_duplicate = _existing_activities.can_duplicate(tool, self.repeat)
         self.cancellation = CancellationRelay(tool, params)
         self._adapter, self._options = get_adapter(tool), CallOptions(params)
         self._is_intercepted = self._adapter is not None and params.tries is not None
@@ -219,7 +228,7 @@ class ForwardAttempt:
         if untouched and self.tool.check:
             limit -= await run_precondition_check(self.tool, self.runtime, call, attempt, limit=limit)
         if self.may_duplicate and not admission.proven:
-            self._warning = _duplicates.POSSIBLE_DUPLICATE_MESSAGE
+            self._warning = _existing_activities.POSSIBLE_DUPLICATE_MESSAGE
         return await self._call_forward(call, attempt, limit), False
 
     async def _call_forward(self, call: Call[Any], attempt: AttemptContext, limit: timedelta) -> Any:
@@ -245,14 +254,14 @@ class ForwardAttempt:
             recorded = await self.runtime.ledger.fetch_step(self.address)
             if recorded is None or recorded.request is None:
                 return None
-            stored = _receipts.to_stored_step(self.params.key, recorded)
+            stored = _tool_values.to_stored_step(self.params.key, recorded)
             current_origin.set(stored.origin)
-            upgraded = _receipts.upgrade_step(self.tool, stored)
+            upgraded = _tool_values.upgrade_step(self.tool, stored)
             self._step_version, attempt.before = stored.version, upgraded.before
-            return _receipts.read_call(self.tool, upgraded)
+            return _tool_values.read_call(self.tool, upgraded)
         except LedgerUnavailable as error:
             raise _failures.TooLate(f"the ledger is unavailable, so the call was not made: {error}") from None
-        except _receipts.UnreadableStepError as error:
+        except _tool_values.UnreadableStepError as error:
             raise Unproven(str(error)) from None
 
     async def _look_up_earlier_attempts(
@@ -260,7 +269,7 @@ class ForwardAttempt:
     ) -> _runtime.LookupResult:
         """Run the lookup. Only an idempotent call may be repeated without a conclusive result."""
         limit = min(self.timeout, self.tool.undo_timeout)
-        if _duplicates.is_idempotent(self.tool):
+        if _existing_activities.is_idempotent(self.tool):
             with suppress(Exception):
                 return await self.runtime.run_lookup(self.tool, call, attempt, limit=limit / 2)
             return Unknown(why="the lookup failed")

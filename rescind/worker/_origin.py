@@ -7,19 +7,151 @@ import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from temporalio import activity, client, worker
 from temporalio.api.common.v1 import Payload
+from temporalio.api.enums.v1 import TaskQueueType
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice.v1 import DescribeTaskQueueRequest
+from temporalio.client import Client
+from temporalio.common import HeaderCodecBehavior
+from temporalio.converter import ActivitySerializationContext
+from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import ActivityInboundInterceptor
 
-from rescind.adapters._activity_info import InfoOverrideInterceptor, forward_activity_id, override_info
+from rescind.adapters._activity_context import InfoOverrideInterceptor, forward_activity_id, override_info
 from rescind.adapters._declaration import get_adapter
 from rescind.approvals._payloads import RecordDecisionInput, RequestApprovalInput
-from rescind.contract._catalogue import AnyTool
-from rescind.protocol._origin import StepOrigin
-from rescind.protocol._payloads import ForwardInput, StepRef, build_undo_spec
-from rescind.worker._history_headers import HistoryHeaders
+from rescind.contract._tool import AnyTool, Catalogue
+from rescind.ledger import OpenEffect, OutstandingEffectRow
+from rescind.protocol._keys import get_companion_queue
+from rescind.protocol._payloads import (
+    ForwardInput,
+    StepOrigin,
+    StepRef,
+    UndoSpec,
+    build_undo_spec,
+    parse_origin,
+)
+from rescind.worker._attempt import auto_heartbeat
+
+_MAX_CACHED_RUNS = 32
+_TIMESTAMP_PRECISION = timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class _ScheduledActivity:
+    time: datetime
+    activity_type: str
+    headers: dict[str, bytes]  # a `Payload` would keep its whole history page in memory
+
+
+class HistoryHeaders:
+    """Caches the activity headers of recent runs, so that an unwind reads its history once."""
+
+    def __init__(self) -> None:
+        self._runs: dict[str, dict[str, list[_ScheduledActivity]]] = {}
+
+    async def fetch(self, origin: StepOrigin) -> Mapping[str, Payload]:
+        """Return the step's headers. There are none for a local activity, or once the history is deleted."""
+        time = origin.scheduled_at
+        if time is None:
+            return {}
+        run = self._runs.pop(origin.run_id, {})
+        if all(abs(event.time - time) > _TIMESTAMP_PRECISION for event in run.get(origin.activity_id, ())):
+            with auto_heartbeat():
+                run = await _read_scheduled_activities(origin)
+        self._runs[origin.run_id] = run
+        if len(self._runs) > _MAX_CACHED_RUNS:
+            del self._runs[next(iter(self._runs))]
+        events = run.get(origin.activity_id)  # a workflow may reuse an ID
+        return await _decode(min(events, key=lambda event: abs(event.time - time)), origin) if events else {}
+
+
+async def _read_scheduled_activities(origin: StepOrigin) -> dict[str, list[_ScheduledActivity]]:
+    by_id: dict[str, list[_ScheduledActivity]] = {}
+    handle = activity.client().get_workflow_handle(origin.workflow_id, run_id=origin.run_id)
+    try:
+        async for event in handle.fetch_history_events():
+            scheduled = event.activity_task_scheduled_event_attributes
+            if headers := {
+                name: value.SerializeToString() for name, value in scheduled.header.fields.items()
+            }:
+                entry = _ScheduledActivity(
+                    event.event_time.ToDatetime(UTC), scheduled.activity_type.name, headers
+                )
+                by_id.setdefault(scheduled.activity_id, []).append(entry)
+    except RPCError as error:
+        if error.status not in (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED):
+            raise
+    return by_id
+
+
+async def _decode(event: _ScheduledActivity, origin: StepOrigin) -> dict[str, Payload]:
+    """Apply the payload codec if the worker would have."""
+    client = activity.client()
+    headers = {name: Payload.FromString(value) for name, value in event.headers.items()}
+    context = ActivitySerializationContext(
+        namespace=client.namespace,
+        workflow_id=origin.workflow_id,
+        workflow_type=origin.workflow_type,
+        activity_type=event.activity_type,
+        activity_id=origin.activity_id,
+        activity_task_queue=origin.task_queue,
+        is_local=False,
+    )
+    codec = client.data_converter.with_context(context).payload_codec
+    if (
+        codec is None
+        or client.config(active_config=True)["header_codec_behavior"] is not HeaderCodecBehavior.CODEC
+    ):
+        return headers
+    return {name: (await codec.decode([value]))[0] for name, value in headers.items()}
+
+
+_MAX_POLL_INTERVAL = timedelta(seconds=75)
+"""An idle worker starts a new long poll about once a minute."""
+
+
+def find_local_tool(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> AnyTool | None:
+    """Return the step's tool, unless the step ran on another queue, where the same name may mean another system."""
+    is_local = effect.origin is None or effect.origin["task_queue"] == activity.info().task_queue
+    return catalogue.get(effect.tool) if is_local else None
+
+
+def choose_undo_spec(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> UndoSpec | None:
+    """Return how to undo a step on its own queue, or None if it has neither an origin nor a registered tool."""
+    tool, origin = find_local_tool(catalogue, effect), parse_origin(effect.origin)
+    if tool is not None:
+        return build_undo_spec(tool).model_copy(update={"queue": origin and origin.task_queue})
+    return origin.undo.model_copy(update={"is_stored": True}) if origin else None
+
+
+def format_missing_tool(tool: str) -> str:
+    """Explain that the current activity's worker lacks a tool."""
+    return (
+        f"the tool {tool!r} is not registered on this worker; it may have been renamed or removed. Nothing was "
+        "changed. Start a worker that has the tool and run `rescind retry`, or undo the step manually"
+    )
+
+
+async def has_activity_workers(client: Client, task_queue: str, since: datetime | None = None) -> bool:
+    """Return whether a worker has recently polled a queue or its companion, and has done so after `since`."""
+    recent = datetime.now(UTC) - _MAX_POLL_INTERVAL
+    for name in (task_queue, get_companion_queue(task_queue)):
+        request = DescribeTaskQueueRequest(
+            namespace=client.namespace,
+            task_queue=TaskQueue(name=name),
+            task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
+        )
+        pollers = (await client.workflow_service.describe_task_queue(request, retry=True)).pollers
+        if any(poller.last_access_time.ToDatetime(UTC) > max(recent, since or recent) for poller in pollers):
+            return True
+    return False
+
 
 _TRACING_HEADERS = (
     "_tracer-data",

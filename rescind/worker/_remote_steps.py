@@ -17,8 +17,8 @@ from temporalio.client import WorkflowFailureError
 
 from rescind.adapters._lookup import Baseline, Observation, dump_baseline
 from rescind.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
-from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._models import Call
+from rescind.contract._tool import AnyTool, get_activity_names
 from rescind.evidence import Conflict, Refused, Unproven
 from rescind.evidence._classification import AttemptOutcome
 from rescind.evidence._exception_utils import error_message, iter_causes
@@ -29,11 +29,11 @@ from rescind.protocol._remote_calls import BeginRemoteInput, BeginRemoteResult, 
 from rescind.protocol._states import RecordState
 from rescind.protocol._system_workflows import OPERATIONS_QUEUE_V5
 from rescind.worker._attempt import time_left
+from rescind.worker._existing_activities import CompletedCall
 from rescind.worker._failures import taken_over_error
-from rescind.worker._foreign_calls import current_headers
 from rescind.worker._forward import ForwardAttempt
+from rescind.worker._interceptors import current_headers
 from rescind.worker._runtime import WorkerRuntime, shield_attempt
-from rescind.worker._shared_effects import CompletedCall
 
 _BASELINE_SECONDS = 10.0
 """The time for the lookup before a call. It must fit into a tool's default timeout."""

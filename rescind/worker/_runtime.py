@@ -17,21 +17,19 @@ from typing import Any, TypeAlias, TypeVar, cast
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.adapters._activity_info import override_info, use_forward_activity_id
+from rescind.adapters._activity_context import override_info, use_forward_activity_id
 from rescind.adapters._lookup import Baseline, current_baseline, dump_baseline
-from rescind.contract._catalogue import AnyTool, Catalogue
 from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.contract._sensitive import find_sensitive_names
-from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue
 from rescind.evidence import Unproven
 from rescind.identity._verifier import ProofVerifier
 from rescind.ledger import EffectAddress, Ledger, LedgerUnavailable
 from rescind.protocol._formatting import format_step_summary
 from rescind.protocol._keys import get_foreign_namespace_id, make_effect_key
-from rescind.protocol._origin import StepOrigin, parse_origin
-from rescind.protocol._payloads import StepRef
+from rescind.protocol._payloads import StepOrigin, StepRef, parse_origin
 from rescind.worker import _attempt
-from rescind.worker._attempt import AttemptContext
+from rescind.worker._attempt import AttemptContext, auto_heartbeat, mark_attempt_uncounted
 from rescind.worker._failures import (
     TooLate,
     contract_broken_error,
@@ -39,7 +37,6 @@ from rescind.worker._failures import (
     thread_pool_full_error,
     truncate_error_messages,
 )
-from rescind.worker._heartbeats import auto_heartbeat, mark_attempt_uncounted
 from rescind.worker._ledger import WorkerLedger
 from rescind.worker._origin import current_origin, explain_missing_context, get_original_identity
 

@@ -10,10 +10,10 @@ import stamina
 from temporalio import activity
 
 from rescind.adapters._lookup import Ambiguous
-from rescind.contract._catalogue import AnyTool, get_activity_names
 from rescind.contract._errors import error_if_serializable, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Call, Unknown
 from rescind.contract._sensitive import find_sensitive_names
+from rescind.contract._tool import AnyTool, get_activity_names
 from rescind.ledger import Fenced, Wait
 from rescind.protocol._keys import provider_key
 from rescind.protocol._payloads import (
@@ -27,9 +27,16 @@ from rescind.protocol._payloads import (
 from rescind.protocol._states import RecordState
 from rescind.worker._attempt import AttemptContext, forbid_before_image
 from rescind.worker._failures import attempt_in_flight_error, lookup_failed_error, truncated_message
-from rescind.worker._receipts import UnreadableStepError, read_call, to_stored_step, upgrade_step
-from rescind.worker._result import SerializedResult, serialize_result, tag_result_version
 from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline, shield_attempt
+from rescind.worker._tool_values import (
+    SerializedResult,
+    UnreadableStepError,
+    read_call,
+    serialize_result,
+    tag_result_version,
+    to_stored_step,
+    upgrade_step,
+)
 
 MAX_LOOKUPS_PER_ATTEMPT = 4
 

@@ -19,24 +19,20 @@ from rescind.adapters._declaration import (
     is_declared_rejection,
 )
 from rescind.adapters._lookup import EffectRemains
-from rescind.adapters._value_encoding import encode_value, get_payload_converter
-from rescind.contract._catalogue import AnyTool, get_activity_names
+from rescind.adapters._signature import encode_value, get_payload_converter
 from rescind.contract._errors import error_if_serializable, truncate_and_escape
 from rescind.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration, Unknown
-from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
 from rescind.evidence import Conflict, Refused, classify_error
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 from rescind.ledger import Busy, IllegalTransition, LedgerUnavailable, TakenOver, UndoDone, UndoGo
 from rescind.ledger import Refused as LedgerRefused
-from rescind.protocol._origin import parse_origin
-from rescind.protocol._payloads import ExplicitUndoResult, FailedAttempt, UndoInput
+from rescind.protocol._payloads import ExplicitUndoResult, FailedAttempt, UndoInput, parse_origin
 from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker import _receipts, _runtime
-from rescind.worker._admission import admit_undo
+from rescind.worker import _runtime, _tool_values
 from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._conflicts import format_conflict
-from rescind.worker._duplicates import POSSIBLE_DUPLICATE_MESSAGE, can_duplicate
+from rescind.worker._existing_activities import POSSIBLE_DUPLICATE_MESSAGE, can_duplicate
 from rescind.worker._failures import (
     TooLate,
     attempt_in_flight_error,
@@ -46,7 +42,7 @@ from rescind.worker._failures import (
     taken_over_error,
     truncated_message,
 )
-from rescind.worker._step_conflict import attribute_conflict
+from rescind.worker._isolation import admit_undo, attribute_conflict, format_conflict
 
 KEEP_EFFECT_MESSAGE = "the request specifies that the effect is kept, so no compensation was run"
 
@@ -114,7 +110,7 @@ class _UndoAttempt:
             await self._mark_stuck_without_call(admission, reason, None)
         try:
             receipt = await self._build_receipt(admission)
-        except _receipts.UnreadableStepError as error:
+        except _tool_values.UnreadableStepError as error:
             await self._mark_stuck_without_call(admission, str(error), error)
         except Exception as error:  # noqa: BLE001  (the lookup for an unreadable result failed)
             await self._handle_failure(admission, error)
@@ -232,16 +228,16 @@ class _UndoAttempt:
 
     async def _build_receipt(self, admission: UndoGo) -> Receipt[Any, Any]:
         """Build the receipt from the ledger, using the lookup if the stored result is unreadable."""
-        stored = _receipts.upgrade_step(self.tool, _receipts.to_stored_step(self.params.key, admission))
+        stored = _tool_values.upgrade_step(self.tool, _tool_values.to_stored_step(self.params.key, admission))
         self.before = stored.before
         try:
-            return _receipts.read_receipt(self.tool, stored)
-        except _receipts.UnreadableResultError as error:
-            call = _receipts.read_call(self.tool, stored)
+            return _tool_values.read_receipt(self.tool, stored)
+        except _tool_values.UnreadableResultError as error:
+            call = _tool_values.read_call(self.tool, stored)
             lookup_result = await self._run_lookup(call) if self.tool.lookup else None
             if not isinstance(lookup_result, Applied):
-                raise _receipts.UnreadableStepError(f"{error} (no lookup could recover it)") from error
-            return _receipts.make_receipt(self.tool, call, stored.before, lookup_result.result)
+                raise _tool_values.UnreadableStepError(f"{error} (no lookup could recover it)") from error
+            return _tool_values.make_receipt(self.tool, call, stored.before, lookup_result.result)
 
     async def _handle_failure(self, admission: UndoGo, error: Exception) -> NoReturn:
         message = f"{type(error).__name__}: {truncated_message(error)}"

@@ -12,7 +12,7 @@ from rescind.evidence import Conflict
 from rescind.ledger import install
 from rescind.tools.postgres import MIGRATE, AddColumn, Migrate, add_column, drop_column
 from rescind.tools.postgres.migration import migrate_back
-from rescind.worker._step_conflict import StepConflict
+from rescind.worker._isolation import StepConflict
 from tests.activities.postgres_fixtures import run, snapshot
 from tests.activities.postgres_migrations import apply, apply_with_approval
 from tests.rescind.namespaces import new_namespace

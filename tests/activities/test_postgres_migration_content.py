@@ -9,7 +9,7 @@ from psycopg.conninfo import make_conninfo
 
 from rescind import Call, Grade, Receipt
 from rescind.evidence import Conflict, Refused
-from rescind.protocol._approval_reason import StepNeedsApproval
+from rescind.protocol._payloads import StepNeedsApproval
 from rescind.tools.postgres import (
     AddColumn,
     RenameTable,

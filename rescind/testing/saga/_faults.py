@@ -20,9 +20,9 @@ from temporalio.exceptions import ApplicationError
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Refused
+from rescind.protocol._keys import get_application_queue
 from rescind.protocol._payloads import ForwardInput, SealInput, UndoInput
 from rescind.protocol._remote_calls import BeginRemoteInput
-from rescind.protocol._task_queues import get_application_queue
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
 from rescind.worker._runtime import fault_injector

@@ -14,8 +14,8 @@ from rescind.plugin._plugin import RescindPlugin
 from rescind.protocol._report import Outcome
 from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind.testing.saga._faults import FaultInjector
-from rescind.worker._recovery_request import request_recovery
 from rescind.worker._runtime import WorkerRuntime
+from rescind.worker._start_recovery import request_recovery
 
 _POLL_SECONDS = 0.25
 

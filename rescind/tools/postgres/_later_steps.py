@@ -20,7 +20,7 @@ from rescind.tools.postgres._transaction import (
     read_later_markers,
     undo_once,
 )
-from rescind.worker._step_conflict import StepConflict
+from rescind.worker._isolation import StepConflict
 
 
 class _AnyMarker(BaseModel):

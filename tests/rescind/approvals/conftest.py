@@ -11,7 +11,7 @@ from temporalio.worker import Worker
 
 from rescind import SagaReport
 from rescind.contract._errors import get_cause_message
-from rescind.protocol._step_record import PendingApproval
+from rescind.protocol._report import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
 from tests.rescind.conftest import NewWorker

@@ -12,7 +12,7 @@ from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, 
 
 from rescind import SagaState
 from rescind.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
-from rescind.protocol._search_attributes import STATE_ATTRIBUTE
+from rescind.protocol._saga_activities import STATE_ATTRIBUTE
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from rescind.protocol._locks import normalize_resource_names, render_resources
-from rescind.worker._conflicts import infer_record_name
+from rescind.worker._isolation import infer_record_name
 from tests.rescind.isolation.club import TOOLS
 
 

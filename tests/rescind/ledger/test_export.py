@@ -10,7 +10,7 @@ import pytest
 
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, verify_export
-from rescind.ledger._export_file import ExportWriter
+from rescind.ledger._retention import ExportWriter
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import create_contenders

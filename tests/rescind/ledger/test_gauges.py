@@ -5,7 +5,7 @@ import json
 import psycopg
 
 from rescind.ledger import Ledger
-from rescind.worker._metrics import GAUGES
+from rescind.worker._telemetry import GAUGES
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import create_contenders
 

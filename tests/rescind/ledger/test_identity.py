@@ -6,7 +6,7 @@ import psycopg
 
 from rescind.ledger import GateState, Ledger
 from rescind.ledger._routes import WorkerRoute
-from rescind.protocol._proof import Identity, IdentityMethod
+from rescind.protocol._operator_input import Identity, IdentityMethod
 from tests.rescind.ledger.test_approvals import At, ask, say
 
 

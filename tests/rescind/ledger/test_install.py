@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from rescind.ledger import Ledger, LedgerNotInstalled, LedgerUnavailable, install
-from rescind.ledger._version import VERSION
+from rescind.ledger._connection import VERSION
 from tests.rescind.ledger.postgres import Server
 
 

@@ -6,7 +6,7 @@ from psycopg.types.json import Jsonb
 
 from benchmarks.ledger_at_load import populate_ledger
 from rescind.ledger import install
-from rescind.ledger._resource_paths import to_resource_path
+from rescind.ledger._values import to_resource_path
 from tests.rescind.ledger.postgres import Server
 
 HOT = to_resource_path("ns", "crm/hot")

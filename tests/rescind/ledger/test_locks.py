@@ -7,8 +7,8 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from rescind.ledger import Ledger
-from rescind.ledger._resource_paths import index_by_path
 from rescind.ledger._results import StepIsolation
+from rescind.ledger._values import index_by_path
 from rescind.protocol._states import OperatorAction, RecordState, UndoOutcome
 from tests.rescind.ledger.contenders import create_contenders, describe
 

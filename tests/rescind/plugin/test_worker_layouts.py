@@ -15,7 +15,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import CustomSlotSupplier, FixedSizeSlotSupplier, Worker, WorkerTuner
 
 from rescind import RescindPlugin
-from rescind.plugin._stranded_activities import ActivityMover, describe_activity_queue
+from rescind.plugin._routing import ActivityMover, describe_activity_queue
 from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.recovery._undo_workflow import UndoSagaWorkflow
 from tests.rescind.namespaces import new_namespace

@@ -10,7 +10,7 @@ from markdown_it import MarkdownIt
 
 from rescind.protocol._formatting import escape_control_characters, escape_markdown, table_row
 from rescind.protocol._payloads import build_undo_spec
-from rescind.protocol._step_record import PendingApproval, Record, StepCounts
+from rescind.protocol._report import PendingApproval, Record, StepCounts
 from rescind.saga._ui_details import render_step_table
 from tests.rescind.toy_world import MAKE_THING
 

@@ -16,7 +16,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
 from rescind.ledger import Ledger
-from rescind.protocol._activity_spec import truncate_summary
+from rescind.protocol._payloads import truncate_summary
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople

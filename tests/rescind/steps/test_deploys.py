@@ -11,8 +11,7 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
 from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.worker._receipts import StoredStep, UnreadableStepError, read_receipt
-from rescind.worker._result import tag_result_version
+from rescind.worker._tool_values import StoredStep, UnreadableStepError, read_receipt, tag_result_version
 from tests.rescind.sagas import eventually
 from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
 

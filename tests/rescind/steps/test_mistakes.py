@@ -14,7 +14,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxRestrictions
 
 from rescind import RescindPlugin, Saga, Tool, ToolRefused, undoable, undoable_remote
-from rescind.saga import _unregistered_steps
+from rescind.saga import _step
 from tests.rescind.sagas import Handle
 from tests.rescind.steps import forgetful_workflows
 from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause
@@ -110,7 +110,7 @@ async def test_saga_of_tools_replays_with_and_without_plugin(app: App) -> None:
 async def test_activity_worker_without_plugin_is_named_in_the_log(
     app: App, bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_unregistered_steps, "_PROMPT_ATTEMPTS", 1)
+    monkeypatch.setattr(_step, "_PROMPT_ATTEMPTS", 1)
     plain, queue = await Client.connect(app.address, namespace=app.namespace), f"{app.queue}-bank"
     async with app.serve(), Worker(plain, task_queue=queue, activities=bank.activities):
         assert await app.run(in_saga(lambda: call("charge", "ada", task_queue=queue))) == "ActivityError"

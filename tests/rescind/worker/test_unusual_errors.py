@@ -14,7 +14,7 @@ from rescind.contract._serialization import dump_request
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, classify_error
 from rescind.evidence.aws import proves
 from rescind.protocol._payloads import ForwardInput
-from rescind.worker._call import build_call_from_input
+from rescind.worker._tool_values import build_call_from_input
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World

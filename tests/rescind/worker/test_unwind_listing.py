@@ -4,8 +4,7 @@ import pytest
 from pydantic_core import to_json
 
 from rescind import RecordState
-from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, UNKNOWN_TOOL_UNDO_SPEC, OutstandingEffect
-from rescind.protocol._undo_order import UndoOrder
+from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, UNKNOWN_TOOL_UNDO_SPEC, OutstandingEffect, UndoOrder
 from rescind.worker._saga_activities import drop_oversized_orders
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import logging
+import traceback
 from collections.abc import Collection, Mapping
 from contextvars import ContextVar
 from typing import Any
@@ -17,7 +19,10 @@ from temporalio.worker import (
     Interceptor,
 )
 
-from rescind.adapters._activity_info import InfoOverrideInterceptor
+from rescind.adapters._activity_context import InfoOverrideInterceptor
+from rescind.contract._sensitive import activity_secrets, mask_text
+from rescind.evidence._exception_utils import error_message, iter_causes
+from rescind.protocol._payloads import MODEL_REQUEST_HEADER, is_permanent_status
 from rescind.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
 
 current_headers: ContextVar[Mapping[str, Payload] | None] = ContextVar(
@@ -95,3 +100,82 @@ class ReplacedInfoInterceptor(ActivityOutboundInterceptor):
     def info(self) -> activity.Info:
         """See base class."""
         return dataclasses.replace(super().info(), **self._fields)
+
+
+_MAX_INVALID_REQUEST_ATTEMPTS = 3
+"""Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
+
+
+class ModelRequestInterceptor(Interceptor):
+    """Makes permanent errors non-retryable in the model requests of sagas, unless their attempts are limited."""
+
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
+        """Wrap the next activity interceptor."""
+        return _ModelRequestInboundInterceptor(next)
+
+
+class _ModelRequestInboundInterceptor(ActivityInboundInterceptor):
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        try:
+            return await super().execute_activity(input)
+        except Exception as error:
+            if MODEL_REQUEST_HEADER not in input.headers or not _should_stop_retrying(error):
+                raise
+            if isinstance(
+                error, ApplicationError
+            ):  # frameworks rebuild their own error from the type and details
+                raise ApplicationError(
+                    error.message, *error.details, type=error.type, non_retryable=True
+                ) from error.__cause__
+            raise ApplicationError(
+                error_message(error), type=type(error).__name__, non_retryable=True
+            ) from error
+
+
+def _should_stop_retrying(error: Exception) -> bool:
+    info = activity.info()
+    if info.retry_policy and info.retry_policy.maximum_attempts:
+        return False
+    for cause in iter_causes(error):
+        # OpenAI's and Anthropic's clients use `status_code`, and Google's uses `code`.
+        status, code = getattr(cause, "status_code", None), getattr(cause, "code", None)
+        if code == "insufficient_quota" or any(
+            isinstance(n, int) and is_permanent_status(n) for n in (status, code)
+        ):
+            return True
+    return type(error) is ValueError and info.attempt >= _MAX_INVALID_REQUEST_ATTEMPTS
+
+
+class MaskingInterceptor(Interceptor):
+    """Gives each activity its own set of sensitive values, and masks them in Temporal's and stamina's loggers."""
+
+    def __init__(self) -> None:
+        for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
+            logger.addFilter(_mask_log_record)
+
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
+        """Wrap the next activity interceptor."""
+        return _MaskingInboundInterceptor(next)
+
+
+class _MaskingInboundInterceptor(ActivityInboundInterceptor):
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        activity_secrets.set(set())  # never reset: the SDK logs a failure later, in the same task
+        return await super().execute_activity(input)
+
+
+def _mask_log_record(record: logging.LogRecord) -> bool:
+    if not activity_secrets.get():
+        return True
+    try:
+        record.msg = record.getMessage()
+    except (TypeError, ValueError, KeyError):  # a malformed logging call must not fail the tool
+        record.msg = f"{record.msg} {record.args}"
+    record.args = ()
+    if record.exc_info and (error := record.exc_info[1]):
+        trace = "".join(traceback.format_exception(error))
+        if mask_text(trace) != trace:
+            record.exc_info, record.exc_text = None, trace
+    fields = vars(record)
+    fields.update({name: mask_text(value) for name, value in fields.items() if isinstance(value, str)})
+    return True

@@ -1,18 +1,131 @@
-"""Ledger calls for steps that need an operator."""
+"""The ledger client's methods for approval requests."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
 
 from pydantic import JsonValue
 
-from rescind.ledger._connection import LedgerConnection
-from rescind.ledger._decoders import ResultDecoder, single_value_decoder, tagged_union_decoder
-from rescind.ledger._identity import dump_author, to_identity
-from rescind.ledger._results import EffectAddress, LedgerRefusal, SettleResult, StoredOrigin, Wait
-from rescind.ledger._values import JsonDocument, StoredJson, encode_optional_jsonb, truncate_message
-from rescind.protocol._proof import Identity
+from rescind.ledger._connection import (
+    LedgerConnection,
+    ResultDecoder,
+    single_value_decoder,
+    tagged_union_decoder,
+)
+from rescind.ledger._results import (
+    EffectAddress,
+    GateAnswer,
+    LedgerRefusal,
+    OpenGate,
+    SettleResult,
+    StoredOrigin,
+    Wait,
+)
+from rescind.ledger._values import (
+    JsonDocument,
+    StoredJson,
+    encode_jsonb,
+    encode_optional_jsonb,
+    truncate_message,
+)
+from rescind.protocol._operator_input import Identity
 from rescind.protocol._states import OperatorAction, RecordState, SagaState
+
+_DECODE_FLAG: ResultDecoder[bool] = single_value_decoder(bool)
+_DECODE_IDENTITY: ResultDecoder[Identity | None] = single_value_decoder(Identity | None)
+
+
+class IdentityCalls(LedgerConnection):
+    """The part of `Ledger` that supports verified identity."""
+
+    async def requires_proof(self, namespace_id: str) -> bool:
+        """Return whether the namespace's workers have an operator policy, so that decisions need a proof."""
+        return await self._call_function(_DECODE_FLAG, "requires_proof", namespace_id)
+
+    async def find_proof(self, saga: str, proof_id: str) -> Identity | None:
+        """Return the author of the decision that consumed a proof, or None if the proof is unused."""
+        return await self._call_function(_DECODE_IDENTITY, "find_proof", saga, proof_id)
+
+
+def to_identity(who: str | Identity) -> Identity:
+    """Treat a plain name as unverified."""
+    return Identity(name=who[:10_000]) if isinstance(who, str) else who
+
+
+def dump_author(who: str | Identity) -> JsonDocument:
+    """Return the journal fields `who`, `identity`, `proof` and `policy` of a decision."""
+    author = to_identity(who)
+    fields: dict[str, JsonValue] = {
+        "who": author.name,
+        "identity": author.method.value,
+        "proof": author.proof.model_dump() if author.proof else None,
+        "policy": author.policy,
+    }
+    return JsonDocument(fields, encrypt=["proof.statement", "proof.signature"])
+
+
+_DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
+    gate=GateAnswer, refused=LedgerRefusal
+)
+_DECODE_PENDING_APPROVALS: ResultDecoder[list[OpenGate]] = single_value_decoder(list[OpenGate])
+
+
+class ApprovalMethods(LedgerConnection):
+    """Requests, decides and lists approvals."""
+
+    async def ask(
+        self, at: EffectAddress, *, run: str, digest: str, people: int, seconds: float, shown: JsonValue
+    ) -> GateAnswer | LedgerRefusal:
+        """Record an approval request for a step. Repeating the same request returns its current status.
+
+        Args:
+            at: The effect's address.
+            run: The ID of the requesting Temporal run.
+            digest: A digest of the tool, request and key.
+            people: The number of distinct approvers required.
+            seconds: The time allowed for approval, and again for using the approval once it is granted.
+            shown: The details to show to approvers.
+        """
+        args = (run, digest, people, seconds, encode_jsonb(shown))
+        return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)
+
+    async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
+        """Return the status of an approval request, marking it expired if its deadline has passed."""
+        return await self._call_function(_DECODE_APPROVAL, "look_at_gate", at.saga, at.epoch, at.key)
+
+    async def decide(
+        self,
+        at: EffectAddress,
+        *,
+        digest: str,
+        verdict: str,
+        who: str | Identity,
+        note: str | None,
+        word: str,
+    ) -> GateAnswer | LedgerRefusal:
+        """Record an approver's decision.
+
+        Args:
+            at: The effect's address.
+            digest: The digest of the request that the approver reviewed.
+            verdict: `approve` or `reject`.
+            who: The approver. A plain name is recorded as unverified.
+            note: The reason for the decision.
+            word: The decision ID. A decision that is resent with the same ID is applied only once.
+        """
+        args = (digest, verdict, to_identity(who).name, truncate_message(note), word, dump_author(who))
+        return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
+
+    async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
+        """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
+        pending = await self._call_function(_DECODE_PENDING_APPROVALS, "gates", prefix, limit)
+        return [_with_plain_digest(approval) for approval in pending]
+
+
+def _with_plain_digest(approval: OpenGate) -> OpenGate:
+    """Replace a keyed digest with the one that the workflow expects in a decision."""
+    digest = approval.shown.get("digest") if isinstance(approval.shown, dict) else None
+    return replace(approval, digest=digest) if isinstance(digest, str) else approval
 
 
 class UnresolvedReason(StrEnum):
