@@ -20,8 +20,8 @@ from temporalio.worker import Worker
 
 from benchmarks.shared_records import INITIAL, RECORDS, SET_STATUS, Change, ChangeRecords
 from rescind import RescindPlugin
+from rescind._core.protocol._states import OUTSTANDING_STATES
 from rescind.ledger import Ledger, install
-from rescind.protocol._states import OUTSTANDING_STATES
 from rescind_dev import DevServers, settings
 
 MODES = ("serial", "declared locks", "no locks")

@@ -13,7 +13,7 @@ from datetime import timedelta
 
 import psycopg
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, install
 from rescind.testing import own_database

@@ -14,10 +14,10 @@ import time
 import psycopg
 
 from rescind import Call, Grade, Receipt
+from rescind._core.worker._attempt import AttemptContext, forbid_before_image, set_current_attempt
 from rescind.testing import own_database
 from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
 from rescind.tools.postgres.migration import Migrate, migrate, migrate_back
-from rescind.worker._attempt import AttemptContext, forbid_before_image, set_current_attempt
 
 _MIGRATIONS = {
     "Add a column": ("ALTER TABLE client ADD label text", "ALTER TABLE client DROP label"),

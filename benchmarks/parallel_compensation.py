@@ -19,8 +19,8 @@ from temporalio.worker import Worker
 
 from benchmarks.workloads import WORK_TOOL, WorkRequest
 from rescind import RescindPlugin, Saga
+from rescind._core.protocol._saga_activities import BEGIN_UNWIND_ACTIVITY
 from rescind.ledger import install
-from rescind.protocol._saga_activities import BEGIN_UNWIND_ACTIVITY
 from rescind_dev import DevServers, settings
 
 _QUEUE = "parallel-compensation"

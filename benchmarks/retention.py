@@ -12,10 +12,10 @@ import psutil
 import psycopg
 import typer
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import StepIsolation
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, install, seal_digest
-from rescind.ledger._results import StepIsolation
 from rescind_dev._temporary import TemporaryPostgres
 
 STEPS = 3

@@ -66,7 +66,7 @@ class BookTrip:
         """
         trip.require()
         # The Saga block keeps a stack of its steps. Unless it is committed, its `finally` unwinds the stack in reverse
-        # order and retries each compensation: see `_run_block` in rescind/saga/_saga.py, and rescind/saga/_unwind.py.
+        # order and retries each compensation: see rescind/_core/saga/_stack.py.
         locks = [("trips", trip.trip)]
         async with Saga(locks=locks, reference=f"Trip {trip.trip}", on_failure=NOTICES) as saga:
             flight = await saga.step(BOOK_FLIGHT, trip.flight, name="book_flight")

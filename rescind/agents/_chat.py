@@ -10,14 +10,14 @@ from pydantic import BaseModel, Field, JsonValue, ValidationError
 from pydantic_core import to_json
 from temporalio import workflow
 
+from rescind._core.contract._errors import SagaRefused, format_validation_errors, truncate_text
+from rescind._core.history._payloads import MAX_CHANGES, list_residue
+from rescind._core.history._undo import list_changes
+from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
+from rescind._core.protocol._states import RecordState
+from rescind._core.saga._saga import Saga, get_saga_context
 from rescind.agents._errors import CallFailed
-from rescind.contract._errors import SagaRefused, format_validation_errors, truncate_text
 from rescind.history import Change, ChangeUndo, HistoryQuery, UndoChangesInput, UndoStatus, undo_changes
-from rescind.history._payloads import MAX_CHANGES, list_residue
-from rescind.history._undo import list_changes
-from rescind.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
-from rescind.protocol._states import RecordState
-from rescind.saga._saga import Saga, get_saga_context
 
 ArgumentsT = TypeVar("ArgumentsT", bound=BaseModel)
 

@@ -2,9 +2,9 @@
 
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.agents._payloads import AGENT_REFUSED
 from rescind.plans._payloads import truncate_error
-from rescind.protocol._formatting import escape_control_characters
 
 
 class CallFailed(Exception):

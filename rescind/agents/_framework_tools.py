@@ -12,8 +12,8 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, PydanticUserError, TypeAdapter, create_model
 
-from rescind.adapters._signature import get_function_name, is_async
-from rescind.contract._errors import ToolRefused
+from rescind._core.adapters._signature import get_function_name, is_async
+from rescind._core.contract._errors import ToolRefused
 
 _CONTEXT_TYPES = frozenset({"RunContext", "RunContextWrapper", "ToolContext"})
 

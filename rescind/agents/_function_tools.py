@@ -14,12 +14,12 @@ from pydantic import ValidationError
 from temporalio import activity
 from typing_extensions import Unpack
 
-from rescind.adapters._activity_context import wait_if_awaitable
-from rescind.adapters._declaration import get_adapter
-from rescind.adapters._undoable import undoable
+from rescind._core.adapters._activity_context import wait_if_awaitable
+from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._undoable import undoable
+from rescind._core.contract._errors import ToolRefused, format_validation_errors
+from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.agents._framework_tools import FrameworkFunction, read_framework_tool
-from rescind.contract._errors import ToolRefused, format_validation_errors
-from rescind.contract._tool import AnyTool, Risk, ToolOptions
 from rescind.evidence import Refused
 from rescind.evidence._exception_utils import error_message
 

@@ -7,11 +7,11 @@ from typing import Any, cast
 
 from temporalio import workflow
 
+from rescind._core.contract._errors import ToolRefused
+from rescind._core.contract._tool import AnyTool, Tool
 from rescind.agents._errors import agent_config_error
 from rescind.agents._function_tools import get_wrapped_function
 from rescind.agents._payloads import Function
-from rescind.contract._errors import ToolRefused
-from rescind.contract._tool import AnyTool, Tool
 from rescind.plans._catalogue_entry import CatalogueEntry, entry_of, is_irreversible
 from rescind.plans._tool_export import function_name, openai_tools
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from temporalio import workflow
 
+from rescind._core.saga._interceptor import find_unregistered_tools
 from rescind.agents._errors import agent_config_error
-from rescind.saga._interceptor import find_unregistered_tools
 
 
 def require_registered_tools(tools: Iterable[str], check_id: str) -> None:

@@ -9,9 +9,9 @@ from typing import Any
 
 from temporalio import workflow
 
-from rescind.contract._tool import AnyTool
-from rescind.saga._savepoint import Mark
-from rescind.saga._state import SagaContext
+from rescind._core.contract._tool import AnyTool
+from rescind._core.saga._savepoint import Mark
+from rescind._core.saga._state import SagaContext
 
 
 @dataclass(frozen=True, slots=True, init=False)

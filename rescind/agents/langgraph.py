@@ -20,6 +20,10 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.langgraph import graph as registered
 
+from rescind._core.contract._errors import ToolRefused
+from rescind._core.contract._tool import AnyTool
+from rescind._core.saga._outbound import AGENT_STATE_PATCH, ActivityKind, activity_classifier, mark_agent_run
+from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
 from rescind.agents._functions import build_function_definitions, index_tools
 from rescind.agents._langchain_messages import State, assign_message_ids, find_last_response, get_tool_calls
@@ -28,12 +32,8 @@ from rescind.agents._outcome import AgentOutcome
 from rescind.agents._payloads import Function
 from rescind.agents._state import Limits
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
-from rescind.contract._errors import ToolRefused
-from rescind.contract._tool import AnyTool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga
-from rescind.saga._outbound import AGENT_STATE_PATCH, ActivityKind, activity_classifier, mark_agent_run
-from rescind.saga._saga import get_current_saga
 
 _MODEL_NODE_KEY = "rescind_model_node"
 _SAGA_TOOL_TAG = "rescind"

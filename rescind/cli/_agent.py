@@ -20,6 +20,8 @@ from rich.console import Console
 from temporalio.service import RPCError
 
 from rescind import plans
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._agent_loop import run_agent_loop
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
@@ -28,8 +30,6 @@ from rescind.cli._plan import format_plan_markdown, render_plan_preview
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._tools import ToolLoader, select_tools
-from rescind.contract._tool import AnyTool
-from rescind.protocol._formatting import escape_control_characters
 
 _NO_MODEL_MESSAGE = """\
 No model is configured. Nothing was started. Pass --model, or set:

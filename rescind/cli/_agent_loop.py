@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from rich.console import Console
 
+from rescind._core.contract._tool import AnyTool
 from rescind.agents import AgentDone, RunAgent, RunAgentInput
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode
 from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
-from rescind.contract._tool import AnyTool
 from rescind.plans import PlanRequest
 
 

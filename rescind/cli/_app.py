@@ -3,6 +3,7 @@
 import asyncio
 import os
 
+from rescind._core.ledger._discovery import use_local_dev_servers
 from rescind.cli._connection import Server, connect, format_server_address, profile
 from rescind.cli._dev import dev
 from rescind.cli._doctor import add_doctor_command
@@ -14,7 +15,6 @@ from rescind.cli._operator_app import create_operator_app
 from rescind.cli._options import HelpPanel
 from rescind.cli._overview import DESCRIPTION, handle_global_options
 from rescind.cli._tools import list_packaged_tools
-from rescind.ledger._discovery import use_local_dev_servers
 
 
 async def connect_to_server() -> Server:

@@ -14,8 +14,16 @@ from rich.console import Console
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
+from rescind._core.approvals._decisions import parse_approval_decision
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import (
+    escape_control_characters,
+    fits_in_summary,
+    format_approver_count,
+    format_step_summary,
+)
+from rescind._core.protocol._keys import parse_saga_id
 from rescind.approvals import Verdict
-from rescind.approvals._decisions import parse_approval_decision
 from rescind.cli._connection import Server, ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import get_short_name, is_named, open_ledger
@@ -40,14 +48,6 @@ from rescind.cli._submit import (
 from rescind.cli._terminal import Text, format_command
 from rescind.identity import Statement
 from rescind.ledger import OpenGate
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._formatting import (
-    escape_control_characters,
-    fits_in_summary,
-    format_approver_count,
-    format_step_summary,
-)
-from rescind.protocol._keys import parse_saga_id
 
 StepOption = Annotated[str | None, typer.Option(help="Step name from `approvals`. Required if several wait.")]
 ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]

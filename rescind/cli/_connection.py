@@ -20,10 +20,10 @@ from temporalio.converter import DataConverter
 from temporalio.envconfig import ClientConfigProfile
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.ledger._discovery import use_local_dev_servers
+from rescind._core.protocol._keys import get_companion_queue
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.encryption._config import EncryptionConfig
-from rescind.ledger._discovery import use_local_dev_servers
-from rescind.protocol._keys import get_companion_queue
 
 DEFAULT_ADDRESS = "localhost:7233"
 CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds

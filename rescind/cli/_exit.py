@@ -13,8 +13,8 @@ from typing import Any, NoReturn
 
 import typer
 
-from rescind.encryption._keys import explain_encryption_error
-from rescind.protocol._formatting import escape_control_characters
+from rescind._core.encryption._keys import explain_encryption_error
+from rescind._core.protocol._formatting import escape_control_characters
 
 
 class ExitCode(IntEnum):

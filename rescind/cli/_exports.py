@@ -1,5 +1,6 @@
 """The public names of `rescind.cli`."""
 
+from rescind._core.protocol._formatting import table_row
 from rescind.cli._agent import agent_command
 from rescind.cli._connection import Server, connect, format_server_address, profile
 from rescind.cli._exit import ExitCode, Stopped, leave, run
@@ -12,7 +13,6 @@ from rescind.cli._rerun_guard import Again
 from rescind.cli._run_worker import serve
 from rescind.cli._start import StartOptions, require_worker, start
 from rescind.cli._tools import tools_command
-from rescind.protocol._formatting import table_row
 
 # Names of earlier releases.
 recorded = load_saga_report

@@ -5,14 +5,14 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
+from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
+from rescind._core.protocol._report import SagaReport
+from rescind._core.protocol._states import SagaState
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._mcp_changes import build_ledger_options, list_change_workflow_ids
 from rescind.cli._purged_sagas import reject_purged_saga
 from rescind.ledger import Ledger, LedgerError, SagaSummary, SagaView
-from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
-from rescind.protocol._keys import escape_saga_key, parse_saga_id
-from rescind.protocol._report import SagaReport
-from rescind.protocol._states import SagaState
 
 _MAX_SAGAS_SEARCHED = 10_000
 _MAX_SAGAS_SUGGESTED = 20

@@ -14,8 +14,8 @@ from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
 from rescind import parsing
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.protocol._formatting import escape_control_characters
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 

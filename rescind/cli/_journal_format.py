@@ -7,10 +7,10 @@ from pydantic import JsonValue
 from rich.box import SIMPLE_HEAD
 from rich.table import Table
 
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._terminal import Text
 from rescind.ledger import JournalLine, SagaView
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._formatting import escape_control_characters
 
 _DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),

@@ -10,14 +10,14 @@ import psycopg
 import typer
 from psycopg.conninfo import conninfo_to_dict
 
+from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.ledger._discovery import use_local_dev_servers
+from rescind._core.ledger._install import build_install_sql, load_sql_scripts
+from rescind._core.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._ledger_retention import export_to_file, parse_age, purge_and_print, verify_file
-from rescind.encryption._config import EncryptionConfig
 from rescind.ledger import Ledger, LedgerError, Verified, install
-from rescind.ledger._discovery import use_local_dev_servers
-from rescind.ledger._install import build_install_sql, load_sql_scripts
-from rescind.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
-from rescind.protocol._formatting import escape_control_characters
 
 ledger_app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="Install, verify, export or purge the ledger database."

@@ -13,10 +13,10 @@ from typing import IO
 
 import typer
 
+from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.ledger._retention import PurgeResult, verify_export
 from rescind.cli._exit import ExitCode, Stopped
-from rescind.encryption._config import EncryptionConfig
 from rescind.ledger import Ledger, LedgerError, Verified
-from rescind.ledger._retention import PurgeResult, verify_export
 
 _STANDARD_STREAM = Path("-")
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}

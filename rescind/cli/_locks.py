@@ -13,6 +13,14 @@ from rich.console import Console
 from rich.table import Table
 from temporalio.service import RPCError
 
+from rescind._core.contract._errors import format_validation_errors
+from rescind._core.ledger._locks import LockEntry
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._locks import normalize_resource_names
+from rescind._core.protocol._states import SagaState
+from rescind._core.recovery._release_locks import ReleaseLocksInput
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import open_ledger
@@ -22,15 +30,7 @@ from rescind.cli._submit import (
     send_lock_release,
 )
 from rescind.cli._terminal import Text
-from rescind.contract._errors import format_validation_errors
 from rescind.ledger import Ledger
-from rescind.ledger._locks import LockEntry
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._formatting import escape_control_characters
-from rescind.protocol._keys import parse_saga_id
-from rescind.protocol._locks import normalize_resource_names
-from rescind.protocol._states import SagaState
-from rescind.recovery._release_locks import ReleaseLocksInput
 
 
 def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:

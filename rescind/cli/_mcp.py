@@ -14,15 +14,15 @@ from urllib.parse import urlsplit
 
 import typer
 
+from rescind._core.contract._errors import RescindError
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._options import HelpPanel
 from rescind.cli._run_worker import configure_logging
 from rescind.cli._tools import ToolLoader, select_tools
-from rescind.contract._errors import RescindError
-from rescind.contract._tool import AnyTool
 from rescind.evidence import NothingHappened
 from rescind.plans._catalogue_entry import entries
-from rescind.protocol._formatting import escape_control_characters
 
 if TYPE_CHECKING:
     from rescind.mcp._server import ProxyServer
@@ -198,7 +198,7 @@ def _serve_and_exit(serve: Callable[["ProxyServer"], Awaitable[None]], timeout: 
 
     configure_logging()
     # The plugin warns about the missing alert channel at every start. Here each problem is in a response.
-    logging.getLogger("rescind.plugin._plugin").setLevel(logging.ERROR)
+    logging.getLogger("rescind._core.plugin._plugin").setLevel(logging.ERROR)
 
     async def serve_until_done(server: ProxyServer) -> NoReturn:
         try:

@@ -11,6 +11,10 @@ from temporalio.client import WorkflowHandle
 from temporalio.service import RPCError
 from typer.core import TyperGroup
 
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
+from rescind._core.protocol._keys import parse_saga_id, split_saga_id
+from rescind._core.protocol._saga_activities import StateAttributeValue
+from rescind._core.protocol._states import SagaState
 from rescind.cli._approvals import add_approval_commands, format_pending_approval
 from rescind.cli._connection import RPC_TIMEOUT, Server, ServerConnector, fetch_namespace_id
 from rescind.cli._console import add_console_command
@@ -27,10 +31,6 @@ from rescind.cli._terminal import Text
 from rescind.cli._undo import add_undo_command
 from rescind.cli._watch import follow_keyed_saga, follow_saga
 from rescind.ledger import OpenGate, SagaSummary, SagaView
-from rescind.ledger._report import build_report_from_ledger, strip_namespace, workflow_id_from_ledger_id
-from rescind.protocol._keys import parse_saga_id, split_saga_id
-from rescind.protocol._saga_activities import StateAttributeValue
-from rescind.protocol._states import SagaState
 
 _MAX_APPROVALS_LISTED = 1000
 _OTHER_NAMESPACE_NOTE = (

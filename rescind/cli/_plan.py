@@ -14,6 +14,7 @@ from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
 from rescind import plans
+from rescind._core.protocol._formatting import escape_control_characters, table_row
 from rescind.cli._connection import ServerConnector
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._input import format_input_path, parse_input_file, short_name
@@ -23,7 +24,6 @@ from rescind.cli._start import StartOptions, start
 from rescind.cli._terminal import Text
 from rescind.cli._tools import ToolLoader, require_known_tools
 from rescind.plans._preview import format_step_preview
-from rescind.protocol._formatting import escape_control_characters, table_row
 
 _MAX_ROWS_PRINTED = 50
 

@@ -3,11 +3,11 @@
 import re
 from dataclasses import replace
 
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
+from rescind._core.protocol._states import SagaState
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.ledger import Ledger, PurgedSaga, SagaView
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._keys import escape_saga_key, parse_saga_id
-from rescind.protocol._states import SagaState
 
 
 async def reject_purged_saga(

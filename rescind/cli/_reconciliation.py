@@ -14,6 +14,15 @@ from rich.table import Table
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
+from rescind._core.ledger._recovery import StalledSaga
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
+from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._system_workflows import (
+    format_undo_reason,
+)
+from rescind._core.reconciliation import _payloads as messages
+from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, get_short_name, open_ledger
@@ -36,17 +45,8 @@ from rescind.cli._tables import format_step_note, format_step_state
 from rescind.cli._terminal import Text, format_command
 from rescind.identity import Statement
 from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
-from rescind.ledger._recovery import StalledSaga
-from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.parsing import Unreadable, parse_document, reject_lone_surrogates
-from rescind.protocol._formatting import format_step_summary, mask_stored_request
-from rescind.protocol._states import RecordState
-from rescind.protocol._system_workflows import (
-    format_undo_reason,
-)
 from rescind.reconciliation import Action, Answer
-from rescind.reconciliation import _payloads as messages
-from rescind.reconciliation._payloads import parse_operator_action
 
 _MAX_ERROR_CHARS = 300
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)

@@ -16,12 +16,12 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._connection import Server, server_from_client
 from rescind.cli._exit import ExitCode, Stopped, leave
 from rescind.cli._terminal import Text
 from rescind.evidence._exception_utils import error_message, iter_causes
 from rescind.ledger import LedgerError
-from rescind.protocol._formatting import escape_control_characters
 
 _MAX_ACTIVITY_THREADS = 100  # Temporal's default limit on concurrent activities
 _SIGNAL_EXIT_CODE_BASE = 128  # shells report death by signal as 128 plus the signal number

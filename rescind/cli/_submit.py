@@ -21,14 +21,10 @@ from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind.approvals import Verdict
-from rescind.cli._connection import Server, recheck_unpolled_task_types
-from rescind.cli._exit import ExitCode, Stopped
-from rescind.contract._errors import get_cause_message
-from rescind.ledger import OpenGate, SagaView
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._keys import make_foreign_saga_id
-from rescind.protocol._system_workflows import (
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._keys import make_foreign_saga_id
+from rescind._core.protocol._system_workflows import (
     OPERATIONS_QUEUE_V5,
     RECONCILE_WORKFLOW,
     ReconcileInput,
@@ -37,13 +33,17 @@ from rescind.protocol._system_workflows import (
     format_reconciliation_summary,
     reconciliation_id,
 )
+from rescind._core.reconciliation._workflow import get_saga_task_queue
+from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
+from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
+from rescind._core.worker._origin import has_activity_workers
+from rescind._core.worker._start_recovery import choose_application_queue
+from rescind._core.worker._workflow_status import describe_owner_workflow
+from rescind.approvals import Verdict
+from rescind.cli._connection import Server, recheck_unpolled_task_types
+from rescind.cli._exit import ExitCode, Stopped
+from rescind.ledger import OpenGate, SagaView
 from rescind.reconciliation import Action, Answer
-from rescind.reconciliation._workflow import get_saga_task_queue
-from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
-from rescind.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
-from rescind.worker._origin import has_activity_workers
-from rescind.worker._start_recovery import choose_application_queue
-from rescind.worker._workflow_status import describe_owner_workflow
 
 _UPDATE_TIMEOUT_SECONDS = 20.0
 _PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups

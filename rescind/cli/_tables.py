@@ -6,16 +6,16 @@ from rich.box import SIMPLE_HEAD
 from rich.console import Group, RenderableType
 from rich.table import Table
 
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._report import Outcome, SagaReport, StepReport
+from rescind._core.protocol._saga_activities import StateAttributeValue
+from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.protocol._system_workflows import format_undo_reason
+from rescind._core.recovery._claim_activity import format_duration
+from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind.cli._find_saga import needs_operator
 from rescind.cli._terminal import Text
 from rescind.ledger import SagaSummary, SagaView
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._report import Outcome, SagaReport, StepReport
-from rescind.protocol._saga_activities import StateAttributeValue
-from rescind.protocol._states import RecordState, SagaState
-from rescind.protocol._system_workflows import format_undo_reason
-from rescind.recovery._claim_activity import format_duration
-from rescind.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 
 _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from rich import text
 
-from rescind.protocol._formatting import escape_control_characters
+from rescind._core.protocol._formatting import escape_control_characters
 
 _SHELL_SAFE_PATTERN = re.compile(r"[\w@%+=:,./-][\w@%+=:,./#-]*", re.ASCII)
 """Arguments that need no quoting. `#` starts a comment only at the start of an argument."""

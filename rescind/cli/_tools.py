@@ -10,10 +10,10 @@ import typer
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 
+from rescind._core.contract._tool import AnyTool, Risk
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._options import HelpPanel
 from rescind.cli._terminal import Text
-from rescind.contract._tool import AnyTool, Risk
 from rescind.parsing import nearest
 from rescind.plans._catalogue_entry import CatalogueEntry, GradeOf, ToolClass, entries, unverified
 from rescind.plans._tool_export import anthropic_tools, mcp_tools, openai_tools

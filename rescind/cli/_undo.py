@@ -14,6 +14,16 @@ from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import list_workflow_sagas
+from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
+from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.protocol._system_workflows import (
+    UndoSagaInput,
+    undo_id,
+)
+from rescind._core.recovery._payloads import UNDO_REFUSED
+from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind.cli._connection import Server, ServerConnector, fetch_namespace_id
 from rescind.cli._exit import ExitCode, Stopped
 from rescind.cli._find_saga import find_saga, open_ledger
@@ -31,19 +41,9 @@ from rescind.cli._submit import (
 from rescind.cli._tables import render_nothing_to_undo, render_undo_preview
 from rescind.cli._terminal import Text, format_command
 from rescind.cli._watch import FinishedSaga, follow_saga
-from rescind.contract._errors import get_cause_message
 from rescind.identity import Statement
 from rescind.ledger import SagaSummary, SagaView
-from rescind.ledger._report import list_workflow_sagas
-from rescind.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
-from rescind.protocol._report import Outcome, SagaReport
-from rescind.protocol._system_workflows import (
-    UndoSagaInput,
-    undo_id,
-)
 from rescind.recovery import start_undo
-from rescind.recovery._payloads import UNDO_REFUSED
-from rescind.recovery._preview_workflow import SagaUndoPreview
 
 
 def add_undo_command(

@@ -12,10 +12,10 @@ from starlette.routing import Mount, Route
 from temporalio.api.common.v1 import Payloads
 from temporalio.converter import PayloadCodec
 
+from rescind._core.encryption._keys import EncryptionError
 from rescind.console._config import ConsoleConfig
 from rescind.console._cookies import SESSION_COOKIE
 from rescind.console._guards import CODEC_PATH, read_body
-from rescind.encryption._keys import EncryptionError
 
 _MAX_BODY_BYTES = 8 * 1024 * 1024  # a gRPC message of 4 MiB in Base64, with a margin
 

@@ -8,16 +8,16 @@ from typing import Literal
 from pydantic import BaseModel, Field
 from pydantic_core import to_json
 
+from rescind._core.ledger._locks import LockEntry
+from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
+from rescind._core.protocol._operator_input import OperatorName, OperatorNote
+from rescind._core.protocol._states import RecordState
+from rescind._core.reconciliation._payloads import format_unresolved_cause, get_suggested_action
+from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind.approvals import Verdict
 from rescind.cli._reconciliation import get_step_name, list_suggested_verbs, suggest_commands
 from rescind.ledger import OpenEffect, OpenGate, OpenSaga
-from rescind.ledger._locks import LockEntry
-from rescind.protocol._formatting import format_step_summary, mask_stored_request
-from rescind.protocol._operator_input import OperatorName, OperatorNote
-from rescind.protocol._states import RecordState
 from rescind.reconciliation import Action
-from rescind.reconciliation._payloads import format_unresolved_cause, get_suggested_action
-from rescind.recovery._preview_workflow import SagaUndoPreview
 
 _EXPLANATIONS: Mapping[Action, str] = {
     Action.CONFIRM: "The step took effect. Undo it.",

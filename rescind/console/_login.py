@@ -11,11 +11,11 @@ from pydantic import BaseModel, Field
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
+from rescind._core.identity._policy import require_secure_url
 from rescind.console._cookies import SignedCookie
 from rescind.console._forms import PendingDecision
 from rescind.console._visit import Visit
 from rescind.identity import Operator, ProofRejected
-from rescind.identity._policy import require_secure_url
 
 CALLBACK_PATH = "/login/callback"
 

@@ -4,10 +4,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, cast
 
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._operator_input import IdentityMethod
 from rescind.cli._find_saga import get_short_name
 from rescind.ledger import JournalLine, SagaView
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._operator_input import IdentityMethod
 
 _EVENT_LABELS = {
     "begin": "started",

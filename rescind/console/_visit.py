@@ -8,11 +8,11 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from rescind._core.contract._errors import format_validation_errors, truncate_text
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
 from rescind.console._cookies import NOTICE_COOKIE, Notice, Session
 from rescind.console._rendering import TEMPLATES
-from rescind.contract._errors import format_validation_errors, truncate_text
 from rescind.identity import LoginVerifier
 
 ModelT = TypeVar("ModelT", bound=BaseModel)

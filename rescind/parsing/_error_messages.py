@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from pydantic.errors import PydanticUserError
 from pydantic_core import ErrorDetails
 
-from rescind.contract._errors import truncate_text
+from rescind._core.contract._errors import truncate_text
 from rescind.parsing._schema_walker import Schema, walk_schemas
 from rescind.parsing._source_map import ValuePath
 from rescind.parsing._suggestions import nearest as _nearest

@@ -7,7 +7,7 @@ from typing import TypeVar
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import to_json
 
-from rescind.contract._models import NEW
+from rescind._core.contract._models import NEW
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 

@@ -23,6 +23,7 @@ from pydantic_ai.tools import ToolDefinition
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.worker._attempt import auto_heartbeat
 from rescind.agents._payloads import (
     MODEL_TURN_ACTIVITY,
     Function,
@@ -33,7 +34,6 @@ from rescind.agents._payloads import (
 )
 from rescind.planner._constants import MODEL_FAILED
 from rescind.planner._llm import InvalidModelResponseError, open_model_client
-from rescind.worker._attempt import auto_heartbeat
 
 AGENT_PROMPT = """\
 Achieve the user's goal by calling functions. You see the result of each call before you choose the next.

@@ -10,15 +10,15 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 from temporalio import activity
 
-from rescind.contract._sensitive import mask_fields
-from rescind.contract._tool import Tool
+from rescind._core.contract._sensitive import mask_fields
+from rescind._core.contract._tool import Tool
+from rescind._core.worker._attempt import auto_heartbeat
 from rescind.planner._agent_turn import request_model_turn
 from rescind.planner._llm import InvalidModelResponseError, request_draft
 from rescind.plans import CatalogueEntry, Checked, Plan, Problem, ProblemCode, Step, check, entries
 from rescind.plans._payloads import ASK_MODEL, PlanDraftResult, PlanProgress, Question
 from rescind.plans._preview import validate_replan
 from rescind.plans._redaction import redact_secrets
-from rescind.worker._attempt import auto_heartbeat
 
 
 def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., Any]]:

@@ -14,11 +14,11 @@ from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError, UnexpectedMode
 from pydantic_ai.models import Model, infer_model
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import RescindError, truncate_text
+from rescind._core.contract._errors import RescindError, truncate_text
+from rescind._core.protocol._payloads import is_permanent_status
 from rescind.parsing import Unreadable, parse_document
 from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
 from rescind.plans._redaction import redact_secrets_in_text
-from rescind.protocol._payloads import is_permanent_status
 
 _MAX_ERROR_CHARS = 300
 _MAX_RETRY_AFTER_SECONDS = 30.0

@@ -14,14 +14,14 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from rescind.contract._errors import RescindError
-from rescind.contract._tool import Tool
+from rescind._core.contract._errors import RescindError
+from rescind._core.contract._tool import Tool
+from rescind._core.protocol._formatting import escape_markdown
 from rescind.planner._constants import MODEL_NOT_READY
 from rescind.planner._draft_activity import planner_activities
 from rescind.planner._llm import NotReady
 from rescind.planner._workflow import ProposePlan
 from rescind.plans import ANSWERS, PlanRequest, Proposal
-from rescind.protocol._formatting import escape_markdown
 
 _RPC_TIMEOUT = timedelta(seconds=8)
 

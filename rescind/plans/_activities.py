@@ -8,14 +8,14 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind.adapters._remote import REMOTE_DECLARATIONS
-from rescind.contract._tool import AnyTool
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.contract._tool import AnyTool
+from rescind._core.worker._runtime import WorkerRuntime
 from rescind.plans import _payloads
 from rescind.plans._preview import format_replan, validate_replan
 from rescind.plans._redaction import redact_secrets
 from rescind.plans._replan_tool import REPLAN_TOOL
 from rescind.plans._validate import Checked, check
-from rescind.worker._runtime import WorkerRuntime
 
 
 def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:

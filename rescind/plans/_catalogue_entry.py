@@ -11,12 +11,12 @@ from typing import Any, TypeAlias
 
 from pydantic import Field
 
-from rescind.adapters._undoable import get_safeguard_warnings
+from rescind._core.adapters._undoable import get_safeguard_warnings
+from rescind._core.contract._models import CertifiedGrade, FrozenModel
+from rescind._core.contract._tool import AnyTool, Risk
+from rescind._core.protocol._conformance_report import certified_grades, read_certificates
 from rescind.approvals import approvals_for
-from rescind.contract._models import CertifiedGrade, FrozenModel
-from rescind.contract._tool import AnyTool, Risk
 from rescind.plans._schema import copy_model_schema
-from rescind.protocol._conformance_report import certified_grades, read_certificates
 
 ProvenGrade = CertifiedGrade
 """Alias of `CertifiedGrade`."""

@@ -12,9 +12,10 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
-from rescind.contract._errors import StepFailed, get_cause_message
-from rescind.contract._sensitive import find_secrets, find_sensitive_names, mask_fields, mask_text
-from rescind.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._errors import StepFailed, get_cause_message
+from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields, mask_text
+from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.saga._saga import Saga
 from rescind.plans._expressions import UnresolvedReferenceError, get_dependencies, resolve_expressions
 from rescind.plans._payloads import (
     ExecutedStep,
@@ -26,7 +27,6 @@ from rescind.plans._payloads import (
     truncate_results,
 )
 from rescind.plans._plan import Arguments, Plan, PlanOptions, Step
-from rescind.saga._saga import Saga
 
 
 class PlanExecutor:

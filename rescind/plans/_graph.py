@@ -12,8 +12,8 @@ from typing import TypeAlias
 from pydantic import JsonValue
 from pydantic_core import to_json
 
+from rescind._core.contract._tool import AnyTool
 from rescind.approvals import approvals_for
-from rescind.contract._tool import AnyTool
 from rescind.plans._catalogue_entry import is_irreversible
 from rescind.plans._parse import ParsedPlan
 from rescind.plans._plan import Arguments, Problem, ProblemCode, Step, ValuePath, make_problem

@@ -10,6 +10,7 @@ from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
 from rescind import parsing
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind.plans._plan import (
     MAX_STEPS,
     Plan,
@@ -20,7 +21,6 @@ from rescind.plans._plan import (
     ValuePath,
     make_problem,
 )
-from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
 
 MAX_PLAN_DEPTH = 32
 ModelT = TypeVar("ModelT", bound=BaseModel)

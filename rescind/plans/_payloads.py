@@ -11,10 +11,10 @@ from pydantic import Field, JsonValue, SerializerFunctionWrapHandler, model_seri
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
-from rescind.contract._errors import truncate_text
-from rescind.contract._models import FrozenModel
+from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._payloads import ActivitySpec
 from rescind.plans._plan import Plan, PlanOptions, Problem, Step
-from rescind.protocol._payloads import ActivitySpec
 
 ASK_MODEL = "rescind.ask_model"
 """Name of the activity that requests a plan from the model."""

@@ -8,7 +8,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field, JsonValue
 
-from rescind.contract._models import FrozenModel
+from rescind._core.contract._models import FrozenModel
 
 MAX_STEPS = 1_000
 """This many steps and their undos produce about 8,000 history events. Temporal warns at 10,000."""

@@ -10,18 +10,18 @@ from typing import cast
 from pydantic import JsonValue
 from pydantic_core import to_json
 
+from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._models import CertifiedGrade, FrozenModel
+from rescind._core.contract._sensitive import find_sensitive_names, mask_fields
+from rescind._core.contract._tool import AnyTool, get_activity_names
+from rescind._core.protocol._formatting import escape_control_characters
 from rescind.approvals import approvals_for
-from rescind.contract._errors import truncate_text
-from rescind.contract._models import CertifiedGrade, FrozenModel
-from rescind.contract._sensitive import find_sensitive_names, mask_fields
-from rescind.contract._tool import AnyTool, get_activity_names
 from rescind.plans._catalogue_entry import GradeOf, ToolClass, class_of, is_irreversible, unverified
 from rescind.plans._expressions import get_dependencies
 from rescind.plans._graph import from_bitset, to_bitset
 from rescind.plans._payloads import PlanProgress
 from rescind.plans._plan import Arguments, Retry, Skip, Step
 from rescind.plans._validate import Checked, check
-from rescind.protocol._formatting import escape_control_characters
 
 
 class Left(FrozenModel):

@@ -15,17 +15,17 @@ from temporalio.exceptions import (
     is_cancelled_exception,
 )
 
+from rescind._core.contract._errors import StepFailed, get_cause_message
+from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._payloads import choose_heartbeat_timeout
+from rescind._core.saga._saga import Saga
+from rescind._core.saga._scheduling import start_internal_activity
 from rescind.approvals import is_denied
-from rescind.contract._errors import StepFailed, get_cause_message
 from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
 from rescind.plans._plan import Problem, Step
 from rescind.plans._redaction import has_redaction_marker
 from rescind.plans._replan_tool import REPLAN_TOOL, ReplanRequest
-from rescind.protocol._formatting import escape_control_characters
-from rescind.protocol._payloads import choose_heartbeat_timeout
-from rescind.saga._saga import Saga
-from rescind.saga._scheduling import start_internal_activity
 
 SCHEDULE_TO_START_TIMEOUT = timedelta(seconds=20)
 """The worker that has the API key polls continuously, so a longer wait means that it has exited."""

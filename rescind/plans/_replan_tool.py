@@ -7,8 +7,17 @@ from datetime import timedelta
 from pydantic import Field
 from temporalio import activity
 
-from rescind.contract._models import Absent, Applied, Call, Receipt, Request, Restoration, Result, Unknown
-from rescind.contract._tool import Risk, Tool
+from rescind._core.contract._models import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Unknown,
+)
+from rescind._core.contract._tool import Risk, Tool
 from rescind.evidence import Refused
 from rescind.plans._plan import Step
 

@@ -7,13 +7,13 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind.contract._errors import StepFailed
+from rescind._core.contract._errors import StepFailed
+from rescind._core.saga._interceptor import get_worker_catalogue
+from rescind._core.saga._saga import Saga
+from rescind._core.saga._scheduling import start_internal_activity
 from rescind.plans import _payloads
 from rescind.plans._executor import PlanExecutor
 from rescind.plans._replan import Replanner
-from rescind.saga._interceptor import get_worker_catalogue
-from rescind.saga._saga import Saga
-from rescind.saga._scheduling import start_internal_activity
 
 _MAX_PROBLEMS_IN_MESSAGE = 10
 _MAX_RETURNED_BYTES = 500_000

@@ -1,7 +1,7 @@
 """Test utilities: conformance checks for tools and fault injection for sagas."""
 
-from rescind.contract._models import CertifiedGrade
-from rescind.protocol._conformance_report import (
+from rescind._core.contract._models import CertifiedGrade
+from rescind._core.protocol._conformance_report import (
     Certificate,
     Law,
     LawOutcome,
@@ -9,7 +9,7 @@ from rescind.protocol._conformance_report import (
     certified_grades,
     read_certificates,
 )
-from rescind.protocol._conformance_report import LawVerdict as Verdict
+from rescind._core.protocol._conformance_report import LawVerdict as Verdict
 from rescind.testing._check_tool import check_tool
 from rescind.testing._harness import NoTestLedger
 from rescind.testing._postgres import own_database

@@ -12,7 +12,7 @@ from pydantic_core import to_json
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind.contract._models import (
+from rescind._core.contract._models import (
     Applied,
     CertifiedGrade,
     Grade,
@@ -23,12 +23,12 @@ from rescind.contract._models import (
     Unknown,
     find_response_only_names,
 )
-from rescind.contract._tool import AnyTool
-from rescind.protocol._payloads import StepResult
-from rescind.protocol._states import RecordState
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._payloads import StepResult
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker._forward import create_read_only_activity
 from rescind.testing import _world
 from rescind.testing._harness import CrashingRuntime, CrashPoint, StepHarness
-from rescind.worker._forward import create_read_only_activity
 
 _NEVER_REPEATED_MESSAGE = "the tool is never called twice"
 

@@ -16,9 +16,19 @@ from pydantic import BaseModel, JsonValue
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind.contract._errors import RescindError
-from rescind.contract._models import Request, Restoration
-from rescind.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
+from rescind._core.contract._errors import RescindError
+from rescind._core.contract._models import Request, Restoration
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
+from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
+from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
+from rescind._core.protocol._states import RecordState, UndoOutcome
+from rescind._core.worker._attempt import AttemptContext, forbid_before_image
+from rescind._core.worker._failures import lookup_failed_error
+from rescind._core.worker._forward import create_forward_activity
+from rescind._core.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
+from rescind._core.worker._settle import create_generic_settle_activity, create_settle_activity
+from rescind._core.worker._tool_values import build_tool_call
+from rescind._core.worker._undo import create_undo_activity
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Blocked,
@@ -32,16 +42,6 @@ from rescind.ledger import (
     Refused,
     Replay,
 )
-from rescind.ledger._errors import LedgerNotInstalled, LedgerUnavailable
-from rescind.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
-from rescind.protocol._states import RecordState, UndoOutcome
-from rescind.worker._attempt import AttemptContext, forbid_before_image
-from rescind.worker._failures import lookup_failed_error
-from rescind.worker._forward import create_forward_activity
-from rescind.worker._runtime import LookupResult, WorkerRuntime, compute_attempt_deadline
-from rescind.worker._settle import create_generic_settle_activity, create_settle_activity
-from rescind.worker._tool_values import build_tool_call
-from rescind.worker._undo import create_undo_activity
 
 T = TypeVar("T")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from rescind.contract._models import RequestT, ToolResultT
-from rescind.contract._tool import Tool
-from rescind.protocol._conformance_report import Certificate
+from rescind._core.contract._models import RequestT, ToolResultT
+from rescind._core.contract._tool import Tool
+from rescind._core.protocol._conformance_report import Certificate
 from rescind.testing._world import World
 from rescind.testing.saga._results import SagaCheck
 from rescind_dev._pytest_plugin import LEDGER_VARIABLE as VARIABLE

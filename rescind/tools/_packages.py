@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from temporalio.workflow import unsafe
 
-from rescind.contract._tool import AnyTool, Tool
+from rescind._core.contract._tool import AnyTool, Tool
 
 EXTRAS = {
     "rescind.tools.docker": "docker",

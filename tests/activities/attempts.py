@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from pydantic import JsonValue
 
-from rescind.worker._attempt import AttemptContext, set_current_attempt
+from rescind._core.worker._attempt import AttemptContext, set_current_attempt
 
 InputT = TypeVar("InputT")
 ResultT = TypeVar("ResultT")

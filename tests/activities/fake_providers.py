@@ -14,7 +14,7 @@ import pytest
 import stripe
 
 from rescind import Call
-from rescind.contract._models import RequestT
+from rescind._core.contract._models import RequestT
 
 ResultT = TypeVar("ResultT")
 

@@ -6,9 +6,9 @@ from uuid import uuid4
 import psycopg
 
 from rescind import Call, Receipt
-from rescind.protocol._payloads import StepNeedsApproval
+from rescind._core.protocol._payloads import StepNeedsApproval
+from rescind._core.worker._attempt import approved_reason
 from rescind.tools.postgres.migration import Migrate, migrate
-from rescind.worker._attempt import approved_reason
 
 SHOP = """
 DROP SCHEMA IF EXISTS public, other, rescind_marks CASCADE; CREATE SCHEMA public; CREATE SCHEMA other;

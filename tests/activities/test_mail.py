@@ -7,14 +7,14 @@ from temporalio.testing import ActivityEnvironment
 
 from activities.settings import Settings
 from rescind import NEW, Catalogue, Grade, Receipt, RecordState, Repeat
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.worker._settle import create_generic_settle_activity
 from rescind.evidence import Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import install
-from rescind.protocol._payloads import StepRef
 from rescind.testing._harness import CrashPoint, StepHarness, create_crashing_runtime
 from rescind.tools.smtp import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 from rescind.tools.smtp._client import build_message_id
-from rescind.worker._settle import create_generic_settle_activity
 from tests.activities.fake_providers import FakeProviders, make_call, new_address
 
 # The sandbox says no as 550, "later" as 451, "too many" as 421.

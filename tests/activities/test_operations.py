@@ -15,7 +15,7 @@ from activities.operations import (
     tell_operations_by_mail,
 )
 from rescind import FailureNotice, Grade, Outcome, RecordState, Restoration, SagaReport, StepReport
-from rescind.protocol._report import CompensationStatus
+from rescind._core.protocol._report import CompensationStatus
 from rescind.reconciliation import Alert, Question, Severity
 from tests.activities.fake_providers import FakeProviders, new_address
 

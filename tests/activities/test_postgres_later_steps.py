@@ -8,11 +8,11 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
 
 from rescind import Call, Grade, Receipt, RescindPlugin, Saga, SagaReport
+from rescind._core.worker._isolation import StepConflict
 from rescind.evidence import Conflict
 from rescind.ledger import install
 from rescind.tools.postgres import MIGRATE, AddColumn, Migrate, add_column, drop_column
 from rescind.tools.postgres.migration import migrate_back
-from rescind.worker._isolation import StepConflict
 from tests.activities.postgres_fixtures import run, snapshot
 from tests.activities.postgres_migrations import apply, apply_with_approval
 from tests.rescind.namespaces import new_namespace

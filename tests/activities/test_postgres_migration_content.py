@@ -8,8 +8,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from rescind import Call, Grade, Receipt
+from rescind._core.protocol._payloads import StepNeedsApproval
 from rescind.evidence import Conflict, Refused
-from rescind.protocol._payloads import StepNeedsApproval
 from rescind.tools.postgres import (
     AddColumn,
     RenameTable,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.ledger import install
 from rescind.testing import Fault, RunVerdict, SagaCheck, own_database
 from tests.rescind.testing.orders import with_lines

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from rescind.protocol._states import (
+from rescind._core.protocol._states import (
     OUTSTANDING_STATES,
     RECORD_TRANSITIONS,
     SAGA_TRANSITIONS,

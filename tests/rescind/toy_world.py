@@ -28,7 +28,7 @@ from rescind import (
     Unknown,
     remember,
 )
-from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind.evidence import Conflict, NothingHappened, Refused
 
 Behaviour = Literal[

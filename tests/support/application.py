@@ -13,8 +13,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from embedded.environment import SOCKET_VARIABLE
 from embedded.world import World, snapshot
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind.ledger import install
-from rescind.protocol._system_workflows import OPERATIONS_QUEUES
 from tests.forked import CommandResult, kill_on_exit, read_until, run, start
 
 LEDGER_LOGIN = "rescind_ledger_worker"

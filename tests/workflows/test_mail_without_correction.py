@@ -1,9 +1,9 @@
 """A mail of which the request specifies that the effect is kept, and then a later step fails."""
 
 from rescind import Outcome, RecordState
+from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.activities.fake_providers import new_address
 from tests.rescind.sagas import until
 from tests.workflows.conftest import Business, report_of

@@ -13,8 +13,8 @@ from benchmarks.undo.contestant import SWEEP_SECONDS
 from benchmarks.undo.contestants._temporal import Handle, TemporalContestant
 from benchmarks.undo.scoring import ReportedOutcome
 from rescind import Grade, Outcome, RescindPlugin, SagaReport, Tool
+from rescind._core.ledger._report import build_report_from_ledger
 from rescind.ledger import Ledger, install
-from rescind.ledger._report import build_report_from_ledger
 from rescind.recovery import Sweeping
 
 

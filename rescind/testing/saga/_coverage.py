@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from temporalio.client import Client
 
-from rescind.protocol._keys import get_application_queue
+from rescind._core.protocol._keys import get_application_queue
 
 _INTERNAL_PREFIX = "rescind."
 

@@ -17,15 +17,15 @@ from typing import Any, TypeAlias
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.protocol._keys import get_application_queue
+from rescind._core.protocol._payloads import ForwardInput, SealInput, UndoInput
+from rescind._core.protocol._remote_calls import BeginRemoteInput
+from rescind._core.worker._runtime import fault_injector
 from rescind.evidence import Refused
-from rescind.protocol._keys import get_application_queue
-from rescind.protocol._payloads import ForwardInput, SealInput, UndoInput
-from rescind.protocol._remote_calls import BeginRemoteInput
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots
-from rescind.worker._runtime import fault_injector
 
 ActivityCall: TypeAlias = Callable[[], Awaitable[Any]]
 

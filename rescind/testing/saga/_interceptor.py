@@ -23,9 +23,9 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
-from rescind.ledger._values import resource_scope
-from rescind.protocol._payloads import ForwardInput, StepRef, UndoInput
-from rescind.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
+from rescind._core.ledger._values import resource_scope
+from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput
+from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
 _POSITION_HEADER = "rescind-testing-place"

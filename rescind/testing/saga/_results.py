@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Self
 
-from rescind.contract._errors import RescindError
-from rescind.protocol._formatting import escape_markdown
+from rescind._core.contract._errors import RescindError
+from rescind._core.protocol._formatting import escape_markdown
 from rescind.testing.saga._faults import Fault
 
 

@@ -14,8 +14,8 @@ from typing import Any, TypeAlias, cast
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.service import RPCError
 
+from rescind._core.protocol._system_workflows import UndoSagaInput
 from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
-from rescind.protocol._system_workflows import UndoSagaInput
 from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, World
 from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 
 from temporalio.client import Client
 
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.plugin._plugin import RescindPlugin
+from rescind._core.protocol._report import Outcome
+from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._start_recovery import request_recovery
 from rescind.ledger import SagaView
-from rescind.ledger._report import build_report_from_ledger, strip_namespace
-from rescind.plugin._plugin import RescindPlugin
-from rescind.protocol._report import Outcome
-from rescind.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind.testing.saga._faults import FaultInjector
-from rescind.worker._runtime import WorkerRuntime
-from rescind.worker._start_recovery import request_recovery
 
 _POLL_SECONDS = 0.25
 

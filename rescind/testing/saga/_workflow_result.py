@@ -15,7 +15,7 @@ from temporalio.exceptions import (
     TimeoutError,  # noqa: A004  (Temporal's own name)
 )
 
-from rescind.contract._errors import get_cause_message
+from rescind._core.contract._errors import get_cause_message
 
 _STATUS_BY_ERROR_TYPE: dict[type[BaseException], WorkflowExecutionStatus] = {
     CancelledError: WorkflowExecutionStatus.CANCELED,

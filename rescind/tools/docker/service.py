@@ -25,6 +25,7 @@ from rescind import (
     remembered,
     time_left,
 )
+from rescind._core.worker._attempt import is_preview
 from rescind.evidence import Unproven
 from rescind.evidence.docker import proves
 from rescind.tools._deployment import DeploymentBeforeImage, Unhealthy, roll_back_failed_deployment
@@ -44,7 +45,6 @@ from rescind.tools.docker._engine import (
     require_deployment_unchanged,
     wait_until_healthy,
 )
-from rescind.worker._attempt import is_preview
 
 RESTART: Any = {"Name": "unless-stopped"}  # the SDK stubs list only two of the four restart policies
 _STOP_TIMEOUT_SECONDS = 5

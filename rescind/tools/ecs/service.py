@@ -20,6 +20,7 @@ from rescind import (
     remember_blocking,
     remembered,
 )
+from rescind._core.worker._attempt import is_preview
 from rescind.evidence import Conflict, Refused, before_writing
 from rescind.evidence.aws import proves
 from rescind.tools._aws import ecs_client, require_enough_time_left
@@ -40,7 +41,6 @@ from rescind.tools.ecs._read import (
     wait_until_service_deleted,
 )
 from rescind.tools.ecs._write import create_service, register_task_definition, update_service
-from rescind.worker._attempt import is_preview
 
 if TYPE_CHECKING:
     from mypy_boto3_ecs.client import ECSClient

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from rescind.contract._models import FrozenModel
+from rescind._core.contract._models import FrozenModel
 from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, find_surplus
 
 MAX_LISTED_ENTRIES = 10_000

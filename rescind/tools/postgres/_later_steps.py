@@ -10,6 +10,7 @@ from psycopg import errors
 from pydantic import BaseModel, Field
 
 from rescind import Restoration
+from rescind._core.worker._isolation import StepConflict
 from rescind.evidence import Conflict
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial
 from rescind.tools.postgres._table_diff import WHOLE_ROWS
@@ -20,7 +21,6 @@ from rescind.tools.postgres._transaction import (
     read_later_markers,
     undo_once,
 )
-from rescind.worker._isolation import StepConflict
 
 
 class _AnyMarker(BaseModel):

@@ -5,7 +5,7 @@ Markers store the names and hashes. A change to either turns the undo of every e
 
 from typing import LiteralString, NamedTuple, TypeAlias
 
-from rescind.contract._models import FrozenModel
+from rescind._core.contract._models import FrozenModel
 from rescind.tools.postgres._transaction import Cursor
 
 # PostgreSQL prints `IN` on a varchar column differently once it has rebuilt the expression, so those casts are removed.

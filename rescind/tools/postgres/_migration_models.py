@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from rescind import Request, Result, WhenNew
-from rescind.contract._models import NEW, FrozenModel
+from rescind._core.contract._models import NEW, FrozenModel
 from rescind.tools.postgres._footprint import Footprints, RowClaims
 from rescind.tools.postgres._introspection import TableDefinition
 from rescind.tools.postgres._logical_schema import SchemaChange

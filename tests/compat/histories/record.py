@@ -17,9 +17,9 @@ from temporalio.worker import Worker
 from embedded import Stack, environment
 from embedded.scripted_model import Calls, calls, scripted_model
 from rescind import RescindPlugin
+from rescind._core.ledger._install import install
 from rescind.agents import RunAgent, RunAgentInput
 from rescind.ledger import Ledger
-from rescind.ledger._install import install
 from rescind.planner import PlanRequest, planner_worker
 from rescind.plans import ExecutePlan, ExecutePlanInput, ReplanOptions
 from rescind.plans import Plan as PlanOfSteps

@@ -7,7 +7,7 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, SagaUndone
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 
 
 @workflow.defn

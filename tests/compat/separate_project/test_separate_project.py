@@ -19,7 +19,7 @@ from google.protobuf.json_format import MessageToDict
 from pydantic import JsonValue
 from temporalio.client import Client
 
-from rescind.ledger._install import install
+from rescind._core.ledger._install import install
 from tests.install.environments import build_wheel
 
 pytestmark = pytest.mark.slow
@@ -82,7 +82,11 @@ def test_the_wheel_holds_the_sdk_only(wheel: Path) -> None:
         for path in (ROOT / package).rglob("*")
         if path.is_file() and path.suffix != ".pyc"
     }
-    assert {"rescind/py.typed", "rescind/ledger/tables.sql", "rescind/cli/project/worker.py.txt"} <= wanted
+    assert {
+        "rescind/py.typed",
+        "rescind/_core/ledger/tables.sql",
+        "rescind/cli/project/worker.py.txt",
+    } <= wanted
     information = f"{wheel.name.split('-py3')[0]}.dist-info/"
     assert {name for name in names if not name.startswith(information)} == wanted
 

@@ -13,13 +13,13 @@ from temporalio.exceptions import ActivityError, ApplicationError, FailureError
 from temporalio.worker import Worker
 
 from rescind import Outcome, RescindPlugin, SagaReport
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput
+from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from rescind.cli._tables import render_report
-from rescind.contract._errors import get_cause_message
 from rescind.ledger import Ledger
-from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE, UndoSagaInput
 from rescind.recovery import start_undo
-from rescind.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, PreviewUndoInput, SagaUndoPreview
 from tests.rescind.adapters import providers
 from tests.rescind.adapters.congress import Guest, InviteByHand, charge, refund
 from tests.rescind.adapters.converted import GreetAndLeave, Invite, PayAtTheBank

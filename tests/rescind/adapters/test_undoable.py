@@ -21,7 +21,7 @@ from rescind import (
     ToolRefused,
     undoable,
 )
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
 from rescind.plans import entries
 from tests.rescind.adapters import congress, converted
 

@@ -10,7 +10,7 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from rescind.recovery._sweep_workflow import Sweeping
+from rescind._core.recovery._sweep_workflow import Sweeping
 from tests.rescind.adapters.congress import ACTIVITIES, InviteByHand, Lodge
 from tests.rescind.adapters.converted import Invite
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from embedded.scripted_model import Held, Scripted, calls
-from rescind.ledger._report import build_report_from_ledger
+from rescind._core.ledger._report import build_report_from_ledger
 from tests.rescind.agents.driver import Goal
 from tests.rescind.agents.scenarios import DONE, GIVE_UP, SAVEPOINT, UNDO_TO, Agent, make, set_text
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things

@@ -14,10 +14,10 @@ from pydantic_ai import Tool as PydanticTool
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, ToolRefused
+from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
 from rescind.agents._functions import build_function_definitions
 from rescind.evidence import Refused
-from rescind.plugin._payload_converter import MixedPayloadConverter
 
 pytestmark = pytest.mark.slow
 

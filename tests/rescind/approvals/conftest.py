@@ -10,8 +10,8 @@ from temporalio.client import WorkflowQueryFailedError, WorkflowUpdateFailedErro
 from temporalio.worker import Worker
 
 from rescind import SagaReport
-from rescind.contract._errors import get_cause_message
-from rescind.protocol._report import PendingApproval
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.protocol._report import PendingApproval
 from rescind.saga import QUERY
 from tests.rescind.approvals.gated_workflows import AskDeafly, AskPeople
 from tests.rescind.conftest import NewWorker

@@ -11,8 +11,8 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor, Worker
 
 from rescind import SagaState
-from rescind.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
-from rescind.protocol._saga_activities import STATE_ATTRIBUTE
+from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
+from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import AskDeafly, Asking, AskPeople
 from tests.rescind.sagas import Handle, Sagas, until

@@ -7,13 +7,13 @@ import httpx
 import psycopg
 import pytest
 
+from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._tables import format_outcome
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.identity import OperatorPolicy
 from rescind.ledger import EffectAddress, Ledger, install
-from rescind.ledger._report import build_report_from_ledger, strip_namespace
 from tests.rescind.conftest import NewWorker
 from tests.rescind.console.conftest import KEYS
 from tests.rescind.console.site import (

@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from temporalio import activity
 
 from rescind import Catalogue, Retries, Saga, Tool, ToolRefused, undoable
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.typing.things import hang, take_down
 
 SECOND = timedelta(seconds=1)

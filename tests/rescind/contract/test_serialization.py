@@ -12,8 +12,12 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import to_json
 
 from rescind import Request, Result
-from rescind.contract._serialization import dump_request, find_round_trip_problems, strip_computed_fields
-from rescind.protocol._keys import request_digest
+from rescind._core.contract._serialization import (
+    dump_request,
+    find_round_trip_problems,
+    strip_computed_fields,
+)
+from rescind._core.protocol._keys import request_digest
 
 
 class Guests(RootModel[frozenset[str]]):

@@ -21,8 +21,8 @@ from temporalio.worker import Replayer, Worker
 import embedded
 from embedded.scripted_model import scripted_model
 from rescind import RescindPlugin, Saga
+from rescind._core.contract._sensitive import MASK
 from rescind.agents import AgentCalls
-from rescind.contract._sensitive import MASK
 from rescind.ledger import Ledger, install
 from rescind.planner import PlanRequest, planner_worker
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, ReplanOptions

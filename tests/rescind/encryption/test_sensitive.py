@@ -7,8 +7,8 @@ from urllib.parse import urlencode
 from pydantic import BaseModel, Field, RootModel
 from typing_extensions import TypedDict
 
-from rescind.contract._sensitive import MASK, Sensitive, find_secrets, find_sensitive_names, mask_text
-from rescind.protocol._formatting import format_step_summary
+from rescind._core.contract._sensitive import MASK, Sensitive, find_secrets, find_sensitive_names, mask_text
+from rescind._core.protocol._formatting import format_step_summary
 
 
 @dataclass

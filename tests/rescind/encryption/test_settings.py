@@ -9,8 +9,8 @@ from temporalio.api.common.v1 import Payload
 from temporalio.api.failure.v1 import Failure
 from temporalio.converter import DataConverter, DefaultFailureConverter, PayloadCodec
 
+from rescind._core.encryption._config import EncryptionConfig
 from rescind.encryption import EncryptionError, KeyRing
-from rescind.encryption._config import EncryptionConfig
 from tests.rescind.encryption.vault import make_keys
 
 

@@ -14,13 +14,13 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowUpdateFailed
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from rescind.contract._errors import get_cause_message
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.identity._verifier import ProofVerifier
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._system_workflows import SWEEPER_NAME
 from rescind.history import UndoChangesInput
 from rescind.identity import OperatorPolicy, Proof, ProofRejected, Statement
-from rescind.identity._verifier import ProofVerifier
 from rescind.ledger import OpenGate
-from rescind.ledger._report import strip_namespace
-from rescind.protocol._system_workflows import SWEEPER_NAME
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.forked import CommandResult, run

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from rescind._core.identity._ssh import verify_ssh_signature
+from rescind._core.identity._verifier import ProofVerifier
 from rescind.identity import (
     LoginVerifier,
     Operator,
@@ -19,8 +21,6 @@ from rescind.identity import (
     Statement,
     sign_statement,
 )
-from rescind.identity._ssh import verify_ssh_signature
-from rescind.identity._verifier import ProofVerifier
 from tests.rescind.identity.conftest import People
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ1bAYEsSEnHDsAP8X6oLCFIWBXSNRaGXhnJ1EGMnyRM"

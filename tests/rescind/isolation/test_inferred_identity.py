@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from rescind.contract._models import ALL_FIELDS, record_reads
-from rescind.worker._existing_activities import ID_PREFIX, CompletedCall
+from rescind._core.contract._models import ALL_FIELDS, record_reads
+from rescind._core.worker._existing_activities import ID_PREFIX, CompletedCall
 from tests.rescind.isolation.club import Update
 
 

@@ -3,7 +3,9 @@
 import uuid
 from dataclasses import dataclass, field
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import StepIsolation
+from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Blocked,
@@ -17,8 +19,6 @@ from rescind.ledger import (
     UndoGo,
     seal_digest,
 )
-from rescind.ledger._results import StepIsolation
-from rescind.protocol._states import UndoOutcome
 from tests.rescind.ledger.steps import EXACT
 
 

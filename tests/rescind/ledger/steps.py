@@ -2,10 +2,10 @@
 
 from pydantic import JsonValue
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Blocked, Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
-from rescind.protocol._states import RecordState, UndoOutcome
 
 EXACT: JsonValue = {"grade": "exact", "detail": None}
 NOTHING: JsonValue = {"grade": "nothing", "detail": None}

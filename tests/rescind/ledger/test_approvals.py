@@ -6,7 +6,8 @@ from collections.abc import Callable
 import pytest
 from pydantic import JsonValue
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.protocol._states import SagaState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
@@ -23,7 +24,6 @@ from rescind.ledger import (
     TakenOver,
     seal_digest,
 )
-from rescind.protocol._states import SagaState
 from tests.rescind.ledger.steps import applied
 
 At = Callable[..., EffectAddress]

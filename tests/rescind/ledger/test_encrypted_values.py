@@ -6,11 +6,11 @@ from typing import Any
 import psycopg
 import pytest
 
-from rescind.contract._models import Repeat
-from rescind.encryption._config import EncryptionConfig
+from rescind._core.contract._models import Repeat
+from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.worker._ledger import WorkerLedger
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Go, Ledger, LedgerKeyUnavailable, Refusal, Replay, install
-from rescind.worker._ledger import WorkerLedger
 from tests.rescind.encryption.test_settings import Compression
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.postgres import Server

@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
+from rescind._core.ledger._retention import ExportWriter
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, verify_export
-from rescind.ledger._retention import ExportWriter
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import create_contenders

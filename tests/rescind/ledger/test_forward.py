@@ -5,7 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
@@ -20,7 +21,6 @@ from rescind.ledger import (
     Replay,
     seal_digest,
 )
-from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import (
     EXACT,
     applied,

@@ -4,8 +4,8 @@ import json
 
 import psycopg
 
+from rescind._core.worker._telemetry import GAUGES
 from rescind.ledger import Ledger
-from rescind.worker._telemetry import GAUGES
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import create_contenders
 

@@ -4,9 +4,9 @@ import uuid
 
 import psycopg
 
+from rescind._core.ledger._routes import WorkerRoute
+from rescind._core.protocol._operator_input import Identity, IdentityMethod
 from rescind.ledger import GateState, Ledger
-from rescind.ledger._routes import WorkerRoute
-from rescind.protocol._operator_input import Identity, IdentityMethod
 from tests.rescind.ledger.test_approvals import At, ask, say
 
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from rescind._core.ledger._connection import VERSION
 from rescind.ledger import Ledger, LedgerNotInstalled, LedgerUnavailable, install
-from rescind.ledger._connection import VERSION
 from tests.rescind.ledger.postgres import Server
 
 

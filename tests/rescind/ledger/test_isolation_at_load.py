@@ -5,8 +5,8 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from benchmarks.ledger_at_load import populate_ledger
+from rescind._core.ledger._values import to_resource_path
 from rescind.ledger import install
-from rescind.ledger._values import to_resource_path
 from tests.rescind.ledger.postgres import Server
 
 HOT = to_resource_path("ns", "crm/hot")

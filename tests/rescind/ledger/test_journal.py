@@ -5,8 +5,8 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from rescind._core.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 from rescind.ledger import EffectAddress, Ledger
-from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 from tests.rescind.ledger.steps import applied, stuck, undone
 
 At = Callable[..., EffectAddress]

@@ -6,10 +6,10 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
+from rescind._core.ledger._results import StepIsolation
+from rescind._core.ledger._values import index_by_path
+from rescind._core.protocol._states import OperatorAction, RecordState, UndoOutcome
 from rescind.ledger import Ledger
-from rescind.ledger._results import StepIsolation
-from rescind.ledger._values import index_by_path
-from rescind.protocol._states import OperatorAction, RecordState, UndoOutcome
 from tests.rescind.ledger.contenders import create_contenders, describe
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from rescind._core.ledger._client import StaleRead
+from rescind._core.protocol._states import OperatorAction, UndoOutcome
 from rescind.ledger import Ledger, UndoGo
-from rescind.ledger._client import StaleRead
-from rescind.protocol._states import OperatorAction, UndoOutcome
 from tests.rescind.ledger.contenders import Contender, create_contenders, describe
 
 

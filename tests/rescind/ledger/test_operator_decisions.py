@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from rescind._core.protocol._states import OperatorAction, RecordState, UndoOutcome
 from rescind.ledger import (
     EffectAddress,
     IllegalTransition,
@@ -15,7 +16,6 @@ from rescind.ledger import (
     UnresolvedReason,
     Wait,
 )
-from rescind.protocol._states import OperatorAction, RecordState, UndoOutcome
 from tests.rescind.ledger.steps import applied, in_doubt, state_of, stuck, undoing, undone
 
 At = Callable[..., EffectAddress]

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import StepIsolation
+from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Go, Ledger, LedgerError, PurgeResult, SagaPurged
-from rescind.ledger._results import StepIsolation
-from rescind.protocol._states import RecordState
 from tests.rescind.ledger import steps
 from tests.rescind.ledger.contenders import Contender, create_contenders
 from tests.rescind.ledger.postgres import Server

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Callable
 from datetime import timedelta
 
+from rescind._core.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from rescind.ledger import (
     Claimed,
     EffectAddress,
@@ -16,7 +17,6 @@ from rescind.ledger import (
     Unfinished,
     seal_digest,
 )
-from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import (
     EXACT,
     applied,

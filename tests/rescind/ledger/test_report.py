@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 from rescind import Outcome
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.protocol._states import UndoOutcome
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._states import UndoOutcome
 from tests.rescind.ledger.steps import EXACT, applied, stuck, undoing
 
 

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
+from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Finished, Go, Ledger, LedgerBehind, Refusal, Refused
-from rescind.protocol._states import RecordState
 from tests.forked import ROOT
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, in_doubt, state_of, undoing
 

@@ -4,9 +4,9 @@ from datetime import timedelta
 
 import pytest
 
+from rescind._core.ledger._failover import IncompleteEffect, RestoredStep
+from rescind._core.ledger._results import StepIsolation
 from rescind.ledger import Go, Ledger, Refused
-from rescind.ledger._failover import IncompleteEffect, RestoredStep
-from rescind.ledger._results import StepIsolation
 from tests.rescind.ledger.contenders import create_contenders
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Claimed,
@@ -18,7 +19,6 @@ from rescind.ledger import (
     TakenOver,
     seal_digest,
 )
-from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import (
     EXACT,
     applied,

@@ -5,7 +5,7 @@ from itertools import product
 import psycopg
 import pytest
 
-from rescind.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS, RecordState, SagaState
+from rescind._core.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS, RecordState, SagaState
 from tests.rescind.ledger.postgres import Server
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Busy,
@@ -16,7 +17,6 @@ from rescind.ledger import (
     UndoGo,
     seal_digest,
 )
-from rescind.protocol._states import RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.steps import (
     EXACT,
     NOTHING,

@@ -7,10 +7,10 @@ from itertools import count
 import psycopg
 import pytest
 
+from rescind._core.ledger import _install as installer
+from rescind._core.ledger._connection import VERSION
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger, LedgerNotInstalled, LedgerUnavailable, install
-from rescind.ledger import _install as installer
-from rescind.ledger._connection import VERSION
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, begin_admitted_attempt, state_of, undone

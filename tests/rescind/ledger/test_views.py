@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import psycopg
 
+from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectAddress, Ledger
-from rescind.protocol._states import RecordState
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt
 

@@ -7,8 +7,8 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
+from rescind._core.ledger._install import _ASSUME_OWNER_SQL
 from rescind.ledger import EffectAddress, Ledger
-from rescind.ledger._install import _ASSUME_OWNER_SQL
 from tests.rescind.ledger.postgres import Server
 
 VERSION = 3

@@ -8,8 +8,8 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus
 
 from rescind import Outcome
+from rescind._core.protocol._system_workflows import make_system_workflow_id
 from rescind.plans import ExecutePlanInput, Plan, Problem
-from rescind.protocol._system_workflows import make_system_workflow_id
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import eventually
 

@@ -20,9 +20,9 @@ from temporalio.worker import Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind import RescindPlugin
+from rescind._core.plugin._worker_setup import skip_serialization_context
 from rescind._temporal_compat import NoSerializationContextRunner
 from rescind.ledger import Ledger
-from rescind.plugin._worker_setup import skip_serialization_context
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, World

@@ -33,8 +33,8 @@ from temporalio.converter import (
 from temporalio.plugin import SimplePlugin
 
 from rescind import RescindPlugin
-from rescind.plugin._payload_converter import with_pydantic_support
-from rescind.protocol._payloads import FinalStepTable
+from rescind._core.plugin._payload_converter import with_pydantic_support
+from rescind._core.protocol._payloads import FinalStepTable
 
 OURS = with_pydantic_support(None).payload_converter
 TEMPORALS = DataConverter.default.payload_converter

@@ -15,9 +15,9 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import CustomSlotSupplier, FixedSizeSlotSupplier, Worker, WorkerTuner
 
 from rescind import RescindPlugin
-from rescind.plugin._routing import ActivityMover, describe_activity_queue
-from rescind.protocol._system_workflows import UndoSagaInput
-from rescind.recovery._undo_workflow import UndoSagaWorkflow
+from rescind._core.plugin._routing import ActivityMover, describe_activity_queue
+from rescind._core.protocol._system_workflows import UndoSagaInput
+from rescind._core.recovery._undo_workflow import UndoSagaWorkflow
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.plugin.layout_workflows import Depot, HoldAndFail, Ping, ping
 from tests.rescind.plugin.test_payloads import Shouting

@@ -8,10 +8,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from markdown_it import MarkdownIt
 
-from rescind.protocol._formatting import escape_control_characters, escape_markdown, table_row
-from rescind.protocol._payloads import build_undo_spec
-from rescind.protocol._report import PendingApproval, Record, StepCounts
-from rescind.saga._ui_details import render_step_table
+from rescind._core.protocol._formatting import escape_control_characters, escape_markdown, table_row
+from rescind._core.protocol._payloads import build_undo_spec
+from rescind._core.protocol._report import PendingApproval, Record, StepCounts
+from rescind._core.saga._ui_details import render_step_table
 from tests.rescind.toy_world import MAKE_THING
 
 MARKDOWN = MarkdownIt("commonmark", {"html": True}).enable(["table", "strikethrough"])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rescind.protocol._keys import SagaId, escape_saga_key, parse_saga_id
+from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id
 
 KEYS = ["a", "a/b", "a=2Fb", "a~b@c#1", "ü\0\ud800 ", "x" * 500, "x" * 501]
 

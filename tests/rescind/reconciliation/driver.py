@@ -7,10 +7,10 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import SagaReport
-from rescind.contract._errors import get_cause_message
-from rescind.ledger._report import build_report_from_ledger
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.reconciliation import Alert, Answer, Reconciled, reconciliation_id
-from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.rescind.reconciliation.receiver import Receiver
 from tests.rescind.sagas import Handle, Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -8,9 +8,9 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RecordState, SagaState
+from rescind._core.protocol._states import OperatorAction
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, RECONCILE_WORKFLOW, ReconcileInput
 from rescind.ledger import Claimed, EffectAddress, Ledger
-from rescind.protocol._states import OperatorAction
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE, RECONCILE_WORKFLOW, ReconcileInput
 from rescind.reconciliation import ensure_reconciliation, reconciliation_id
 from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.reconciliation.receiver import Receiver

@@ -6,8 +6,8 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateFailedError
 
 from rescind import Outcome, RecordState, SagaState
-from rescind.contract._errors import get_cause_message
-from rescind.protocol._saga_activities import STATE_ATTRIBUTE
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from rescind.reconciliation import Answer, Severity
 from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.toy_workflows import Plan

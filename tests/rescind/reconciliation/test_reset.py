@@ -3,7 +3,7 @@
 import pytest
 
 from rescind import Outcome, SagaState
-from rescind.protocol._states import RecordState
+from rescind._core.protocol._states import RecordState
 from tests.rescind.reconciliation.driver import ReconciliationDriver
 from tests.rescind.sagas import event_name
 from tests.rescind.toy_world import World

@@ -2,9 +2,9 @@
 
 from pydantic_core import to_json
 
-from rescind.protocol._payloads import MAX_PAYLOAD_BYTES
-from rescind.protocol._system_workflows import ReconciliationProgress
-from rescind.reconciliation._payloads import Action, parse_operator_action
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind._core.protocol._system_workflows import ReconciliationProgress
+from rescind._core.reconciliation._payloads import Action, parse_operator_action
 
 
 def test_thousands_of_closed_steps() -> None:

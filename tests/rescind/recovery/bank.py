@@ -26,7 +26,7 @@ from rescind import (
     remember,
     saga_part,
 )
-from rescind.saga._saga import get_current_saga
+from rescind._core.saga._saga import get_current_saga
 
 
 @dataclass

@@ -4,8 +4,8 @@ import pytest
 from temporalio.client import Client, WorkflowFailureError
 
 from rescind import SagaState
-from rescind.worker import _workflow_status
-from rescind.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
+from rescind._core.worker import _workflow_status
+from rescind._core.worker._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -9,11 +9,11 @@ import pytest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import Worker
 
+from rescind._core.plugin._plugin import RescindPlugin
+from rescind._core.protocol._states import SagaState
+from rescind._core.saga import _child
 from rescind.ledger import Ledger
-from rescind.plugin._plugin import RescindPlugin
-from rescind.protocol._states import SagaState
 from rescind.recovery import undo_id
-from rescind.saga import _child
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things
 from tests.rescind.toy_world import TOOLS, World

@@ -11,11 +11,11 @@ import pytest
 from temporalio.client import Client
 
 from rescind import Outcome, SagaState
+from rescind._core.protocol._system_workflows import reconciliation_id
+from rescind._core.saga._concurrency import MAX_CONCURRENT_UNDOS
 from rescind.ledger import Ledger
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
-from rescind.protocol._system_workflows import reconciliation_id
 from rescind.recovery import undo_id
-from rescind.saga._concurrency import MAX_CONCURRENT_UNDOS
 from tests.faults.process import Process
 from tests.forked import ROOT
 from tests.rescind.namespaces import new_namespace

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from temporalio.client import WorkflowExecutionStatus
 
-from rescind.saga import _child as _childs_end
+from rescind._core.saga import _child as _childs_end
 from tests.rescind.child_workflows import WORKFLOWS, ChildSagaInput, MakeFamily, ParentSagaInput
 from tests.rescind.conftest import NewWorker
 from tests.rescind.recovery.conftest import Look

@@ -13,8 +13,8 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RescindPlugin
+from rescind._core.recovery._sweep_workflow import SweepResult
 from rescind.recovery import SWEEP_ID, Sweeping, keep_sweeping
-from rescind.recovery._sweep_workflow import SweepResult
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.toy_world import TOOLS

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 from pydantic import JsonValue
 
-from rescind.recovery._preview_activity import find_step_and_dependents
+from rescind._core.recovery._preview_activity import find_step_and_dependents
 
 
 @dataclass(frozen=True)

@@ -22,13 +22,13 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import Catalogue, SagaState
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.reconciliation._alerts import AlertConfig
+from rescind._core.recovery._sweep_activity import Sweeper
+from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
+from rescind._core.worker._runtime import WorkerRuntime
 from rescind.ledger import EffectAddress, Ledger
-from rescind.reconciliation._alerts import AlertConfig
 from rescind.recovery import Sweeping
-from rescind.recovery._sweep_activity import Sweeper
-from rescind.recovery._sweep_workflow import SweepInput, SweepResult
-from rescind.worker._runtime import WorkerRuntime
 from tests.rescind.recovery.bank import Account
 from tests.rescind.recovery.conftest import Look as LookOnce
 from tests.rescind.recovery.conftest import Undo

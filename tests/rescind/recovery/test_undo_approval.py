@@ -81,7 +81,7 @@ async def test_second_person_refuses(sagas: Sagas, world: World, undo: Undo) -> 
 
 async def test_nobody_agrees(sagas: Sagas, world: World, undo: Undo, monkeypatch: pytest.MonkeyPatch) -> None:
     """After its time it is refused, and nothing was touched."""
-    monkeypatch.setattr("rescind.recovery._undo_workflow._APPROVAL_TIMEOUT", timedelta(seconds=1))
+    monkeypatch.setattr("rescind._core.recovery._undo_workflow._APPROVAL_TIMEOUT", timedelta(seconds=1))
     handle = await made(sagas, world, "a")
     cause = await sagas.failure(await undo(handle))
     assert cause.message == ("not undone: the approval request has expired. Nothing was changed")

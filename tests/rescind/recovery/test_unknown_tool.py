@@ -77,7 +77,7 @@ async def test_what_never_succeeds(
     said: str,
 ) -> None:
     """The sweeper asks for it by its activity's name; a cancellation undoes what was done."""
-    monkeypatch.setattr("rescind.recovery._progress._FAILURE_ALERT_ATTEMPTS", 5)
+    monkeypatch.setattr("rescind._core.recovery._progress._FAILURE_ALERT_ATTEMPTS", 5)
     async with new_worker(workflows=[UseForgotten], activities=[call_in_vain]):
         handle = await sagas.start(UseForgotten.run, Plan(world=world.name, things=[], tool=tool))
 

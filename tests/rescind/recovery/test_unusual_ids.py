@@ -3,8 +3,8 @@
 import pytest
 
 from rescind import Outcome, SagaState
-from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._system_workflows import undo_id
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.protocol._system_workflows import undo_id
 from tests.rescind.recovery.conftest import Look, Undo
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import MakeThings, Plan

@@ -12,9 +12,9 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from rescind import Outcome, RecordState, RescindPlugin, SagaState
-from rescind.contract._tool import AnyTool
-from rescind.ledger._report import build_report_from_ledger
-from rescind.protocol._saga_activities import STATE_ATTRIBUTE
+from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan

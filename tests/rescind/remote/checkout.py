@@ -7,7 +7,7 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga
-from rescind.adapters._remote import undoable_remote
+from rescind._core.adapters._remote import undoable_remote
 
 with workflow.unsafe.imports_passed_through():
     from tests.rescind.remote.payments import Payment, Payments

@@ -7,8 +7,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import ToolRefused
-from rescind.adapters._remote import REMOTE_DECLARATIONS, undoable_remote
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS, undoable_remote
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.evidence._exception_utils import iter_causes
 from tests.rescind.plugin.layout_workflows import Depot
 from tests.rescind.remote.checkout import CallByName

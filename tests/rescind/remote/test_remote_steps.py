@@ -15,7 +15,7 @@ from temporalio.exceptions import ActivityError, NexusOperationError
 from temporalio.worker import Replayer, Worker
 
 from rescind import RescindPlugin
-from rescind.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind.evidence._exception_utils import iter_causes
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import new_namespace

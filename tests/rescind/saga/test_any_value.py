@@ -29,9 +29,9 @@ from rescind import (
     SagaReport,
     Tool,
 )
-from rescind.contract._errors import get_cause_message
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import build_report_from_ledger
 from rescind.ledger import Ledger
-from rescind.ledger._report import build_report_from_ledger
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import Sagas, eventually

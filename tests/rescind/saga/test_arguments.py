@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from rescind.saga._interceptor import describe_argument_mismatch
+from rescind._core.saga._interceptor import describe_argument_mismatch
 
 
 class Order(BaseModel):

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rescind import Record, RecordState
-from rescind.protocol._checkpoint import SagaCheckpoint
+from rescind._core.protocol._checkpoint import SagaCheckpoint
 
 KINDS = {
     "stands": (RecordState.APPLIED, True),

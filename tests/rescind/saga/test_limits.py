@@ -15,8 +15,8 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
+from rescind._core.protocol._payloads import truncate_summary
 from rescind.ledger import Ledger
-from rescind.protocol._payloads import truncate_summary
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.approvals.conftest import People
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
@@ -129,7 +129,7 @@ async def test_many_side_by_side(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, steps: int, most: int
 ) -> None:
     """No more run at a time than Temporal takes; all others follow."""
-    monkeypatch.setattr("rescind.saga._concurrency._MAX_CONCURRENT_STEPS", most)
+    monkeypatch.setattr("rescind._core.saga._concurrency._MAX_CONCURRENT_STEPS", most)
     wide = Wide(world=world.name, steps=[f"s{n}" for n in range(steps)], fail=False)
     handle = await sagas.start(MakeWide.run, wide)
     await handle.result()

@@ -11,10 +11,10 @@ from temporalio.worker import Replayer
 from temporalio.workflow import NondeterminismError
 
 from rescind import RescindPlugin, Saga
+from rescind._core.reconciliation._workflow import ReconcileWorkflow
+from rescind._core.recovery._undo_workflow import UndoSagaWorkflow
 from rescind.agents import RunAgent
 from rescind.plans import ExecutePlan
-from rescind.reconciliation._workflow import ReconcileWorkflow
-from rescind.recovery._undo_workflow import UndoSagaWorkflow
 from tests.compat.histories import BASIC_HISTORIES, OTHER_HISTORIES, load_history
 from tests.rescind.approvals.gated_workflows import AskPeople
 from tests.rescind.child_workflows import MakeFamily

@@ -5,7 +5,7 @@ from temporalio.client import WorkflowContinuedAsNewError, WorkflowExecutionStat
 from temporalio.common import RetryPolicy
 
 from rescind import CompensationStatus, Outcome, SagaState
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
 from rescind.ledger import EffectAddress
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_workflows import ContinuesAsNew, MakeThings, MakeTogether, Plan, ReadOnly, TwoSagas

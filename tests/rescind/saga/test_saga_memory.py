@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rescind.saga._state import SagaContext
+from rescind._core.saga._state import SagaContext
 from tests.rescind.conftest import NewWorker
 from tests.rescind.saga.scripted import BUG, COMMIT, FAIL, ROLLBACK, WAIT, WORKER, finish, saga, start, step
 from tests.rescind.sagas import Handle, Sagas, eventually
@@ -27,7 +27,7 @@ def count_live_sagas(handle: Handle) -> int:
 def count_rescind_objects() -> int:
     gc.collect()
     modules = (type(each).__module__ for each in gc.get_objects())
-    return sum(str(module).startswith(("rescind.saga", "rescind.protocol")) for module in modules)
+    return sum(str(module).startswith(("rescind._core.saga", "rescind._core.protocol")) for module in modules)
 
 
 async def test_memory_is_flat_in_an_entity_workflow(

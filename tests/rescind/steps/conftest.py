@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from rescind.adapters._remote import REMOTE_DECLARATIONS
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._remote import REMOTE_DECLARATIONS
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.steps.app import App
 

@@ -6,7 +6,7 @@ import pytest
 from temporalio import workflow
 
 from rescind import Saga
-from rescind.saga import _child
+from rescind._core.saga import _child
 from tests.rescind.sagas import until
 from tests.rescind.steps.app import BODIES, SECOND, App, RunBody, in_saga, pause
 

@@ -27,8 +27,8 @@ from rescind import (
     undoable,
     undoable_remote,
 )
+from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger
-from rescind.protocol._system_workflows import reconciliation_id
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once

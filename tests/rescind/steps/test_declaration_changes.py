@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from temporalio import workflow
 
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from tests.rescind.steps.app import BODIES, App, RunBody, call, get_outcome, in_saga, pause
 from tests.rescind.steps.bank import Bank
 

@@ -10,8 +10,13 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
-from rescind.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind.worker._tool_values import StoredStep, UnreadableStepError, read_receipt, tag_result_version
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.worker._tool_values import (
+    StoredStep,
+    UnreadableStepError,
+    read_receipt,
+    tag_result_version,
+)
 from tests.rescind.sagas import eventually
 from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause, retries
 

@@ -14,7 +14,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner, SandboxRestrictions
 
 from rescind import RescindPlugin, Saga, Tool, ToolRefused, undoable, undoable_remote
-from rescind.saga import _step
+from rescind._core.saga import _step
 from tests.rescind.sagas import Handle
 from tests.rescind.steps import forgetful_workflows
 from tests.rescind.steps.app import SECOND, App, RunBody, call, get_outcome, in_saga, pause

@@ -6,7 +6,7 @@ from decimal import Decimal
 from pydantic import BaseModel, ConfigDict, Field, JsonValue, computed_field
 
 from rescind import Call, Receipt, Request, Result
-from rescind.worker._attempt import AttemptContext, remember, remembered, set_current_attempt
+from rescind._core.worker._attempt import AttemptContext, remember, remembered, set_current_attempt
 
 
 class Line(BaseModel):

@@ -6,7 +6,7 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError
 
 from rescind import Call
-from rescind.contract._errors import get_cause_message
+from rescind._core.contract._errors import get_cause_message
 from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World

@@ -9,12 +9,12 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind import Call, Outcome, Request, Result, Tool
-from rescind.contract._errors import error_if_serializable, get_cause_message
-from rescind.contract._serialization import dump_request
+from rescind._core.contract._errors import error_if_serializable, get_cause_message
+from rescind._core.contract._serialization import dump_request
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.worker._tool_values import build_call_from_input
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, classify_error
 from rescind.evidence.aws import proves
-from rescind.protocol._payloads import ForwardInput
-from rescind.worker._tool_values import build_call_from_input
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import Behaviour, World

@@ -4,8 +4,13 @@ import pytest
 from pydantic_core import to_json
 
 from rescind import RecordState
-from rescind.protocol._payloads import MAX_PAYLOAD_BYTES, UNKNOWN_TOOL_UNDO_SPEC, OutstandingEffect, UndoOrder
-from rescind.worker._saga_activities import drop_oversized_orders
+from rescind._core.protocol._payloads import (
+    MAX_PAYLOAD_BYTES,
+    UNKNOWN_TOOL_UNDO_SPEC,
+    OutstandingEffect,
+    UndoOrder,
+)
+from rescind._core.worker._saga_activities import drop_oversized_orders
 
 
 @pytest.mark.parametrize(("count", "fits"), [(200, True), (2000, False)])

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from rescind.protocol._formatting import escape_markdown
+from rescind._core.protocol._formatting import escape_markdown
 from rescind.testing import Certificate, CertifiedGrade, read_certificates
 
 _INTRODUCTION = """# Conformance reports

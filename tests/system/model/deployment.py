@@ -15,8 +15,8 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.service import RetryConfig
 
 from embedded import Description
+from rescind._core.protocol._system_workflows import UNDO_SAGA_WORKFLOW
 from rescind.ledger import Ledger, LedgerUnavailable, SagaView
-from rescind.protocol._system_workflows import UNDO_SAGA_WORKFLOW
 from rescind.recovery import Sweeping
 from rescind_dev.stack import DevServers
 from tests.faults.process import Process

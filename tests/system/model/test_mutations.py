@@ -95,13 +95,13 @@ CASES = {
         seed=407502,
     ),
     "quick-commit": Case(
-        Mutation(disabled_predicate="rescind.saga._block.must_record_before_seal"),
+        Mutation(disabled_predicate="rescind._core.saga._block.must_record_before_seal"),
         _is_cancelled_in_quick_step,
         Rule.FALSE_CLEAN,
         seed=34786,
     ),
     "caught-exception": Case(
-        Mutation(disabled_predicate="rescind.saga._exit.should_undo_if_caught"),
+        Mutation(disabled_predicate="rescind._core.saga._exit.should_undo_if_caught"),
         _catches_exception_from_savepoint,
         Rule.FALSE_CLEAN,
         seed=288,

@@ -21,7 +21,7 @@ from temporalio.client import Client
 from temporalio.contrib.opentelemetry import TracingInterceptor
 from temporalio.runtime import PrometheusConfig, Runtime, TelemetryConfig
 
-from rescind.worker import _telemetry
+from rescind._core.worker import _telemetry
 from rescind_dev._temporary import _start_server, _stop_server
 from rescind_dev.ports import LOOPBACK, answers, any_free
 from rescind_dev.processes import Program

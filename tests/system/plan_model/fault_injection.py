@@ -4,7 +4,7 @@ import json
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from rescind.protocol._keys import provider_key, provider_undo_key
+from rescind._core.protocol._keys import provider_key, provider_undo_key
 from tests.activities.fake_providers import FakeProviders
 from tests.faults import Fault, FaultyProvider
 from tests.faults.git import GitFaults

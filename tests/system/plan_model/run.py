@@ -17,11 +17,11 @@ from activities.catalogue import CATALOGUE
 from embedded.environment import only
 from embedded.world import World, snapshot
 from rescind import RescindPlugin
+from rescind._core.reconciliation._payloads import ReconciliationStatus
 from rescind.ledger import Ledger, SagaView, install
 from rescind.plans import ExecutePlan
 from rescind.plans._payloads import EXECUTE_PLAN_WORKFLOW
 from rescind.reconciliation import reconciliation_id
-from rescind.reconciliation._payloads import ReconciliationStatus
 from tests.activities.fake_providers import FakeProviders, connect_fake_providers
 from tests.faults import FaultyProvider
 from tests.support.containers import none_stays

@@ -13,15 +13,15 @@ from pathlib import Path
 from temporalio.client import Client, WorkflowFailureError
 
 from embedded.scripted_model import calls, scripted_model
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
 from rescind.agents import RunAgent, RunAgentInput
 from rescind.history import UndoChangesInput
 from rescind.ledger import Ledger, install
 from rescind.mcp._workflows import ChangeInput, ChangeWorkflow, UndoWorkflow
 from rescind.planner import PlanRequest, planner_worker, propose
 from rescind.plans import ExecutePlan, ExecutePlanInput
-from rescind.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind.recovery import SWEEP_ID, Sweeping
-from rescind.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
 from rescind.testing import own_temporal
 from tests.compat.released.samples import TEST_KEYS, dump_database, save_histories, write_compressed
 from tests.compat.released.samples.gallery import PAINT, QUEUE, WALLS, Exhibit, Show, run_gallery

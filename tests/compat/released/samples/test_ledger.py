@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
+from rescind._core.ledger._errors import LedgerKeyUnavailable
 from rescind.cli._find_saga import get_short_name
 from rescind.ledger import Ledger, install, verify_export
-from rescind.ledger._errors import LedgerKeyUnavailable
 from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, list_releases
 from tests.compat.released.samples import TEST_KEYS, read_compressed

@@ -6,7 +6,8 @@ import time
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
+from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     Blocked,
@@ -21,7 +22,6 @@ from rescind.ledger import (
     TakenOver,
     Wait,
 )
-from rescind.protocol._states import RecordState
 from tests.rescind.ledger.fuzz.world import WANTED, Kind, World
 
 TTL = 0.3  # an attempt may act and land within this time, seconds

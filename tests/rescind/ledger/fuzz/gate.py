@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass, field
 from itertools import count
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import (
     EffectAddress,

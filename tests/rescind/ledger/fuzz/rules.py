@@ -6,8 +6,8 @@ from typing import TypeAlias
 
 import psycopg
 
+from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind.ledger import Ledger
-from rescind.ledger._install import build_install_sql, load_sql_scripts
 from tests.rescind.ledger.postgres import Server
 
 Rule: TypeAlias = tuple[str, str, str]

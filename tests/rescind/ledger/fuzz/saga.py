@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 
+from rescind._core.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from rescind.ledger import (
     Busy,
     Claimed,
@@ -17,7 +18,6 @@ from rescind.ledger import (
     Wait,
     seal_digest,
 )
-from rescind.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from tests.rescind.ledger.fuzz.forward import LATE, TTL, Forward, Step, swallow
 from tests.rescind.ledger.fuzz.world import Kind
 

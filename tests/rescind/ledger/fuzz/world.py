@@ -5,7 +5,7 @@ from enum import StrEnum
 
 from pydantic import JsonValue
 
-from rescind.contract._models import Repeat
+from rescind._core.contract._models import Repeat
 
 WANTED = "wanted"
 

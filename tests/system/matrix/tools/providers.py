@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pydantic import JsonValue
 
 from embedded.sandbox.faults import Fault
-from rescind.protocol._keys import provider_key, provider_undo_key
+from rescind._core.protocol._keys import provider_key, provider_undo_key
 from tests.activities.fake_providers import FakeProviders
 from tests.faults.one_call import AWS
 from tests.support.keys import effect_key

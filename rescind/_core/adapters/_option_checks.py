@@ -1,0 +1,52 @@
+"""Checks the arguments of `undoable` and `undoable_remote`, before Python raises a bare `TypeError`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import ParamSpec, TypeVar
+
+from rescind._core.contract._activity_checks import find_unknown_options, list_option_names
+from rescind._core.contract._errors import ToolRefused
+from rescind._core.contract._tool import Tool
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_FIXES_FOR_TOOL_OPTIONS = {
+    "forward": "pass the activity as the first argument",
+    "compensate": "pass undo=...",
+    "is_reversible": "remove it, because a call with an undo is always reversible",
+    "description": "remove it",
+}
+
+_NO_UNDO_MESSAGE = (
+    "undo is missing; pass undo=... with the compensating activity. If the effect cannot be undone, like an email, "
+    "call the activity without a declaration after the commit, outside the saga block, or make it an irreversible "
+    "step that waits for approval: Tool(forward=..., risk=Risk.HIGH)"
+)
+
+
+def check_options(declare: Callable[P, T]) -> Callable[P, T]:
+    """Make a declaring function raise `ToolRefused` for unknown options and a missing undo. Its signature is kept."""
+    parameters = inspect.signature(declare).parameters.values()
+    own = {item.name for item in parameters if item.kind is not item.VAR_KEYWORD}
+    known = own | (list_option_names(Tool) - _FIXES_FOR_TOOL_OPTIONS.keys())
+
+    @functools.wraps(declare)
+    def checked(*args: P.args, **options: P.kwargs) -> T:
+        unknown = find_unknown_options(declare.__name__, options, known, _FIXES_FOR_TOOL_OPTIONS)
+        if problems := list(unknown) or list(_find_undo_problems(args, options)):
+            do = args[0] if args else options.get("do", "?")
+            raise ToolRefused(str(getattr(do, "__name__", do)), problems)
+        return declare(*args, **options)
+
+    return checked
+
+
+def _find_undo_problems(args: Sequence[object], options: Mapping[str, object]) -> Iterator[str]:
+    if len(args) > 1:
+        yield "only the activity is positional; pass its compensation as undo=..."
+    elif options.get("undo") is None:
+        yield _NO_UNDO_MESSAGE

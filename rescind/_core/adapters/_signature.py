@@ -1,0 +1,413 @@
+"""Maps the arguments and result of an existing activity to a tool's request and result."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import typing
+import warnings
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Annotated, Any, Self, cast
+
+from pydantic import (
+    GetCoreSchemaHandler,
+    GetJsonSchemaHandler,
+    JsonValue,
+    PydanticUserError,
+    SerializerFunctionWrapHandler,
+    TypeAdapter,
+    create_model,
+    model_serializer,
+    model_validator,
+)
+from pydantic_core import CoreSchema, from_json, to_json
+from pydantic_core.core_schema import no_info_plain_validator_function
+from temporalio import activity, workflow
+from temporalio.api.common.v1 import Payload
+from temporalio.converter import PayloadConverter, value_to_type
+
+from rescind._core.contract._errors import ToolRefused
+from rescind._core.contract._models import Request, Result
+from rescind._core.contract._sensitive import DeclaredAs
+from rescind._temporal_compat import get_activity_definition
+
+_PAYLOAD_WRAPPER_KEY = "rescind.payload"
+"""Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
+
+
+def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
+    """Encode a value as JSON for the ledger and for reports."""
+    payload = converter.to_payload(value)
+    match (
+        payload.metadata["encoding"] if len(payload.metadata) == 1 else None
+    ):  # JSON cannot keep other metadata
+        case b"json/plain":
+            with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
+                return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
+        case b"binary/null":
+            return None
+        case _:
+            pass
+    return wrap_payload(payload)
+
+
+def wrap_payload(payload: Payload) -> JsonValue:
+    """Encode a payload as an opaque JSON value."""
+    return {_PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
+
+
+def decode_value(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
+    """Decode a value into what the activity would receive without a saga."""
+    if value is None:
+        return None
+    wrapped = _get_wrapped_payload(value)
+    if wrapped is None:
+        payload = Payload(metadata={"encoding": b"json/plain"}, data=to_json(value))
+    else:
+        payload = Payload.FromString(b64decode(wrapped))
+    return converter.from_payload(payload, hint)
+
+
+def _get_wrapped_payload(value: object) -> str | None:
+    fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
+    return str(fields[_PAYLOAD_WRAPPER_KEY]) if fields.keys() == {_PAYLOAD_WRAPPER_KEY} else None
+
+
+def get_payload_converter() -> PayloadConverter:
+    """Return the worker's payload converter, or the default one outside a worker."""
+    if workflow.in_workflow():
+        return workflow.payload_converter()
+    return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
+
+
+class DecodableAs:
+    """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
+
+    def __init__(self, hint: Any) -> None:
+        self._hint = hint
+
+    def __get_pydantic_core_schema__(self, _: Any, __: GetCoreSchemaHandler) -> CoreSchema:
+        """Reject plan arguments that the activity could not decode."""
+        return no_info_plain_validator_function(self._validate_value)
+
+    def __get_pydantic_json_schema__(self, _: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        """Return the JSON schema shown to planners."""
+        try:
+            return handler(TypeAdapter(self._hint).core_schema)
+        except Exception:  # noqa: BLE001  (a type without a schema accepts any value)
+            return {}
+
+    def _validate_value(self, value: object) -> object:
+        if value is None or self._hint is Any or _get_wrapped_payload(value) is not None:
+            return value
+        with suppress(Exception):
+            value_to_type(self._hint, value)
+            return value
+        with suppress(Exception):
+            decode_value(cast("JsonValue", value), self._hint, get_payload_converter())
+            return value
+        try:
+            TypeAdapter(self._hint).validate_json(to_json(value))
+        except PydanticUserError:  # only the application's converter knows this type
+            if activity.in_activity():
+                raise ValueError(f"the payload converter cannot read this value as {self._hint}") from None
+        return value
+
+
+AnyFunction = Callable[..., Any]
+
+NO_DEFAULT: Any = inspect.Parameter.empty
+
+
+@dataclass(frozen=True)
+class ActivityParameter:
+    """A parameter of an activity, with its type and its default or `NO_DEFAULT`. `*args` is variadic."""
+
+    name: str
+    kind: Any
+    default: Any
+    is_variadic: bool = False
+
+    @property
+    def field(self) -> str:
+        """The name of the request's field. Pydantic reserves some names."""
+        is_reserved = self.name.startswith("_") or self.name == "Config"
+        is_member = self.name.startswith("model_") and self.name in dir(Request)
+        return f"arg_{self.name}" if is_reserved or is_member else self.name
+
+
+class AdaptedSignature:
+    """The parameters and return type of a function, method or callable class.
+
+    Raises:
+        ToolRefused: The function requires an argument that cannot be passed by position.
+    """
+
+    def __init__(self, function: AnyFunction, activity_name: str) -> None:
+        self._activity_name = activity_name
+        target = _get_call_target(function)
+        hints = typing.get_type_hints(getattr(target, "func", target))
+        self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
+        declared = list(inspect.signature(target).parameters.values())
+        if declared and not inspect.ismethod(target) and declared[0].name == "self":
+            del declared[0]
+        if any(item.kind is item.KEYWORD_ONLY and item.default is NO_DEFAULT for item in declared):
+            problem = f"{get_function_name(function)} requires a keyword-only argument; make it positional"
+            raise ToolRefused(activity_name, [problem])
+        self.returns: Any = hints.get("return", Any)
+        self.parameters = {
+            item.name: ActivityParameter(item.name, Any, (), is_variadic=True)
+            if item.kind is item.VAR_POSITIONAL
+            else ActivityParameter(item.name, hints.get(item.name, Any), item.default)
+            for item in declared
+            if item.kind not in (item.KEYWORD_ONLY, item.VAR_KEYWORD)
+        }
+
+    @functools.cached_property
+    def request_type(self) -> Any:
+        """The model with one field for each parameter."""
+        defaults, name = self.encode_defaults(PayloadConverter.default), self._activity_name
+        fields: dict[str, Any] = {
+            item.field: (
+                self._annotate(item.name, list[Any] if item.is_variadic else item.kind),
+                ... if item.default is NO_DEFAULT else defaults.get(item.field),
+            )
+            for item in self.parameters.values()
+        }
+        with warnings.catch_warnings(action="ignore", category=UserWarning):  # for names such as `schema`
+            return create_model(name, __base__=_Arguments, __doc__=f"The arguments of {name}.", **fields)
+
+    @functools.cached_property
+    def result_type(self) -> Any:
+        """The model whose field `value` is the return value."""
+        value: Any = (self._annotate("return", self.returns), None)
+        name = self._activity_name
+        return create_model(f"{name}_result", __base__=_Result, __doc__=f"The result of {name}.", value=value)
+
+    def _annotate(self, name: str, kind: Any) -> Any:
+        return Annotated[Any, DecodableAs(kind), DeclaredAs(self._annotations.get(name))]
+
+    def encode_arguments(self, args: Sequence[Any], converter: PayloadConverter) -> dict[str, Any] | None:
+        """Return the request fields of a call, or None if it has too many arguments."""
+        values: list[JsonValue] = [encode_value(arg, converter) for arg in args]
+        fields: dict[str, Any] = {}
+        for position, item in enumerate(list(self.parameters.values())[: len(values)]):
+            if item.is_variadic:
+                return fields | {item.field: values[position:]}
+            fields[item.field] = values[position]
+        return fields if len(fields) == len(values) else None
+
+    def encode_defaults(self, converter: PayloadConverter) -> dict[str, JsonValue]:
+        """Return the defaults by field, except those that cannot be read back, such as a sentinel or a client."""
+        defaults: dict[str, JsonValue] = {}
+        for item in self.parameters.values():
+            if item.default is not NO_DEFAULT:
+                with suppress(Exception):
+                    value = encode_value(item.default, converter)
+                    decode_value(value, item.kind, converter)
+                    defaults[item.field] = value
+        return defaults
+
+    def decode_arguments(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the value of every parameter by name, given the fields that a request sets."""
+        converter = get_payload_converter()
+
+        def decode(item: ActivityParameter) -> Any:
+            if item.field not in fields:
+                return item.default
+            if item.is_variadic:
+                return tuple(decode_value(value, None, converter) for value in fields[item.field])
+            value = decode_value(fields[item.field], item.kind, converter)
+            with suppress(
+                Exception
+            ):  # a stored default can decode as another type, such as a list for a tuple
+                is_untyped = isinstance(value, dict | list | str) and type(cast("object", value)) is not type(
+                    item.default
+                )
+                if is_untyped and encode_value(item.default, converter) == fields[item.field]:
+                    return item.default
+            return cast("Any", value)
+
+        return {name: decode(item) for name, item in self.parameters.items()}
+
+    def to_positional(self, fields: Mapping[str, Any]) -> list[Any]:
+        """Return the arguments up to the last one that a request sets."""
+        items = list(self.parameters.values())
+        while items and items[-1].field not in fields:
+            items.pop()
+        values = self.decode_arguments(fields)
+        return [
+            arg for item in items for arg in (values[item.name] if item.is_variadic else [values[item.name]])
+        ]
+
+    def encode_result(self, value: Any) -> Any:
+        """Wrap a return value. Like Temporal, accept one that contradicts the annotation."""
+        converter = get_payload_converter()
+        try:
+            return self.result_type(value=encode_value(value, converter))
+        except ValueError:
+            return self.result_type(value=wrap_payload(converter.to_payload(value)))
+
+    def decode_result(self, value: JsonValue) -> Any:
+        """Decode a stored return value, without its type if it contradicts the annotation."""
+        with suppress(TypeError, ValueError):
+            return decode_value(value, self.returns, get_payload_converter())
+        return decode_value(value, None, get_payload_converter())
+
+
+class _Arguments(Request):
+    @model_serializer(mode="wrap")
+    def _omit_unset(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        return {name: value for name, value in handler(self).items() if name in self.model_fields_set}
+
+
+class _Result(Result):
+    @model_validator(mode="before")
+    @classmethod
+    def _wrap_bare_value(cls, value: object) -> object:
+        """Let an operator supply the activity's return value without the wrapper."""
+        return value if isinstance(value, cls) or _is_serialized_result(value) else {"value": value}
+
+
+def _is_serialized_result(value: object) -> bool:
+    return isinstance(value, dict) and cast("dict[str, object]", value).keys() <= {"changed", "value"}
+
+
+def get_set_fields(request: Request) -> dict[str, Any]:
+    """Return the fields that a request sets explicitly."""
+    return {name: getattr(request, name) for name in request.model_fields_set}
+
+
+def require_activity_name(function: AnyFunction) -> str:
+    """Return the activity's registered name, or raise `ToolRefused` if it has none."""
+    definition = get_activity_definition(function)
+    if definition is None:
+        problem = "not a named activity; decorate it with @activity.defn"
+    elif definition.name is None:
+        problem = "a dynamic activity has no name; declare each name that it serves with `undoable_remote`"
+    else:
+        return definition.name
+    raise ToolRefused(get_function_name(function), [problem])
+
+
+def get_function_name(function: AnyFunction) -> str:
+    """Return the name of a function, or of a callable object's class."""
+    return getattr(function, "__name__", type(function).__name__)
+
+
+def is_async(function: AnyFunction) -> bool:
+    """Return whether a function, method or callable class is asynchronous."""
+    return inspect.iscoroutinefunction(_get_call_target(function))
+
+
+def count_accepted_arguments(function: AnyFunction) -> range:
+    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable.
+
+    The range is empty if the function requires a keyword-only argument.
+    """
+    try:
+        parameters = inspect.signature(_get_call_target(function)).parameters
+    except ValueError:  # some built-in functions have no signature
+        return range(sys.maxsize)
+    items = [item for item in parameters.values() if item.name != "self"]
+    if any(item.kind is item.KEYWORD_ONLY and item.default is NO_DEFAULT for item in items):
+        return range(0)
+    positional = [item for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
+    is_variadic = any(item.kind is item.VAR_POSITIONAL for item in items)
+    return range(
+        sum(item.default is NO_DEFAULT for item in positional),
+        sys.maxsize if is_variadic else len(positional) + 1,
+    )
+
+
+def _get_call_target(function: Any) -> Any:
+    is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
+    is_partial = type(cast("object", function)) is functools.partial
+    return cast("Any", function) if is_function or is_partial else function.__call__
+
+
+UndoArgs = Callable[[Any, Any], Sequence[Any]]
+
+_USAGE = "pass undo_args=lambda args, result: [...]"
+
+
+class CallArguments(SimpleNamespace):
+    """The first argument of `undo_args`: `args.order`, `args["order"]` and `args[0]` all work."""
+
+    def __getitem__(self, key: str | int | slice) -> Any:
+        return vars(self)[key] if isinstance(key, str) else list(vars(self).values())[key]
+
+    def __len__(self) -> int:
+        return len(vars(self))
+
+
+def match_by_name(activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> UndoArgs:
+    """Return an `undo_args` that passes arguments by name, or raise `ToolRefused` if they do not fit."""
+    parameters = AdaptedSignature(undo, activity_name).parameters.values()
+    for item in parameters:
+        source = forward.parameters.get(item.name)
+        if source is None and (item.default is NO_DEFAULT or item.is_variadic):
+            problem = "which the activity does not take"
+        elif source and (
+            source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)
+        ):
+            problem = "which has another type in the activity"
+        else:
+            continue
+        message = f"the undo {get_function_name(undo)} takes {item.name!r}, {problem}; {_USAGE}"
+        raise ToolRefused(activity_name, [message])
+
+    def build(args: CallArguments, _: object) -> list[Any]:
+        values = ((item, vars(args).get(item.name, item.default)) for item in parameters)
+        return [arg for item, value in values for arg in (value if item.is_variadic else [value])]
+
+    return build
+
+
+def _are_compatible(first: Any, second: Any) -> bool:
+    return Any in (first, second) or first == second
+
+
+def find_undo_args_problem(
+    undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
+) -> str | None:
+    """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
+    if inspect.iscoroutinefunction(undo_args) or 2 not in count_accepted_arguments(undo_args):
+        return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
+    if not _is_self_contained(undo_args):
+        return None
+    args = CallArguments(**dict.fromkeys(forward.parameters, _Placeholder()))
+    try:
+        count = len(undo_args(args, _Placeholder()))
+    except Exception as error:  # noqa: BLE001  (most errors only show that real values are needed)
+        if isinstance(error, AttributeError) and error.obj is args:
+            return (
+                f"undo_args reads args.{error.name}, but the parameters are ({', '.join(forward.parameters)})"
+            )
+        return None
+    if isinstance(undo, str) or count in count_accepted_arguments(undo):
+        return None
+    return f"undo_args returns {count} arguments, which the undo {get_function_name(undo)} does not accept"
+
+
+def _is_self_contained(function: AnyFunction) -> bool:
+    if not inspect.isfunction(function) or function.__closure__:
+        return False
+    return not inspect.getclosurevars(function).globals
+
+
+class _Placeholder:
+    """Has every attribute and item, but cannot decide a branch or a loop."""
+
+    __iter__ = __bool__ = None
+
+    def __getattr__(self, _: str) -> Self:
+        return self
+
+    def __getitem__(self, _: object) -> Self:
+        return self

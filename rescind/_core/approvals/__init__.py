@@ -1,0 +1,1 @@
+"""Approvals: an irreversible step waits for an `approve` or `reject` Update."""

@@ -1,0 +1,188 @@
+"""Public exceptions and error-message helpers. Failure types are stored in histories and must not change."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from pydantic import ValidationError
+from pydantic_core import to_json
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    ChildWorkflowError,
+    FailureError,
+    TemporalError,
+)
+
+from rescind._core.contract._sensitive import mask_text
+from rescind.evidence._exception_utils import error_message, iter_causes
+
+TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
+
+
+class RescindError(Exception):
+    """Base class of the errors raised outside workflows."""
+
+
+class ToolRefused(RescindError, TypeError):
+    """A tool declaration is invalid. Nothing was registered and no worker was started."""
+
+    def __init__(self, tool: str, problems: list[str]) -> None:
+        listed = "\n".join(f"  - {problem}" for problem in problems)
+        super().__init__(f"the tool {tool!r} breaks the contract:\n{listed}")
+        self.tool = tool
+        self.problems = problems
+
+
+class SagaRefused(ApplicationError):
+    """A saga or step was rejected before anything was scheduled for it. Not retryable."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, type="SagaRefused", non_retryable=True)
+
+
+class StepFailed(ApplicationError):
+    """A step failed. The cause chain ends in the provider's error.
+
+    A workflow may catch this error and continue. Any effect of the failed step is undone before the next step or the
+    commit. If that undo fails, or the step's outcome is unknown, the saga cannot be committed.
+
+    Attributes:
+        step: The step name.
+        absent: True if no attempt of the step had an effect.
+    """
+
+    def __init__(self, message: str, *, step: str, absent: bool) -> None:
+        super().__init__(message, type="StepFailed", non_retryable=True)
+        self.step = step
+        self.absent = absent
+
+
+class RollbackIncomplete(ApplicationError):
+    """A rollback to a savepoint left effects that are, or may be, still applied.
+
+    Further steps and the commit are rejected. The remaining steps are undone when the saga block exits.
+
+    Attributes:
+        steps: The steps that could not be undone.
+    """
+
+    def __init__(self, left: Mapping[str, str]) -> None:
+        listed = "; ".join(f"{step} {why}" for step, why in left.items())
+        super().__init__(
+            f"rollback to the savepoint is incomplete: {listed}. The saga cannot continue. An operator must resolve "
+            "these steps; the others are undone when the saga block exits",
+            type="RollbackIncomplete",
+            non_retryable=True,
+        )
+        self.steps = tuple(left)
+
+
+class SagaTakenOver(ApplicationError):
+    """Another run, an undo workflow or the sweeper now owns the saga, so this run must stop."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(
+            f"this run no longer owns the saga: {why}. This run stops, and `rescind show` has the outcome. To repeat "
+            "the work, start a new workflow",
+            type=TAKEN_OVER_FAILURE_TYPE,
+            non_retryable=True,
+        )
+
+
+class SagaUndone(ApplicationError):
+    """The saga failed and all its steps were undone. `details[0]` is the `SagaReport`."""
+
+    def __init__(self, message: str, report: object, *, non_retryable: bool = True) -> None:
+        super().__init__(message, report, type="SagaUndone", non_retryable=non_retryable)
+
+
+class UndoIncomplete(ApplicationError):
+    """The saga failed and some effects are, or may be, still applied. `details[0]` is the `SagaReport`."""
+
+    def __init__(self, message: str, report: object) -> None:
+        super().__init__(message, report, type="UndoIncomplete", non_retryable=True)
+
+
+def get_failure_type(error: BaseException) -> str | None:
+    """Return the type of an `ApplicationError`, also inside an `ActivityError`; otherwise None."""
+    cause = error.cause if isinstance(error, ActivityError) else error
+    return cause.type if isinstance(cause, ApplicationError) else None
+
+
+def raise_if_taken_over(error: BaseException) -> None:
+    """Raise `SagaTakenOver` if an activity or child workflow failed because the saga has a new owner."""
+    failure = error.cause if isinstance(error, ChildWorkflowError) else error
+    if failure is not None and get_failure_type(failure) == TAKEN_OVER_FAILURE_TYPE:
+        raise SagaTakenOver(get_cause_message(error)) from error
+
+
+_WRAPPER_FAILURE_TYPES = frozenset(
+    {"StepFailed", "RollbackIncomplete", "SagaTakenOver", "SagaUndone", "UndoIncomplete"}
+)
+
+
+def get_cause_message(error: BaseException) -> str:
+    """Return the message of the first cause that is not a Temporal or saga wrapper.
+
+    Deeper causes are ignored: a tool's `bucket 'a' does not exist` is more useful than its client library's `404`.
+    """
+    for cause in iter_causes(error):
+        error = cause
+        if not _is_wrapper_error(cause):
+            break
+    message = error.message if isinstance(error, FailureError) else error_message(error)
+    return truncate_and_escape(message) or type(error).__name__
+
+
+def _is_wrapper_error(error: BaseException) -> bool:
+    if isinstance(error, ApplicationError):
+        return error.type in _WRAPPER_FAILURE_TYPES
+    return isinstance(error, TemporalError)
+
+
+_MAX_MESSAGE_CHARS = 4_000
+_MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
+_MAX_DETAILS_BYTES = 500_000
+_MAX_CAUSE_DEPTH = 50
+
+
+def truncate_and_escape(message: str) -> str:
+    """Mask and truncate a message, and escape lone surrogates so that it can be serialized and stored."""
+    message = mask_text(message)
+    excess = len(message) - _MAX_MESSAGE_CHARS
+    if excess > _MAX_TRUNCATION_NOTE_CHARS:
+        message = (
+            f"{message[:_MAX_MESSAGE_CHARS]} ({excess} more characters are left out)"  # can feed digests
+        )
+    return message.encode(errors="backslashreplace").decode()
+
+
+def truncate_text(text: str, limit: int) -> str:
+    """Truncate text to `limit` characters, ending in an ellipsis. Approval digests depend on this format."""
+    return text if len(text) <= limit else f"{text[: limit - 1]}…"
+
+
+def format_validation_errors(error: ValidationError, root: str) -> list[str]:
+    """Format each Pydantic error as `path: message`. `root` names the value as a whole."""
+    return [f"{'.'.join(map(str, detail['loc'])) or root}: {detail['msg']}" for detail in error.errors()]
+
+
+def error_if_serializable(error: BaseException) -> BaseException | None:
+    """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain."""
+    chain = list(iter_causes(error))
+    if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
+        return None
+    serializable = all(
+        truncate_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
+        for cause in chain
+    )
+    return error if serializable else None
+
+
+def _has_serializable_details(error: BaseException) -> bool:
+    details = error.details if isinstance(error, ApplicationError) else ()
+    try:
+        return not details or len(to_json(details, fallback=repr)) <= _MAX_DETAILS_BYTES
+    except ValueError:
+        return False

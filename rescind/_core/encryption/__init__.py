@@ -1,0 +1,1 @@
+"""Encryption of payloads in Temporal and in the ledger."""

@@ -1,0 +1,208 @@
+"""Resolves the encryption settings and applies them to a Temporal data converter."""
+
+from __future__ import annotations
+
+import functools
+import os
+import pkgutil
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from temporalio.api.common.v1 import Payload
+from temporalio.api.failure.v1 import Failure
+from temporalio.client import Client
+from temporalio.converter import (
+    DataConverter,
+    DefaultFailureConverter,
+    DefaultFailureConverterWithEncodedAttributes,
+    FailureConverter,
+    PayloadCodec,
+    PayloadConverter,
+    SerializationContext,
+    WithSerializationContext,
+    WorkflowSerializationContext,
+)
+
+from rescind._core.encryption._keys import DIGEST_KEY_ID, EncryptionError, KeyRing, StrictKeyRing, parse_keys
+
+
+@functools.cache
+def with_encoded_messages(base: type[FailureConverter]) -> type[FailureConverter]:
+    """Return a failure converter class that behaves like `base` and leaves no message in plain text."""
+    if base in (DefaultFailureConverter, DefaultFailureConverterWithEncodedAttributes):
+        return DefaultFailureConverterWithEncodedAttributes
+    return base if issubclass(base, _EncodedMessages) else type(base.__name__, (_EncodedMessages, base), {})
+
+
+class _EncodedMessages:
+    """A mixin for an application's own failure converter, in the format of Temporal's encoding converter."""
+
+    def to_failure(
+        self, exception: BaseException, payload_converter: PayloadConverter, failure: Failure
+    ) -> None:
+        base: Any = super()
+        base.to_failure(exception, payload_converter, failure)
+        for cause in _iter_failures(failure):
+            if not cause.HasField("encoded_attributes"):
+                attributes = {"message": cause.message, "stack_trace": cause.stack_trace}
+                cause.encoded_attributes.CopyFrom(payload_converter.to_payload(attributes))
+            cause.message, cause.stack_trace = "Encoded failure", ""
+
+    def from_failure(self, failure: Failure, payload_converter: PayloadConverter) -> Any:
+        base: Any = super()
+        restored = Failure.FromString(failure.SerializeToString())
+        for cause in _iter_failures(restored):
+            with suppress(KeyError, TypeError):  # no attributes, or the application's own format
+                attributes = payload_converter.from_payload(cause.encoded_attributes)
+                cause.message, cause.stack_trace = attributes["message"], attributes["stack_trace"]
+        return base.from_failure(restored, payload_converter)
+
+
+async def decode_failure_messages(failure: Failure, converter: DataConverter) -> None:
+    """Restore, in place, the messages of a raw failure from a history or a description. Details stay encoded."""
+    for cause in _iter_failures(failure):
+        if cause.HasField("encoded_attributes"):
+            with suppress(Exception):  # without the key, the message stays "Encoded failure"
+                cause.message = (await converter.decode([cause.encoded_attributes]))[0]["message"]
+
+
+def _iter_failures(failure: Failure) -> Iterator[Failure]:
+    yield failure
+    while failure.HasField("cause"):
+        failure = failure.cause
+        yield failure
+
+
+def get_workflow_converter(client: Client, workflow_id: str) -> DataConverter:
+    """Return the client's data converter for the payloads of a workflow."""
+    context = WorkflowSerializationContext(namespace=client.namespace, workflow_id=workflow_id)
+    return client.data_converter.with_context(context)
+
+
+_SWITCH_VALUES = {"": None, "1": True, "true": True, "0": False, "false": False}
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionConfig:
+    """A process's encryption settings.
+
+    Attributes:
+        is_enabled: Whether new values are encrypted. Existing values are decrypted regardless.
+        key_ring: Rescind's own keys, if any.
+        digest_key: The HMAC key for the digests of requests.
+    """
+
+    is_enabled: bool = False
+    key_ring: KeyRing | None = None
+    digest_key: bytes | None = field(default=None, repr=False)
+
+    @classmethod
+    def load(cls, keys: str | None = None, *, encrypt: bool | None = None) -> EncryptionConfig:
+        """Validate the settings, which default to `RESCIND_KEYS` and `RESCIND_ENCRYPT`, or raise `EncryptionError`."""
+        keys = os.environ.get("RESCIND_KEYS", "") if keys is None else keys
+        parsed = parse_keys(keys)
+        encrypt = _read_switch() if encrypt is None else encrypt
+        if (encrypt or parsed) and DIGEST_KEY_ID not in parsed:
+            raise EncryptionError(
+                "Encryption needs a digest key, which is never rotated. Nothing was started. Add the entry "
+                "digest:BASE64 to RESCIND_KEYS or RescindPlugin(keys=...); `openssl rand -base64 32` generates one."
+            )
+        is_enabled = bool(parsed) if encrypt is None else encrypt
+        return cls(is_enabled, KeyRing(keys) if len(parsed) > 1 else None, parsed.get(DIGEST_KEY_ID))
+
+    def build_codec(self, codec: PayloadCodec | None) -> PayloadCodec | None:
+        """Combine the keys with the application's codec, which defaults to `RESCIND_CODEC`."""
+        if isinstance(codec, StrictKeyRing):  # it must see each payload as it is stored
+            return codec
+        if isinstance(codec, _LayeredCodec):  # a client that was built from another client's configuration
+            return self.build_codec(codec.inner) if self.key_ring else codec
+        codec = codec or _import_codec()
+        if self.key_ring:
+            layered = _ContextualCodec if isinstance(codec, WithSerializationContext) else _LayeredCodec
+            return layered(codec, self.key_ring, self.is_enabled)
+        if self.is_enabled and codec is None:
+            raise EncryptionError(
+                "Encryption is on, but there is only a digest key and no payload codec. Nothing was started. Add an "
+                "ID:BASE64 key, give the client a codec, or set RESCIND_CODEC=module:name."
+            )
+        return codec
+
+    def configure_converter(self, converter: DataConverter | None) -> DataConverter:
+        """Return a data converter that encrypts payloads and failure messages as configured."""
+        converter = converter or DataConverter.default
+        codec = self.build_codec(converter.payload_codec)
+        if self.is_enabled:
+            failures = with_encoded_messages(converter.failure_converter_class)
+            return replace(converter, payload_codec=codec, failure_converter_class=failures)
+        return converter if codec is converter.payload_codec else replace(converter, payload_codec=codec)
+
+    def validate_converter(self, converter: DataConverter) -> None:
+        """Raise `EncryptionError` if a later plugin has undone `configure_converter`."""
+        if not self.is_enabled:
+            return
+        codec, failures = converter.payload_codec, converter.failure_converter_class
+        if self.build_codec(codec) != codec or with_encoded_messages(failures) is not failures:
+            raise EncryptionError(
+                "A later plugin replaced the payload codec or the failure converter, so data would be stored in plain "
+                "text. Nothing was started. Put RescindPlugin last among the client's plugins."
+            )
+
+
+def get_key_fingerprints(codec: PayloadCodec | None) -> tuple[str, ...]:
+    """Return the keys that the codec is certain to have. With an application's codec, nothing is certain."""
+    if isinstance(codec, StrictKeyRing):
+        return codec.fingerprints
+    return codec.key_ring.fingerprints if isinstance(codec, _LayeredCodec) and codec.inner is None else ()
+
+
+def _read_switch() -> bool | None:
+    value = os.environ.get("RESCIND_ENCRYPT", "").lower()
+    if value not in _SWITCH_VALUES:
+        raise EncryptionError("RESCIND_ENCRYPT is neither 1 nor 0. Nothing was started. Correct or unset it.")
+    return _SWITCH_VALUES[value]
+
+
+def _import_codec() -> PayloadCodec | None:
+    name = os.environ.get("RESCIND_CODEC")
+    if not name:
+        return None
+    remedy = "Nothing was started. Name a PayloadCodec or its factory as module:name, and check PYTHONPATH."
+    try:
+        target = pkgutil.resolve_name(name)
+        codec: object = target if isinstance(target, PayloadCodec) else target()
+    except Exception as error:
+        raise EncryptionError(f"Cannot load RESCIND_CODEC={name}: {error!r}. {remedy}") from error
+    if not isinstance(codec, PayloadCodec):
+        raise EncryptionError(f"RESCIND_CODEC={name} is not a payload codec. {remedy}")
+    return codec
+
+
+@dataclass(frozen=True)
+class _LayeredCodec(PayloadCodec):
+    """Encrypts the output of the application's codec, which may compress it, for example."""
+
+    inner: PayloadCodec | None
+    key_ring: KeyRing
+    is_enabled: bool
+
+    async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        encoded = await self.inner.encode(payloads) if self.inner else list(payloads)
+        return await self.key_ring.encode(encoded) if self.is_enabled else encoded
+
+    async def decode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        decrypted = await self.key_ring.decode(payloads)
+        return await self.inner.decode(decrypted) if self.inner else decrypted
+
+
+class _ContextualCodec(_LayeredCodec, WithSerializationContext):
+    """A separate class, because workflows run faster if no codec takes a serialization context."""
+
+    def with_context(self, context: SerializationContext) -> _ContextualCodec:
+        inner = self.inner
+        return (
+            replace(self, inner=inner.with_context(context))
+            if isinstance(inner, WithSerializationContext)
+            else self
+        )

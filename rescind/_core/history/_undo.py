@@ -1,0 +1,229 @@
+"""Workflow code that undoes changes of a history for a caller that may not make an operator's decisions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from temporalio import workflow
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    ChildWorkflowError,
+    WorkflowAlreadyStartedError,
+    is_cancelled_exception,
+)
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.history._payloads import (
+    FIND_UNDO_OBSTACLE_ACTIVITY,
+    LIST_CHANGES_ACTIVITY,
+    MAX_CHANGES,
+    Change,
+    ChangePage,
+    ChangeUndo,
+    HistoryQuery,
+    UndoChangesInput,
+    UndoChangesResult,
+    UndoStatus,
+    UndoTarget,
+    list_residue,
+)
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._report import MAX_REPORT_STEPS, Outcome, SagaReport
+from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.protocol._system_workflows import (
+    UNDO_SAGA_WORKFLOW,
+    UndoSagaInput,
+    choose_operations_queue,
+    undo_id,
+)
+from rescind._core.recovery._payloads import UNDO_REFUSED
+from rescind._core.recovery._preview_workflow import PreviewUndoInput, SagaUndoPreview, preview_undo
+from rescind._core.saga._scheduling import start_internal_activity
+
+
+async def list_changes(query: HistoryQuery) -> ChangePage:
+    """Read a page of changes from workflow code."""
+    return await start_internal_activity(LIST_CHANGES_ACTIVITY, query, None, "list changes")
+
+
+async def undo_changes(params: UndoChangesInput) -> UndoChangesResult:
+    """Undo changes, newest first, and stop at the first that cannot be undone. Call it from workflow code.
+
+    Each change is checked before it is claimed, so a conflict that the ledger or a lookup can see changes nothing and
+    alerts no operator. Nothing is waived or approved: a change with an irreversible or critical step is rejected.
+    Repeating the call is harmless. An undo that has begun continues if the calling workflow closes.
+
+    Raises:
+        ApplicationError: With type `UndoRefused` if nothing or more than 100 changes are selected.
+    """
+    changes = await _select_changes(params)
+    known = {change.id for change in changes}
+    results = [
+        ChangeUndo(id=name, status=UndoStatus.REJECTED, detail="it is unknown, had no steps or was purged")
+        for name in dict.fromkeys(params.changes)
+        if name not in known
+    ]
+    for number, change in enumerate(changes):
+        if not params.dry_run and any(result.is_blocked for result in results):
+            results.append(ChangeUndo(id=change.id, status=UndoStatus.SKIPPED))
+            continue
+        undone_first = [newer.report.saga for newer in changes[:number] if params.dry_run and newer.tools]
+        result = await _check_change(change, params.keep, undone_first)
+        if result.status is UndoStatus.READY and not params.dry_run:
+            result = await _undo_change(change, params, result)
+        results.append(result)
+    return UndoChangesResult(changes=results)
+
+
+async def _select_changes(params: UndoChangesInput) -> list[Change]:
+    if bool(params.changes) == (params.since is not None):
+        raise _make_rejection("select either changes or a starting point")
+    query = HistoryQuery(
+        prefix=params.prefix, changes=params.changes or None, since=params.since, limit=MAX_CHANGES
+    )
+    page = await list_changes(query)
+    if page.has_more:
+        raise _make_rejection(f"more than {MAX_CHANGES} changes are selected; undo the newer ones first")
+    return page.changes
+
+
+def _make_rejection(reason: str) -> ApplicationError:
+    return ApplicationError(f"Nothing was undone: {reason}.", type=UNDO_REFUSED, non_retryable=True)
+
+
+async def _check_change(change: Change, keep: Collection[str], undone_first: Collection[str]) -> ChangeUndo:
+    """Return `READY`, or why the change would not be undone after the sagas in `undone_first`."""
+    report, steps = change.report, list[str]()
+    if report.outcome is Outcome.LEFT:
+        status, detail = UndoStatus.REJECTED, "an operator left some of its effects in place"
+    elif not change.tools and report.outcome not in (Outcome.RUNNING, Outcome.INCOMPLETE):
+        status, detail = UndoStatus.ALREADY_UNDONE, None
+    elif kept := [tool for tool in change.tools if tool in keep]:
+        status, detail = UndoStatus.REJECTED, f"{', '.join(kept)} must be kept"
+    else:
+        preview = await _try_preview(report.saga)
+        steps = [step.summary for step in preview.steps[:MAX_REPORT_STEPS]]
+        if detail := _find_rejection(preview):
+            status = UndoStatus.REJECTED
+        else:
+            detail = _find_conflict(preview, undone_first)
+            status = UndoStatus.CONFLICT if detail else UndoStatus.READY
+        if status is UndoStatus.READY and (detail := await _find_obstacle(change)):
+            status = UndoStatus.REJECTED
+    residue = list_residue(report.steps) if not steps else []
+    return ChangeUndo(
+        id=change.id, status=status, detail=detail, steps=steps, residue=residue, untracked=report.beside
+    )
+
+
+async def _try_preview(saga: str) -> SagaUndoPreview:
+    try:
+        return await preview_undo(PreviewUndoInput(saga=saga), activity_id=None)
+    except ActivityError as error:
+        if is_cancelled_exception(error):
+            raise
+        reason = f"it could not be checked: {get_cause_message(error)}"
+        return SagaUndoPreview(state=SagaState.COMMITTED, refused=reason)
+
+
+async def _find_obstacle(change: Change) -> str | None:
+    target = UndoTarget(saga=change.report.saga, min_version=change.min_version)
+    return (
+        await start_internal_activity(
+            FIND_UNDO_OBSTACLE_ACTIVITY, target, None, "check that the undo can start"
+        )
+        or None
+    )
+
+
+def _find_rejection(preview: SagaUndoPreview) -> str | None:
+    if preview.refused:
+        return preview.refused
+    if preview.already:
+        return "it has no applied step at the moment; check the history again"
+    if step := next((step for step in preview.steps if step.state is RecordState.STUCK), None):
+        return (
+            f"{step.summary}: an earlier undo failed. An operator can run `rescind retry` or `rescind waive`"
+        )
+    if step := next((step for step in preview.steps if step.left), None):
+        return f"{step.summary}: {step.left}. An operator can undo the other steps with `rescind undo`"
+    if preview.needs_approval:
+        return "it has a critical step, so only operators can undo it, with `rescind undo`"
+    return None
+
+
+def _find_conflict(preview: SagaUndoPreview, undone_first: Collection[str]) -> str | None:
+    for step in preview.steps:
+        if step.conflict_saga and step.conflict_saga not in undone_first:
+            other = parse_saga_id(step.conflict_saga).short_name
+            return f"{step.summary}: {other} used the same resource later, and its work would be lost"
+        if step.conflict and not (step.conflict_saga or step.is_superseded):
+            caveat = ", possibly by a newer change that is undone first" if undone_first else ""
+            return f"{step.summary}: {step.found}{caveat}"
+    return None
+
+
+async def _undo_change(change: Change, params: UndoChangesInput, checked: ChangeUndo) -> ChangeUndo:
+    try:
+        report = await _run_undo_workflow(change, params)
+    except WorkflowAlreadyStartedError:
+        return checked.model_copy(
+            update={"status": UndoStatus.REJECTED, "detail": "its undo is already running"}
+        )
+    except ChildWorkflowError as error:
+        if is_cancelled_exception(error) and workflow.cancellation_reason() is not None:
+            raise
+        return _describe_failed_undo(checked, error)
+    return _describe_report(checked, report, UndoStatus.UNDONE, None)
+
+
+async def _run_undo_workflow(change: Change, params: UndoChangesInput) -> SagaReport:
+    saga = change.report.saga
+    report: SagaReport = await workflow.execute_child_workflow(
+        UNDO_SAGA_WORKFLOW,
+        UndoSagaInput(
+            saga=saga,
+            who=params.who,
+            why=params.why,
+            committed=True,
+            task_queue=workflow.info().task_queue,
+            min_version=change.min_version,
+        ),
+        id=undo_id(saga),
+        task_queue=choose_operations_queue(change.min_version),
+        result_type=SagaReport,
+        parent_close_policy=ParentClosePolicy.ABANDON,
+        cancellation_type=ChildWorkflowCancellationType.ABANDON,
+        static_summary=truncate_summary(escape_markdown(f"undo {parse_saga_id(saga).short_name}")),
+    )
+    return report
+
+
+def _describe_failed_undo(checked: ChangeUndo, error: ChildWorkflowError) -> ChangeUndo:
+    cause = error.cause
+    failure_type = cause.type if isinstance(cause, ApplicationError) else None
+    if isinstance(cause, ApplicationError) and failure_type == "UndoIncomplete":
+        report = SagaReport.model_validate(cause.details[0])
+        remaining = "; ".join(f"{step.summary}: {step.error}" for step in report.left)
+        detail = f"these steps remain, and an operator was alerted: {remaining}"
+        return _describe_report(checked, report, UndoStatus.INCOMPLETE, detail)
+    status = UndoStatus.REJECTED if failure_type == UNDO_REFUSED else UndoStatus.INCOMPLETE
+    return checked.model_copy(update={"status": status, "detail": get_cause_message(error), "steps": []})
+
+
+def _describe_report(
+    checked: ChangeUndo, report: SagaReport, status: UndoStatus, detail: str | None
+) -> ChangeUndo:
+    undone = (step for step in reversed(report.steps) if step.state is RecordState.UNDONE and step.changed)
+    return ChangeUndo(
+        id=checked.id,
+        status=status,
+        detail=detail,
+        steps=[step.summary for step in undone],
+        residue=list_residue(report.steps),
+        untracked=report.beside or checked.untracked,
+    )

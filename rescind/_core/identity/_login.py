@@ -1,0 +1,181 @@
+"""Verifies OpenID Connect ID tokens against the provider's published keys."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import math
+import time
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, cast
+
+from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.identity._errors import PolicyError, ProofRejected
+from rescind._core.identity._policy import Operator, OperatorPolicy, require_secure_url
+from rescind._core.identity._statement import CLOCK_TOLERANCE
+from rescind._core.protocol._operator_input import MAX_OPERATOR_NAME_CHARS
+
+if TYPE_CHECKING:
+    import jwt
+
+_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
+"""Asymmetric only: a token must not be able to choose `none`, or an HMAC whose key is public."""
+
+_CACHE_SECONDS = 300.0
+_MIN_REFRESH_SECONDS = 5.0
+"""An unknown key causes a refresh, but invalid tokens must not flood the provider."""
+
+_FETCH_TIMEOUT_SECONDS = 6.0
+
+
+class LoginVerifier:
+    """Verifies logins for a policy, and caches the provider's configuration and keys for five minutes.
+
+    Raises:
+        PolicyError: The policy has no login, or the extra `oidc` is not installed.
+    """
+
+    def __init__(self, policy: OperatorPolicy) -> None:
+        if policy.login is None:
+            raise PolicyError("The operator policy has no [login] section. Add one to accept logins.")
+        if not all(map(importlib.util.find_spec, ("cryptography", "httpx", "jwt"))):
+            raise PolicyError(
+                "The operator policy has a login, which needs the extra `oidc`. Nothing was started. Install "
+                "`rescind[oidc]`."
+            )
+        self._policy, self._login = policy, policy.login
+        self._configuration: dict[str, Any] = {}
+        self._keys: list[dict[str, Any]] = []
+        self._failure: str | None = None
+        self._fetched_at = -math.inf
+        self._lock = asyncio.Lock()
+
+    async def fetch_configuration(self) -> dict[str, Any]:
+        """Return the provider's discovery document. Raise `ProofRejected` if the provider is unavailable."""
+        await self._refresh(_CACHE_SECONDS)
+        return self._configuration
+
+    async def verify(self, id_token: str, *, nonce: str | None, now: datetime | None = None) -> Operator:
+        """Return the operator whom an ID token identifies.
+
+        Args:
+            id_token: The token from the provider.
+            nonce: The nonce of the login request. None skips that check, and must not be used for a decision.
+            now: The time at which the token must be valid. Defaults to the current time.
+
+        Raises:
+            ProofRejected: The token is invalid or expired, the person is no operator, or the provider is unavailable.
+        """
+        claims = await self._decode(id_token)
+        if nonce is not None and claims.get("nonce") != nonce:
+            raise ProofRejected("the login was made for another decision")
+        _require_current(claims, now or datetime.now(UTC))
+        if claims.get("azp", self._login.client_id) != self._login.client_id:
+            raise ProofRejected("the login was made for another application")
+        name = claims.get(self._login.name_claim)
+        if (
+            not (isinstance(name, str) and name.strip() and name.isprintable())
+            or len(name) > MAX_OPERATOR_NAME_CHARS
+        ):
+            raise ProofRejected(
+                f"the ID token has no usable claim {self._login.name_claim!r}; check name_claim"
+            )
+        if self._login.name_claim == "email" and claims.get("email_verified", True) not in (True, "true"):
+            raise ProofRejected(f"the provider has not verified the address {name}")
+        groups: Any = claims.get(self._login.groups_claim or "")
+        listed = cast("list[object]", groups if isinstance(groups, list) else [groups])
+        return self._policy.find_operator(name, (group for group in listed if isinstance(group, str)))
+
+    async def _decode(self, id_token: str) -> dict[str, Any]:
+        import jwt  # noqa: PLC0415  (an optional dependency)
+
+        try:
+            header = jwt.get_unverified_header(id_token)
+            if header.get("alg") not in _ALGORITHMS:
+                raise ProofRejected("the ID token is not signed with a public-key algorithm")
+            await self._refresh(_CACHE_SECONDS)
+            try:
+                return self._decode_with_cached_keys(id_token, header)
+            except jwt.InvalidSignatureError:  # the provider may have rotated its keys
+                await self._refresh(_MIN_REFRESH_SECONDS)
+                return self._decode_with_cached_keys(id_token, header)
+        except (jwt.PyJWTError, ValueError, TypeError, RecursionError) as error:
+            raise ProofRejected(f"the ID token is not valid: {truncate_and_escape(str(error))}") from None
+
+    def _decode_with_cached_keys(self, id_token: str, header: dict[str, Any]) -> dict[str, Any]:
+        import jwt  # noqa: PLC0415  (an optional dependency)
+
+        for key in self._list_candidate_keys(header):
+            try:
+                return jwt.decode(
+                    id_token,
+                    key,
+                    algorithms=_ALGORITHMS,
+                    audience=self._login.client_id,
+                    issuer=self._login.issuer,
+                    # Times are compared with the decision's, not with this worker's clock.
+                    options={
+                        "require": ["exp", "sub"],
+                        "verify_exp": False,
+                        "verify_iat": False,
+                        "verify_nbf": False,
+                    },
+                )
+            except jwt.InvalidSignatureError:
+                continue
+        raise jwt.InvalidSignatureError("no key of the provider signed it")
+
+    def _list_candidate_keys(self, header: dict[str, Any]) -> list[jwt.PyJWK]:
+        """Return the keys that may have signed a token. The standard makes `kid` and a key's `alg` optional."""
+        import jwt  # noqa: PLC0415  (an optional dependency)
+
+        keys: list[jwt.PyJWK] = []
+        for key in self._keys:
+            is_named = header.get("kid") in (None, key.get("kid"))
+            if is_named and key.get("use", "sig") == "sig" and key.get("alg", header["alg"]) == header["alg"]:
+                try:
+                    keys.append(jwt.PyJWK(key, header["alg"]))
+                except jwt.PyJWTError:  # a key of another type
+                    continue
+        return keys
+
+    async def _refresh(self, max_age: float) -> None:
+        async with self._lock:
+            age = time.monotonic() - self._fetched_at
+            if age > (_MIN_REFRESH_SECONDS if self._failure else max_age):
+                self._failure, self._fetched_at = await self._fetch(), time.monotonic()
+        if self._failure:
+            raise ProofRejected(
+                f"cannot read the configuration of the login provider {self._login.issuer}: {self._failure}; try "
+                "again, or sign with an SSH key"
+            )
+
+    async def _fetch(self) -> str | None:
+        """Fetch the discovery document and the keys. Return why that failed, or None."""
+        import httpx  # noqa: PLC0415  (an optional dependency)
+
+        url = f"{self._login.issuer.rstrip('/')}/.well-known/openid-configuration"
+        try:
+            async with asyncio.timeout(_FETCH_TIMEOUT_SECONDS), httpx.AsyncClient() as client:
+                configuration = (await client.get(url)).raise_for_status().json()
+                if configuration["issuer"] != self._login.issuer:
+                    return f"it calls itself {configuration['issuer']!r}"
+                keys = (
+                    (await client.get(require_secure_url(configuration["jwks_uri"])))
+                    .raise_for_status()
+                    .json()
+                )
+                self._configuration, self._keys = configuration, [dict(key) for key in keys["keys"]]
+        except (httpx.HTTPError, TimeoutError, ValueError, KeyError, TypeError) as error:
+            return f"{type(error).__name__}: {str(error).partition(chr(10))[0]}"
+        return None
+
+
+def _require_current(claims: dict[str, Any], now: datetime) -> None:
+    tolerance, starts, ends = CLOCK_TOLERANCE.total_seconds(), claims.get("nbf", 0), claims["exp"]
+    if not isinstance(starts, int | float) or not isinstance(ends, int | float):
+        raise ProofRejected("the ID token is not valid: its times are not numbers")
+    if not now.timestamp() < ends + tolerance:
+        raise ProofRejected("the login has expired; log in again")
+    if now.timestamp() < starts - tolerance:
+        raise ProofRejected("the login is not valid yet; check the clocks of Temporal and the provider")

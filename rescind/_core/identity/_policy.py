@@ -1,0 +1,210 @@
+"""The operator policy: who the operators are, and who may decide about which tools."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import os
+import tomllib
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from itertools import combinations
+from pathlib import Path
+from typing import Annotated, Self
+from urllib.parse import urlsplit
+
+from pydantic import AfterValidator, Field, ValidationError, model_validator
+
+from rescind._core.contract._errors import format_validation_errors
+from rescind._core.contract._models import FrozenModel
+from rescind._core.identity._errors import PolicyError, ProofRejected
+from rescind._core.protocol._operator_input import OperatorName
+
+POLICY_VARIABLE = "RESCIND_OPERATORS"
+
+
+@dataclass(frozen=True, slots=True)
+class Operator:
+    """A verified person. `name` is in lower case, and is the same for the person's keys and login."""
+
+    name: str
+    groups: frozenset[str]
+
+
+def _normalize_public_key(line: str) -> str:
+    """Return an OpenSSH public key without its comment."""
+    kind, encoded, *_ = *line.split(), "", ""
+    try:
+        blob = base64.b64decode(encoded, validate=True)
+    except ValueError:
+        blob = b""
+    has_kind = bool(kind) and blob.startswith(len(kind).to_bytes(4) + kind.encode())
+    end = 0
+    while end < len(blob):  # a key is a sequence of fields, each preceded by its length
+        end += 4 + int.from_bytes(blob[end : end + 4])
+    if not has_kind or end != len(blob) or "-cert-" in kind:
+        raise ValueError("expected the line of a .pub file, such as `ssh-ed25519 AAAA...`")
+    return f"{kind} {base64.b64encode(blob).decode()}"
+
+
+def require_secure_url(url: str) -> str:
+    """Return the URL. Raise ValueError unless it uses HTTPS or a loopback host."""
+    parts = urlsplit(url)
+    is_loopback = parts.scheme == "http" and parts.hostname in ("localhost", "127.0.0.1", "::1")
+    if not is_loopback and not (parts.scheme == "https" and parts.hostname):
+        raise ValueError("expected an https URL; http is allowed only for localhost")
+    return url
+
+
+class LoginSettings(FrozenModel, extra="forbid"):
+    """The OpenID Connect provider.
+
+    Attributes:
+        issuer: The issuer, exactly as it appears in ID tokens.
+        client_id: The console's client ID.
+        name_claim: The claim that holds the person's name in `people`.
+        groups_claim: The claim that holds further groups. If it is set, members of a rule's group need not be listed.
+    """
+
+    issuer: Annotated[str, AfterValidator(require_secure_url)]
+    client_id: str = Field(min_length=1)
+    name_claim: str = "email"
+    groups_claim: str | None = None
+
+
+class Person(FrozenModel, extra="forbid"):
+    """An operator's SSH public keys and groups."""
+
+    keys: tuple[Annotated[str, AfterValidator(_normalize_public_key)], ...] = ()
+    groups: frozenset[str] = frozenset()
+
+
+class Rule(FrozenModel, extra="forbid"):
+    """Who may decide about some tools.
+
+    Attributes:
+        tools: A tool name, or a pattern such as `payments.*`.
+        groups: The members of these groups may decide. None allows every operator.
+        pre_approval: Whether a workflow's input may approve these tools in advance.
+    """
+
+    tools: str = Field(min_length=1)
+    groups: frozenset[str] | None = Field(default=None, min_length=1)
+    pre_approval: bool = True
+
+
+class OperatorPolicy(FrozenModel, extra="forbid"):
+    """The operators and their permissions, as read from a TOML file.
+
+    Attributes:
+        login: The OpenID Connect provider, if operators can log in.
+        people: The operators by name. With a login, the name is the value of its `name_claim`, in any letter case.
+        rules: The first rule that matches a tool applies. Without a match, no operator may decide.
+    """
+
+    login: LoginSettings | None = None
+    people: dict[OperatorName, Person] = Field(default={})
+    rules: tuple[Rule, ...] = Field(default=(Rule(tools="*"),), min_length=1)
+
+    @classmethod
+    def load(cls, path: str | os.PathLike[str] | None = None) -> Self | None:
+        """Read a policy file, by default the one named by `RESCIND_OPERATORS`. Return None if neither is set.
+
+        Raises:
+            PolicyError: The file is unreadable or invalid.
+        """
+        source = os.environ.get(POLICY_VARIABLE) or None if path is None else path
+        if source is None:
+            return None
+        try:
+            return cls.model_validate(
+                tomllib.loads(Path(source).expanduser().read_text(encoding="utf-8-sig"))
+            )
+        except ValidationError as error:
+            problem = "; ".join(format_validation_errors(error, "policy"))
+        except (OSError, ValueError) as error:
+            problem = str(error)
+        raise PolicyError(
+            f"Cannot use the operator policy {os.fspath(source)!r}: {problem}. Nothing was started. Correct the file."
+        )
+
+    @model_validator(mode="after")
+    def _require_one_identity_per_person(self) -> Self:
+        owners: dict[str, str] = {}
+        for name, person in self.people.items():
+            if self.login and self.login.name_claim == "email" and "@" not in name:
+                raise ValueError(f"name {name!r} by the email address of their login")
+            for entry in (_normalize_name(name), *person.keys):
+                if owners.setdefault(entry, name) != name:
+                    raise ValueError(f"{owners[entry]!r} and {name!r} have the same name or key")
+        return self
+
+    @model_validator(mode="after")
+    def _require_known_groups(self) -> Self:
+        if self.login and self.login.groups_claim:
+            return self
+        if not self.people:
+            raise ValueError("list at least one person, or set login.groups_claim")
+        if empty := self._list_rule_groups().difference(*(person.groups for person in self.people.values())):
+            raise ValueError(f"no person is in the group {min(empty)!r}, which a rule names")
+        return self
+
+    @model_validator(mode="after")
+    def _require_reachable_rules(self) -> Self:
+        for earlier, later in combinations((rule.tools for rule in self.rules), 2):
+            has_only_stars = {"?", "["}.isdisjoint(earlier)  # these two could match a wildcard literally
+            if earlier == later or (has_only_stars and fnmatchcase(later, earlier)):
+                raise ValueError(
+                    f"the rule for {later!r} never applies; move it before the rule for {earlier!r}"
+                )
+        return self
+
+    @property
+    def digest(self) -> str:
+        """A short hash of the settings, for the journal."""
+        text = json.dumps(self.model_dump(), sort_keys=True, default=sorted)
+        return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+    def list_unused_patterns(self, tools: Collection[str]) -> list[str]:
+        """Return the rules' patterns that match none of the tools."""
+        return [rule.tools for rule in self.rules if not any(fnmatchcase(tool, rule.tools) for tool in tools)]
+
+    def find_operator(self, name: str, login_groups: Iterable[str] = ()) -> Operator:
+        """Return the operator with a verified name. Raise `ProofRejected` if the policy does not admit the person."""
+        name, groups = _normalize_name(name), frozenset(login_groups)
+        for listed, person in self.people.items():
+            if _normalize_name(listed) == name:
+                return Operator(name, person.groups | groups)
+        if groups.isdisjoint(self._list_rule_groups()):
+            raise ProofRejected(f"{name} is not an operator; add them to the operator policy")
+        return Operator(name, groups)
+
+    def require_permission(self, operator: Operator, tools: Iterable[str]) -> None:
+        """Raise `ProofRejected` unless the operator may decide about all the tools. No tools means the rule for `*`."""
+        for tool in sorted(set(tools)) or ["*"]:
+            rule = self._find_rule(tool)
+            if rule is None:
+                raise ProofRejected(f"no rule of the operator policy covers {tool}; add one")
+            if rule.groups is not None and rule.groups.isdisjoint(operator.groups):
+                groups = " or ".join(sorted(rule.groups))
+                raise ProofRejected(
+                    f"{operator.name} may not decide about {tool}; that needs the group {groups}"
+                )
+
+    def allows_pre_approval(self, tool: str) -> bool:
+        """Return whether a workflow's input may approve the tool in advance."""
+        rule = self._find_rule(tool)
+        return rule is None or rule.pre_approval
+
+    def _find_rule(self, tool: str) -> Rule | None:
+        return next((rule for rule in self.rules if fnmatchcase(tool, rule.tools)), None)
+
+    def _list_rule_groups(self) -> set[str]:
+        return {group for rule in self.rules for group in rule.groups or ()}
+
+
+def _normalize_name(name: str) -> str:
+    """Lower only ASCII letters: Unicode case folding would merge different addresses, such as K and the Kelvin sign."""
+    return name.strip().encode().lower().decode()

@@ -1,0 +1,355 @@
+"""The ledger client. Each method calls one SQL function in one round trip and one transaction."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from pydantic import JsonValue
+
+from rescind._core.contract._models import Repeat
+from rescind._core.ledger._connection import (
+    ResultDecoder,
+    object_decoder,
+    single_value_decoder,
+    tagged_union_decoder,
+)
+from rescind._core.ledger._errors import LedgerError
+from rescind._core.ledger._failover import RestoreCalls
+from rescind._core.ledger._locks import LockCalls, dump_isolation
+from rescind._core.ledger._operator_calls import ApprovalMethods, IdentityCalls, UnresolvedCalls
+from rescind._core.ledger._recovery import RecoveryCalls
+from rescind._core.ledger._results import (
+    Blocked,
+    Busy,
+    EffectAddress,
+    Fenced,
+    Finished,
+    Go,
+    LedgerRefusal,
+    OpenedUnwind,
+    OutstandingEffectRow,
+    RecordedStep,
+    Replay,
+    Sealed,
+    SettleResult,
+    StepIsolation,
+    UndoDone,
+    UndoGo,
+    Wait,
+)
+from rescind._core.ledger._retention import RetentionCalls
+from rescind._core.ledger._routes import RouteCalls
+from rescind._core.ledger._values import (
+    JsonDocument,
+    StoredJson,
+    encode_jsonb,
+    encode_optional_jsonb,
+    hash_text,
+    index_by_path,
+    truncate_message,
+)
+from rescind._core.ledger._verify import StoredSagaRows, Verified
+from rescind._core.ledger._views import BrowseCalls, ViewCalls
+from rescind._core.protocol._payloads import UndoOrder
+from rescind._core.protocol._states import RecordState, SagaState, UndoOutcome
+from rescind.evidence._classification import AttemptOutcome
+
+_DECODE_BEGIN: ResultDecoder[Go | Replay | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+    go=Go, replay=Replay, busy=Busy, blocked=Blocked, refused=LedgerRefusal
+)
+_DECODE_UNDO_BEGIN: ResultDecoder[UndoGo | UndoDone | Busy | Blocked | LedgerRefusal] = tagged_union_decoder(
+    go=UndoGo, done=UndoDone, busy=Busy, blocked=Blocked, refused=LedgerRefusal
+)
+_DECODE_SETTLE: ResultDecoder[SettleResult | Wait] = tagged_union_decoder(settled=SettleResult, wait=Wait)
+_DECODE_SEAL: ResultDecoder[Sealed | LedgerRefusal] = tagged_union_decoder(
+    sealed=Sealed, refused=LedgerRefusal
+)
+_DECODE_FINISH: ResultDecoder[Finished] = object_decoder(Finished)
+_DECODE_STEP: ResultDecoder[RecordedStep | None] = object_decoder(RecordedStep | None)
+_DECODE_FENCE: ResultDecoder[Fenced] = object_decoder(Fenced)
+_DECODE_EFFECT_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
+_DECODE_SAGA_STATE: ResultDecoder[SagaState] = single_value_decoder(SagaState)
+_DECODE_OUTSTANDING: ResultDecoder[list[OutstandingEffectRow]] = single_value_decoder(
+    list[OutstandingEffectRow]
+)
+_DECODE_OPENED_UNWIND: ResultDecoder[OpenedUnwind] = object_decoder(OpenedUnwind)
+_DECODE_UNDO_ORDERS: ResultDecoder[dict[str, UndoOrder]] = single_value_decoder(dict[str, UndoOrder])
+_DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
+
+
+_DECODE_RECORDED_SAGAS: ResultDecoder[list[StoredSagaRows]] = single_value_decoder(list[StoredSagaRows])
+
+
+@dataclass(frozen=True, slots=True)
+class _Remembered:
+    before: StoredJson
+    stale: bool = False
+
+
+_DECODE_REMEMBER: ResultDecoder[_Remembered] = object_decoder(_Remembered)
+
+
+class StaleRead(LedgerError):
+    """Another saga's compensation may have changed what the attempt read, so the attempt must start over."""
+
+
+class Ledger(
+    LockCalls,
+    ApprovalMethods,
+    ViewCalls,
+    RetentionCalls,
+    UnresolvedCalls,
+    RestoreCalls,
+    RecoveryCalls,
+    RouteCalls,
+    IdentityCalls,
+    BrowseCalls,
+):
+    """A client for the effect ledger in one database. Use it as an async context manager.
+
+    Every method raises `LedgerUnavailable` if the database is unreachable. Methods that take an epoch raise
+    `TakenOver`, without changing anything, if the saga has since been claimed. Durations are in seconds and measured by
+    the database's clock, so worker clocks need not be synchronized.
+    """
+
+    async def begin(
+        self,
+        at: EffectAddress,
+        *,
+        tool: str,
+        version: int,
+        repeat: Repeat,
+        digest: str,
+        request: JsonValue,
+        ttl: float,
+        owner: str,
+        approval: JsonValue = None,
+        origin: dict[str, JsonValue] | None = None,
+        min_version: int | None = None,
+        activity_attempt: int | None = None,
+        other_digests: Iterable[str] = (),
+        isolation: StepIsolation | None = None,
+    ) -> Go | Replay | Busy | Blocked | LedgerRefusal:
+        """Record an attempt before it runs. The attempt may proceed only on `Go`, and only for `ttl` seconds.
+
+        Args:
+            at: The effect's address.
+            tool: The tool's name.
+            version: The tool's schema version.
+            repeat: When the call may be resent while an earlier attempt's outcome is unknown.
+            digest: A digest of the tool and request, used to detect reuse of the key.
+            request: The request, stored for the compensation.
+            ttl: Seconds from now in which the attempt can take effect.
+            owner: The ID of the Temporal run that owns the saga.
+            approval: Text that names a pre-approval for the journal, or `{"digest": ...}` of an approval request. In
+                the second case the approval is consumed, and the attempt is rejected if there is none.
+            origin: Where and how the step runs. It is returned with the effect for every undo.
+            min_version: The earliest ledger version whose workers may process the saga from now on.
+            activity_attempt: Temporal's attempt number.
+            other_digests: Digests of the same request under other encryption keys. They are not stored.
+            isolation: The step's resources and locks. Without it, the step waits for no other saga.
+        """
+        options = _encode_options(
+            origin=origin,
+            min_version=min_version,
+            activity_attempt=activity_attempt,
+            digests=list(other_digests),
+            isolation=dump_isolation(at, isolation) if isolation else None,
+        )
+        return await self._call_function(
+            _DECODE_BEGIN,
+            "begin",
+            *(at.saga, at.epoch, at.key, list(at.seq), tool, version, repeat.value, digest),
+            *(encode_jsonb(request), ttl, owner, JsonDocument(approval), options),
+        )
+
+    async def remember(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        before: JsonValue,
+        *,
+        fields: Iterable[str] = (),
+        resources: Iterable[str] = (),
+    ) -> JsonValue:
+        """Store an attempt's before-image and return the image that the ledger keeps.
+
+        An earlier attempt's image is kept as long as that attempt may have taken effect. Raises `EffectFenced` if the
+        attempt must not proceed.
+
+        Args:
+            at: The effect's address.
+            attempt: The attempt number from `Go`.
+            before: The before-image.
+            fields: The fields that the step sets, if its compensation restores exactly those.
+            resources: The step's resources, if `begin` received none. Raises `StaleRead` if one was just restored.
+        """
+        options = _encode_options(
+            fields=[*map(hash_text, fields)] or None, resources=[*index_by_path(at.saga, resources)] or None
+        )
+        stored = await self._call_function(
+            _DECODE_REMEMBER, "remember", at.saga, at.epoch, at.key, attempt, encode_jsonb(before), options
+        )
+        if stored.stale:
+            raise StaleRead(
+                "another saga restored the record while this attempt read it; nothing was written"
+            )
+        return stored.before
+
+    async def finish(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        outcome: AttemptOutcome,
+        *,
+        result: JsonValue = None,
+        changed: bool = True,
+        found: bool = False,
+        late: float = 0,
+        error: str | None = None,
+        fingerprint: str | None = None,
+    ) -> Finished:
+        """Record an attempt's outcome. The call is idempotent and is accepted at any time, from any caller.
+
+        Args:
+            at: The effect's address. The epoch is ignored.
+            attempt: The attempt number from `Go`.
+            outcome: The attempt's classified outcome.
+            result: The tool's result, if the effect was applied.
+            changed: False if the external state already matched the request.
+            found: True if the lookup found the effect and this attempt sent no call.
+            late: Seconds in which the provider may still act, if the outcome is unknown.
+            error: A human-readable error message.
+            fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
+        """
+        args = (outcome.value, encode_optional_jsonb(result), changed, found, late, truncate_message(error))
+        return await self._call_function(
+            _DECODE_FINISH,
+            "finish",
+            at.saga,
+            at.key,
+            list(at.seq),
+            attempt,
+            *args,
+            _encode_options(fingerprint=fingerprint),
+        )
+
+    async def fetch_step(self, at: EffectAddress) -> RecordedStep | None:
+        """Read a step's record, ignoring the epoch."""
+        return await self._call_function(_DECODE_STEP, "fetch_step", at.saga, at.key)
+
+    async def fence(self, at: EffectAddress) -> Fenced:
+        """Block new attempts of an effect, and return its state and the time until the in-flight deadline."""
+        return await self._call_function(
+            _DECODE_FENCE, "fence", at.saga, at.epoch, at.key, list(at.seq), _encode_options()
+        )
+
+    async def settle(
+        self, at: EffectAddress, verdict: RecordState, result: JsonValue = None, note: str | None = None
+    ) -> RecordState | Wait:
+        """Record the lookup's verdict on a fenced effect. An outcome that was recorded first wins and is returned.
+
+        The verdict is `APPLIED`, `ABSENT` or `IN_DOUBT`. `ABSENT` returns `Wait` while an attempt may be in flight.
+        Raises `IllegalTransition` if the effect is not fenced.
+        """
+        args = (verdict.value, encode_optional_jsonb(result), truncate_message(note))
+        response = await self._call_function(_DECODE_SETTLE, "settle", at.saga, at.epoch, at.key, *args)
+        return response.state if isinstance(response, SettleResult) else response
+
+    async def undo_begin(
+        self, at: EffectAddress, *, ttl: float, whole: bool, was_applied: bool = False
+    ) -> UndoGo | UndoDone | Busy | Blocked | LedgerRefusal:
+        """Record an undo attempt before it runs. The attempt may proceed only on `UndoGo`.
+
+        `whole=True` marks the saga as unwinding. A rollback to a savepoint passes False. With `was_applied`, a step
+        without a record becomes in doubt instead of absent.
+        """
+        return await self._call_function(
+            _DECODE_UNDO_BEGIN,
+            "undo_begin",
+            at.saga,
+            at.epoch,
+            at.key,
+            list(at.seq),
+            ttl,
+            whole,
+            _encode_options(was_applied=was_applied),
+        )
+
+    async def undo_finish(
+        self,
+        at: EffectAddress,
+        attempt: int,
+        outcome: UndoOutcome,
+        restoration: JsonValue = None,
+        error: str | None = None,
+    ) -> RecordState:
+        """Record an undo attempt's outcome, and close an unwinding saga if no effect is outstanding.
+
+        A return value of `APPLIED` means that the effect was applied twice and must be undone again.
+        """
+        args = (outcome.value, JsonDocument(restoration, encrypt=["detail"]), truncate_message(error))
+        return await self._call_function(_DECODE_EFFECT_STATE, "undo_finish", at.saga, at.key, attempt, *args)
+
+    async def give_up(self, at: EffectAddress, why: str) -> RecordState:
+        """Mark an effect as stuck because it is irreversible or its undo attempts are exhausted."""
+        return await self._call_function(
+            _DECODE_EFFECT_STATE, "give_up", at.saga, at.epoch, at.key, truncate_message(why)
+        )
+
+    async def unwind(self, saga: str, epoch: int, *, limit: int | None = None) -> list[OutstandingEffectRow]:
+        """Mark the saga as unwinding and return up to `limit` outstanding effects, newest first.
+
+        No-op effects are marked undone, and the others are not fenced. Raises `IllegalTransition` if the saga is
+        committed; claim it first.
+        """
+        return await self._call_function(_DECODE_OUTSTANDING, "unwind", saga, epoch, limit)
+
+    async def open_unwind(
+        self, saga: str, epoch: int, *, limit: int, expected: Iterable[str]
+    ) -> OpenedUnwind:
+        """Combine `unwind` with `missing` for the `expected` keys."""
+        return await self._call_function(
+            _DECODE_OPENED_UNWIND, "open_unwind", saga, epoch, limit, list(expected)
+        )
+
+    async def part(self, saga: str, epoch: int, place: tuple[int, ...]) -> list[OutstandingEffectRow]:
+        """Return the outstanding effects under the position prefix `place`, newest first, marking no-ops undone."""
+        return await self._call_function(_DECODE_OUTSTANDING, "part", saga, epoch, list(place))
+
+    async def undo_orders(self, keys: Iterable[str]) -> dict[str, UndoOrder]:
+        """Return the dependencies of the effects that may be undone concurrently with others, by key."""
+        return await self._call_function(_DECODE_UNDO_ORDERS, "undo_orders", list(keys))
+
+    async def missing(self, keys: Iterable[str]) -> list[str]:
+        """Return the keys that have no record, for example because the ledger was restored from a backup."""
+        return await self._call_function(_DECODE_STRINGS, "missing", list(keys))
+
+    async def seal(self, saga: str, epoch: int, digest: str) -> Sealed | LedgerRefusal:
+        """Seal the saga if the keys of its applied effects match `digest` and no effect is unsettled."""
+        return await self._call_function(_DECODE_SEAL, "seal", saga, epoch, digest)
+
+    async def report(self, saga: str, epoch: int, body: JsonValue) -> SagaState:
+        """Store the saga's report. An open saga becomes unwinding, or closed if no effect is outstanding."""
+        return await self._call_function(
+            _DECODE_SAGA_STATE, "report", saga, epoch, JsonDocument(body, encrypt=["*"])
+        )
+
+    async def verify(self, prefix: str = "", *, page: int = 200) -> Verified:
+        """Check the sagas whose ID starts with `prefix` against their journals.
+
+        Each page is read in one statement, so workers can keep running.
+        """
+        verified, after = Verified(), ""
+        while True:
+            records = await self._call_function(_DECODE_RECORDED_SAGAS, "on_record", prefix, after, page)
+            for saga in records:
+                verified.add(saga)
+            if len(records) < page:
+                return verified
+            after = records[-1].id
+
+
+def _encode_options(**options: JsonValue) -> JsonDocument:
+    """Encode the trailing `options` parameter of a SQL function, omitting the options that are None."""
+    given: dict[str, JsonValue] = {name: value for name, value in options.items() if value is not None}
+    return JsonDocument(given, encrypt=["origin.headers", "isolation.locks.*"])

@@ -1,0 +1,245 @@
+"""Ledger calls that notice a failover and restore the writes that it lost."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from pydantic import BaseModel, JsonValue
+
+from rescind._core.contract._models import Repeat
+from rescind._core.ledger._connection import (
+    LedgerConnection,
+    ResultDecoder,
+    object_decoder,
+    single_value_decoder,
+)
+from rescind._core.ledger._errors import LedgerBehind
+from rescind._core.ledger._operator_calls import dump_author
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.ledger._values import (
+    JsonDocument,
+    StoredJson,
+    encode_jsonb,
+    encode_optional_jsonb,
+    truncate_message,
+)
+from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._states import RecordState, SagaState
+
+REPAIR_EPOCH = -1
+"""A write with this epoch is accepted while sagas are paused, whichever workflow owns the saga."""
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineStatus:
+    """The ledger's state after a possible failover.
+
+    Attributes:
+        is_paused: Whether sagas wait for a repair.
+        is_repairer: Whether the caller holds the lease on that repair.
+        timeline: The PostgreSQL timeline, or None if the server does not expose it.
+        complete_at: No write before this time can be missing.
+        paused_seconds: How long ago a worker noticed the failover.
+        has_incomplete: Whether rebuilt effects wait for the settings of their tools.
+    """
+
+    is_paused: bool
+    is_repairer: bool
+    timeline: str | None
+    complete_at: datetime
+    paused_seconds: float
+    has_incomplete: bool
+
+
+class RestoredStep(BaseModel):
+    """What a history or a worker knows of a step. Fields without a description are columns of `effect`.
+
+    Attributes:
+        version: 0 if unknown.
+        attempt: The attempt's number in the ledger, or 0 if unknown.
+        activity_attempts: How many attempts of the forward activity Temporal has started.
+        in_flight: Seconds in which a lost attempt may still take effect.
+        undo_outcome: Why the step is stuck.
+        only_start: Restore the start of the call, but not yet its outcome.
+    """
+
+    tool: str
+    origin: JsonValue
+    version: int = 0
+    repeat: Repeat = Repeat.NEVER
+    digest: str = ""
+    request: JsonValue = None
+    state: RecordState = RecordState.INTENDED
+    attempt: int = 0
+    activity_attempts: int = 0
+    in_flight: float = 0
+    result: JsonValue = None
+    changed: bool = True
+    error: str | None = None
+    restoration: JsonValue = None
+    undo_outcome: str | None = None
+    only_start: bool = False
+
+
+class ActivityAttempt(NamedTuple):
+    """Identifies one Temporal attempt of a forward activity."""
+
+    saga: str
+    key: str
+    scheduled: datetime
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class IncompleteEffect:
+    """A rebuilt effect that lacks the settings of its tool."""
+
+    saga: str
+    key: str
+    tool: str
+    request: StoredJson
+
+
+_DECODE_STATUS: ResultDecoder[TimelineStatus] = object_decoder(TimelineStatus)
+_DECODE_CHANGED: ResultDecoder[bool] = single_value_decoder(bool)
+_DECODE_STATES: ResultDecoder[dict[str, RecordState]] = object_decoder(dict[str, RecordState])
+_DECODE_INCOMPLETE: ResultDecoder[list[IncompleteEffect]] = single_value_decoder(list[IncompleteEffect])
+
+
+class FailoverCalls(LedgerConnection):
+    """Repairs a ledger after a failover. Each `restore_*` method returns whether a write was missing."""
+
+    async def watch_timeline(self, namespace_id: str, worker: str | None = None) -> TimelineStatus:
+        """Check for a failover. A `worker` also records the timeline, or competes for a ten-second repair lease."""
+        return await self._call_function(_DECODE_STATUS, "watch_timeline", namespace_id, worker)
+
+    async def force_repair(self, namespace_id: str, since: timedelta, who: str) -> None:
+        """Pause the sagas as if a failover had lost the writes of the last `since`, and take the repair lease."""
+        await self._call_function(_DECODE_CHANGED, "force_repair", namespace_id, since.total_seconds(), who)
+
+    async def finish_repair(self, namespace_id: str, timeline: str | None, who: str) -> bool:
+        """Resume the sagas. Return False if the database has failed over again since `timeline`."""
+        return await self._call_function(_DECODE_CHANGED, "finish_repair", namespace_id, timeline, who)
+
+    async def report_attempts(self, attempts: Sequence[ActivityAttempt]) -> None:
+        """Record attempts that the repair need not doubt, because they made no call or have been restored."""
+        if attempts:
+            await self._call_function(
+                _DECODE_CHANGED, "report_attempts", *map(list, zip(*attempts, strict=True))
+            )
+
+    async def effect_states(self, keys: Iterable[str]) -> dict[str, RecordState]:
+        """Return the states of those effects that have a row."""
+        return await self._call_function(_DECODE_STATES, "effect_states", list(keys))
+
+    async def restore_attempt(
+        self, at: EffectAddress, step: RestoredStep, before: Sequence[JsonValue]
+    ) -> bool:
+        """Restore an attempt that this worker ran. `before` holds its before-image, if it has one."""
+        image = encode_jsonb(before[0]) if before else None
+        return await self._call_function(_DECODE_CHANGED, "restore_attempt", *_encode_step(at, step), image)
+
+    async def restore_step(self, at: EffectAddress, step: RestoredStep) -> bool:
+        """Bring an effect up to the state that the histories show."""
+        result = encode_optional_jsonb(step.result)
+        return await self._call_function(_DECODE_CHANGED, "restore_step", *_encode_step(at, step), result)
+
+    async def restore_saga(
+        self,
+        saga: str,
+        state: SagaState,
+        *,
+        epoch: int = 0,
+        owner: str | None = None,
+        part: Iterable[str] = (),
+        requester: Identity | None = None,
+    ) -> bool:
+        """Restore a seal, a commit or the start of an unwind, or a claim by `owner`."""
+        return await self._call_function(
+            _DECODE_CHANGED,
+            "restore_saga",
+            saga,
+            state.value,
+            epoch,
+            owner,
+            list(part),
+            dump_author(requester) if requester else "{}",
+        )
+
+    async def list_incomplete(
+        self, namespace_id: str, task_queue: str, tools: Iterable[str]
+    ) -> list[IncompleteEffect]:
+        """Return up to 100 rebuilt effects that a worker with these tools can complete."""
+        return await self._call_function(
+            _DECODE_INCOMPLETE, "list_incomplete", namespace_id, task_queue, list(tools)
+        )
+
+    async def complete_effect(self, effect: IncompleteEffect, settings: JsonValue) -> None:
+        """Add a tool's settings to a rebuilt effect."""
+        await self._call_function(
+            _DECODE_CHANGED, "complete_effect", effect.saga, effect.key, JsonDocument(settings)
+        )
+
+
+def _encode_step(at: EffectAddress, step: RestoredStep) -> tuple[object, ...]:
+    fields = step.model_dump(mode="json", exclude={"request", "result"})
+    document = JsonDocument(fields, encrypt=["origin.headers", "error", "restoration.detail"])
+    return at.saga, at.key, list(at.seq), document, encode_optional_jsonb(step.request)
+
+
+@dataclass(frozen=True, slots=True)
+class _SweepCounts:
+    """The ledger's sweep count `n`, and Temporal's count `behind` while that is higher."""
+
+    n: int
+    behind: int | None
+
+
+_DECODE_WATERMARK: ResultDecoder[_SweepCounts] = object_decoder(_SweepCounts)
+_DECODE_OPTIONAL_STATE: ResultDecoder[RecordState | None] = single_value_decoder(RecordState | None)
+_DECODE_COUNT: ResultDecoder[int | None] = single_value_decoder(int | None)
+
+
+class RestoreCalls(FailoverCalls):
+    """Detects and repairs writes that a restored backup or a failover lost."""
+
+    async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
+        """Compare the ledger's sweep count with Temporal's to detect a restored backup, and return the count.
+
+        Args:
+            namespace_id: The namespace ID.
+            remembered: The count that Temporal recorded, if any.
+            is_look: True if the caller is a sweep, which increments the count.
+
+        Raises:
+            LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
+        """
+        watermark = await self._call_function(
+            _DECODE_WATERMARK, "compare_watermark", namespace_id, remembered, is_look
+        )
+        if watermark.behind is not None:
+            raise LedgerBehind(
+                f"The ledger is behind Temporal (it recorded {watermark.n} sweeps, but Temporal recorded "
+                f"{watermark.behind})"
+            )
+        return watermark.n
+
+    async def mistrust(self, at: EffectAddress, *, late: float, why: str) -> RecordState | None:
+        """Record that a restored ledger may have lost an attempt of an effect.
+
+        A recorded final outcome is kept, and None is returned. Otherwise the effect becomes `intended` with one more
+        unreported attempt if it has a before-image, or `in_doubt` if it has none.
+
+        Args:
+            at: The effect's address. The epoch is ignored.
+            late: Seconds in which the lost attempt may still take effect.
+            why: The reason to show to operators.
+        """
+        return await self._call_function(
+            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, truncate_message(why)
+        )
+
+    async def bring_in_step(self, namespace_id: str, who: str) -> bool:
+        """Mark a restored ledger as in sync, so that attempts can start again. Return False if it was not behind."""
+        return await self._call_function(_DECODE_COUNT, "bring_in_step", namespace_id, who) is not None

@@ -1,0 +1,222 @@
+"""Ledger calls of the sweeper and of an undo after completion."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import StrEnum
+
+from rescind._core.ledger._connection import (
+    LedgerConnection,
+    ResultDecoder,
+    object_decoder,
+    single_value_decoder,
+    tagged_union_decoder,
+)
+from rescind._core.ledger._operator_calls import dump_author
+from rescind._core.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
+from rescind._core.ledger._values import StoredJson, truncate_message
+from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._states import SagaState
+
+
+@dataclass(frozen=True, slots=True)
+class Claimed:
+    """The caller owns the saga in this epoch. Callers with an earlier epoch are locked out."""
+
+    epoch: int
+
+
+class Extent(StrEnum):
+    """The scope of a claim. See `Ledger.claim`."""
+
+    UNFINISHED = "unfinished"
+    WHOLE = "whole"
+    PART = "part"
+
+
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """A saga that the sweeper must check.
+
+    Attributes:
+        saga: The saga's ledger ID.
+        state: The saga's state.
+        epoch: The current epoch. Greater than 0 if the saga has been claimed.
+        owner: The ID of the owning run, or the claimant.
+        quiet: Seconds since the last ledger activity.
+        standing: The number of outstanding effects.
+        undoable: The number of effects that an undo can process. In a committed saga, only those in `part` count.
+        needs_person: The number of effects that need an operator.
+        part: The effect keys of a partial undo in progress.
+        min_version: The lowest ledger version of a worker that may process the saga, or 0.
+        since_progress: Seconds since the saga or one of its effects changed state.
+        in_flight: Seconds until the last in-flight deadline of an unreported attempt.
+        has_quick_step: Whether a step may have run as a local activity.
+        task_queues: The task queues on which steps ran, as far as they are stored.
+        is_stalled: Whether the sweeper has recorded a stall.
+        has_cleared_conflict: Whether a step is stuck on a conflict with sagas that have been undone since.
+        contended_lock_age: Seconds for which the saga has held a lock that another saga waits for.
+    """
+
+    saga: str
+    state: SagaState
+    epoch: int
+    owner: str | None
+    quiet: float
+    standing: int
+    undoable: int
+    needs_person: int
+    part: tuple[str, ...] = ()
+    min_version: int = 0
+    since_progress: float = field(default=0, compare=False)
+    in_flight: float = field(default=0, compare=False)
+    has_quick_step: bool = False
+    task_queues: tuple[str, ...] = ()
+    is_stalled: bool = False
+    has_cleared_conflict: bool = False
+    contended_lock_age: float = field(default=0, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class StalledSaga:
+    """A saga that makes no progress, as first seen by the sweeper at the time `since`."""
+
+    saga: str
+    since: datetime
+    kind: str
+    problem: str
+    action: str
+
+
+@dataclass(frozen=True, slots=True)
+class EffectOutline(OutstandingEffectRow):
+    """An effect with the data for an undo after completion. JSON values larger than 64 kB are None.
+
+    `resources` are the hashed paths that the step changes or relies on.
+    """
+
+    no_op: bool
+    request: StoredJson
+    before: StoredJson
+    result: StoredJson
+    restoration: StoredJson
+    error: str | None
+    resources: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SagaOutline:
+    """A saga with the data for an undo after completion.
+
+    Attributes:
+        state: The saga's state.
+        epoch: The current epoch. Greater than 0 if the saga has been claimed.
+        owner: The ID of the owning run, or the claimant.
+        part: The effect keys of a partial undo in progress.
+        since_seal: Seconds since the saga was sealed, or None if it never was.
+        effects: The effects in saga order.
+        min_version: The lowest ledger version of a worker that may process the saga, or 0.
+        untracked_calls: The calls without an undo that the stored report names.
+    """
+
+    state: SagaState
+    epoch: int
+    owner: str | None
+    part: tuple[str, ...]
+    since_seal: float | None
+    effects: tuple[EffectOutline, ...]
+    min_version: int = 0
+    untracked_calls: tuple[str, ...] = ()
+
+
+_DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
+_DECODE_COUNT: ResultDecoder[int] = single_value_decoder(int)
+_DECODE_STALLS: ResultDecoder[list[StalledSaga]] = single_value_decoder(list[StalledSaga])
+_DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal | Blocked] = tagged_union_decoder(
+    claimed=Claimed, refused=LedgerRefusal, blocked=Blocked
+)
+_DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
+_DECODE_OUTLINE: ResultDecoder[SagaOutline | None] = object_decoder(SagaOutline | None)
+_DECODE_UNFINISHED: ResultDecoder[list[Unfinished]] = single_value_decoder(list[Unfinished])
+
+
+class RecoveryCalls(LedgerConnection):
+    """Finds, promotes and claims sagas whose workflow has ended."""
+
+    async def promote(self, saga: str) -> SagaState | None:
+        """Commit a sealed saga whose workflow has completed. Return its state, or None if it does not exist."""
+        return await self._call_function(_DECODE_PROMOTE, "promote", saga)
+
+    async def claim(
+        self,
+        saga: str,
+        epoch: int,
+        owner: str,
+        extent: Extent = Extent.UNFINISHED,
+        *,
+        why: str | None = None,
+        part: Iterable[str] = (),
+        agreed: str | None = None,
+        requester: Identity | None = None,
+    ) -> Claimed | LedgerRefusal | Blocked:
+        """Claim a saga for an undo, locking out all callers with an earlier epoch. The call is idempotent.
+
+        The saga becomes unwinding. In a partial undo it stays committed, and the selected keys stay recorded until
+        their effects are no longer outstanding.
+
+        Args:
+            saga: The saga's ledger ID.
+            epoch: The epoch that the caller last read.
+            owner: The new owner.
+            extent: `UNFINISHED` rejects a committed saga, so that a delayed sweeper cannot undo one. `WHOLE` accepts a
+                committed saga, and `PART` requires one.
+            why: The reason, for the journal.
+            part: With `PART`, the keys of the effects to undo.
+            agreed: The digest of the approval that the claim consumes, or None if no approval is required.
+            requester: Who requested the undo, or None if it is automatic.
+        """
+        args = (
+            extent.value,
+            truncate_message(why),
+            list(part),
+            agreed,
+            dump_author(requester) if requester else "{}",
+        )
+        return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
+
+    async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
+        """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""
+        return await self._call_function(_DECODE_STRINGS, "unattended", namespace_id, within.total_seconds())
+
+    async def outline(self, saga: str) -> SagaOutline | None:
+        """Return a saga with its effects in order, or None if it does not exist."""
+        return await self._call_function(_DECODE_OUTLINE, "outline", saga, "{}")
+
+    async def sweep(self, namespace_id: str, limit: int = 1000, *, after: str = "") -> list[Unfinished]:
+        """Return up to `limit` unfinished sagas of a namespace, ordered by ID and starting after the ID `after`.
+
+        The ledger does not know whether their workflows are still running; query Temporal for that.
+        """
+        return await self._call_function(_DECODE_UNFINISHED, "sweep", namespace_id, after, limit, "{}")
+
+    async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
+        """Return current `sweep` rows for the given sagas, even if they have finished since."""
+        return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas), "{}")
+
+    async def cleared_conflicts(self, saga: str) -> list[str]:
+        """Return the sagas that were stuck on a conflict with this one and can be retried now."""
+        return await self._call_function(_DECODE_STRINGS, "cleared_conflicts", saga)
+
+    async def record_stall(self, saga: str, *, kind: str, problem: str, action: str) -> None:
+        """Record why a saga makes no progress, replacing an earlier reason."""
+        await self._call_function(
+            _DECODE_COUNT, "record_stall", saga, kind, truncate_message(problem), action
+        )
+
+    async def clear_stalls(self, sagas: Iterable[str]) -> None:
+        """Delete the stalls of the given sagas and of all sagas that have finished."""
+        await self._call_function(_DECODE_COUNT, "clear_stalls", list(sagas))
+
+    async def list_stalls(self, prefix: str = "", limit: int = 100) -> list[StalledSaga]:
+        """Return the stalled sagas whose ID starts with `prefix`, oldest first."""
+        return await self._call_function(_DECODE_STALLS, "list_stalls", prefix, limit)

@@ -1,0 +1,337 @@
+"""Immutable result types of the ledger's SQL functions."""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from typing import Annotated, TypeAlias
+
+from pydantic import Field
+
+from rescind._core.ledger._values import StoredJson
+from rescind._core.protocol._operator_input import IdentityMethod
+from rescind._core.protocol._payloads import UndoOrder
+from rescind._core.protocol._states import GateState, RecordState, SagaState
+
+StoredOrigin: TypeAlias = dict[str, StoredJson] | None
+"""A serialized `StepOrigin`, or None if an earlier release recorded the step."""
+
+
+@dataclass(frozen=True, slots=True)
+class EffectAddress:
+    """Identifies an effect by saga, key and position (`seq`), together with the caller's epoch."""
+
+    saga: str
+    epoch: int
+    key: str
+    seq: tuple[int, ...]
+
+
+class Refusal(StrEnum):
+    """The reason why the ledger rejected an operation."""
+
+    SAGA_NOT_OPEN = "saga_not_open"
+    SAGA_COMMITTED = "saga_committed"
+    SAGA_CLOSED = "saga_closed"
+    KEY_REUSED = "key_reused"
+    FENCED = "fenced"
+    DECIDED = "decided"
+    IN_DOUBT = "in_doubt"
+    UNPROVEN = "unproven"
+    UNSETTLED = "unsettled"
+    KEYS_DIFFER = "keys_differ"
+    SHARED_EFFECT_UNDONE = "shared_effect_undone"
+    NOT_FITTING = "not_fitting"
+    NOT_COMMITTED = "not_committed"
+    SIBLING_IN_DOUBT = "sibling_in_doubt"
+    NOT_APPROVED = "not_approved"
+    APPROVAL_CHANGED = "approval_changed"
+    APPROVAL_EXPIRED = "approval_expired"
+    APPROVAL_DECIDED = "approval_decided"
+    APPROVED_TWICE = "approved_twice"
+
+    @property
+    def sentence(self) -> str:
+        """A human-readable message for the reason."""
+        return _REFUSAL_MESSAGES[self]
+
+
+_REFUSAL_MESSAGES = {
+    Refusal.SAGA_NOT_OPEN: "the saga is no longer open, so it cannot start new steps",
+    Refusal.SAGA_COMMITTED: "the saga is sealed or committed and must be claimed before it can be undone",
+    Refusal.SAGA_CLOSED: "the saga is closed and has no outstanding steps",
+    Refusal.KEY_REUSED: "the key was used before with another tool or request",
+    Refusal.FENCED: "the effect is fenced: it is being settled or undone",
+    Refusal.DECIDED: "the outcome of the effect is already recorded",
+    Refusal.IN_DOUBT: "the outcome of an earlier attempt is unknown",
+    Refusal.UNPROVEN: "an earlier attempt has not reported, and this tool is never called twice",
+    Refusal.UNSETTLED: "an effect is not settled and may or may not be applied",
+    Refusal.KEYS_DIFFER: "the applied effects in the ledger differ from those of this run",
+    Refusal.SHARED_EFFECT_UNDONE: "another saga got the same result as one of its steps, and has undone that effect",
+    Refusal.NOT_FITTING: "the decision is not allowed in the effect's current state",
+    Refusal.NOT_COMMITTED: "only a committed saga can be partially undone",
+    Refusal.SIBLING_IN_DOUBT: (
+        "an earlier saga with this workflow ID has a step whose outcome is unknown; resolve it first (see `rescind "
+        "unresolved`), or use another workflow ID"
+    ),
+    Refusal.NOT_APPROVED: (
+        "the approval has expired, was already used, or is for another request; request approval again"
+    ),
+    Refusal.APPROVAL_CHANGED: "the pending request is not the one that was reviewed; see `rescind approvals`",
+    Refusal.APPROVAL_EXPIRED: "the approval request has expired",
+    Refusal.APPROVAL_DECIDED: "the approval request was already decided",
+    Refusal.APPROVED_TWICE: "this approver has already approved; a different approver is needed",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Go:
+    """The attempt is recorded and may proceed.
+
+    Attributes:
+        attempt: The attempt number.
+        ask: Whether to run the lookup before sending the call.
+        proven: Whether all earlier attempts are known to have had no effect.
+        before: The before-image stored by an earlier attempt.
+        tries: The number of attempts that may have made a call, including this one.
+    """
+
+    attempt: int
+    ask: bool
+    proven: bool
+    before: StoredJson
+    tries: int = field(default=1, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """The effect is already applied with this result. Do not send the call."""
+
+    result: StoredJson
+
+
+@dataclass(frozen=True, slots=True)
+class Busy:
+    """Another attempt may still be in flight. Retry in `wait` seconds."""
+
+    wait: float
+
+
+class BlockReason(StrEnum):
+    """What another saga, or for `DEPENDENT` a later step of the same one, does that keeps the caller waiting."""
+
+    LOCKED = "locked"
+    QUEUED = "queued"
+    QUARANTINED = "quarantined"
+    DEADLOCK = "deadlock"
+    PREDECESSOR = "predecessor"
+    PREDECESSOR_STUCK = "predecessor_stuck"
+    RESTARTED = "restarted"
+    IN_FLIGHT = "in_flight"
+    DEPENDENT = "dependent"
+
+
+@dataclass(frozen=True, slots=True)
+class Blocked:
+    """The caller must wait for another saga. No attempt was recorded.
+
+    Attributes:
+        reason: What the other saga does.
+        saga: Its ledger ID.
+        state: Its state.
+        path: The path of the caller's resource that is contended.
+        name: That resource's name, if the caller did not supply it.
+        ahead: How many more sagas go first, counted up to 100.
+    """
+
+    reason: BlockReason
+    saga: str
+    state: SagaState
+    path: str | None = None
+    name: str | None = None
+    ahead: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StepIsolation:
+    """How `Ledger.begin` isolates a step from other sagas.
+
+    Attributes:
+        resources: The normalized names of the resources that the step changes or relies on.
+        lock: Whether to lock them.
+        detects_conflicts: See `Tool.detect_conflicts`.
+        replaces: The saga from a `RESTARTED` result, once Temporal has confirmed that the caller is running.
+        permanent: Whether no compensation will ever run for the step.
+    """
+
+    resources: tuple[str, ...] = ()
+    lock: bool = False
+    detects_conflicts: bool | None = None
+    replaces: str | None = None
+    permanent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """The verdict was not recorded because an attempt may still be in flight. Retry in `wait` seconds."""
+
+    wait: float
+
+
+@dataclass(frozen=True, slots=True)
+class SettleResult:
+    """The effect's state after this verdict, or after one that was recorded first."""
+
+    state: RecordState
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerRefusal:
+    """The operation was rejected for reason `why` while the effect or saga was in `state`. Nothing was changed."""
+
+    why: Refusal
+    state: RecordState | SagaState
+
+
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """The outcome is recorded. `unproven` lists the attempts whose outcome is still unknown."""
+
+    state: RecordState
+    unproven: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Fenced:
+    """New attempts are blocked, and the in-flight deadline of earlier ones passes in `wait` seconds.
+
+    `quiet` is the number of seconds since that deadline, or None if no attempt has an unknown outcome.
+    """
+
+    state: RecordState
+    result: StoredJson
+    request: StoredJson
+    before: StoredJson
+    wait: float
+    quiet: float | None = field(default=None, compare=False)
+    origin: StoredOrigin = None
+    version: int = field(default=0, compare=False)
+    unproven: tuple[int, ...] = field(default=(), compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedStep:
+    """A step as the ledger has it. `tries` counts the attempts that may have made a call."""
+
+    state: RecordState
+    version: int
+    request: StoredJson
+    result: StoredJson
+    before: StoredJson
+    origin: StoredOrigin
+    unproven: tuple[int, ...]
+    found: bool
+    tries: int
+
+
+@dataclass(frozen=True, slots=True)
+class UndoGo:
+    """The undo attempt is recorded and may proceed.
+
+    If `unproven` lists forward attempts with an unknown outcome, run the lookup again after the undo. `tries` counts
+    the attempts that may have called the compensation, including this one. If `conflict` names a saga, report a
+    conflict instead of compensating.
+    """
+
+    attempt: int
+    request: StoredJson
+    before: StoredJson
+    result: StoredJson
+    unproven: tuple[int, ...]
+    tool: str
+    version: int
+    tries: int = field(default=1, compare=False)
+    origin: StoredOrigin = None
+    conflict: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UndoDone:
+    """Nothing is left to undo; `restoration` is `{"grade": ..., "detail": ...}`."""
+
+    restoration: StoredJson
+
+
+@dataclass(frozen=True, slots=True)
+class Sealed:
+    """The saga is sealed: the applied effects are exactly those of this run."""
+
+
+@dataclass(frozen=True, slots=True)
+class OutstandingEffectRow:
+    """An outstanding effect: intended, applied, undoing, stuck or in doubt."""
+
+    key: str
+    seq: tuple[int, ...]
+    tool: str
+    version: int
+    state: RecordState
+    changed: bool
+    origin: StoredOrigin = field(default=None, kw_only=True)
+    undo_order: UndoOrder | None = field(default=None, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class OpenedUnwind:
+    """The outstanding effects, newest first, the expected keys that have no record, and the saga's `min_version`."""
+
+    standing: list[OutstandingEffectRow]
+    missing: list[str]
+    min_version: int
+
+
+@dataclass(frozen=True, slots=True)
+class ApproverVote:
+    """An approver's decision. `identity` tells how `who` was established."""
+
+    who: str
+    note: Annotated[str | None, Field(default=None)]
+    at: datetime
+    identity: IdentityMethod = IdentityMethod.UNVERIFIED
+
+
+@dataclass(frozen=True, slots=True)
+class GateAnswer:
+    """The status of an approval request.
+
+    Attributes:
+        state: The request's state.
+        people: The number of distinct approvers required.
+        given: The approvals so far.
+        refused: The rejection, if any.
+        left: Seconds until the request expires.
+    """
+
+    state: GateState
+    people: int
+    given: tuple[ApproverVote, ...]
+    refused: ApproverVote | None
+    left: float
+
+
+@dataclass(frozen=True, slots=True)
+class OpenGate:
+    """A pending approval request.
+
+    `shown` holds the step, the waiting workflow, the tool and the request. `blocked` lists the sagas that wait for this
+    saga's locks.
+    """
+
+    saga: str
+    key: str
+    digest: str
+    shown: StoredJson
+    people: int
+    asked: datetime
+    until: datetime
+    given: tuple[ApproverVote, ...]
+    blocked: tuple[str, ...] = ()

@@ -1,0 +1,47 @@
+"""The ledger call by which workers learn which task queues have a companion."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pydantic import BaseModel
+
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, single_value_decoder
+from rescind._core.ledger._values import JsonDocument
+
+
+class WorkerRoute(BaseModel, frozen=True):
+    """How Rescind's activities reach one kind of worker.
+
+    Attributes:
+        task_queue: The application's task queue.
+        polled_queue: That queue or its companion queue.
+        tools: The names of the tools that the worker runs, sorted.
+        has_application_tools: Whether these include more than Rescind's built-in tools.
+        has_policy: Whether the worker has an operator policy.
+        is_live: False if no such worker has renewed the route in the last seconds. It may be restarting.
+    """
+
+    task_queue: str
+    polled_queue: str
+    tools: tuple[str, ...]
+    has_application_tools: bool
+    has_policy: bool = False
+    is_live: bool = True
+
+    @property
+    def is_companion(self) -> bool:
+        """Whether the worker polls the companion queue."""
+        return self.polled_queue != self.task_queue
+
+
+_DECODE_ROUTES: ResultDecoder[list[WorkerRoute]] = single_value_decoder(list[WorkerRoute])
+
+
+class RouteCalls(LedgerConnection):
+    """The methods of `Ledger` for worker routes."""
+
+    async def exchange_routes(self, namespace_id: str, own: Iterable[WorkerRoute]) -> list[WorkerRoute]:
+        """Renew this process's routes, and return those of all task queues with a companion, newest first."""
+        routes = JsonDocument([route.model_dump(mode="json", exclude={"is_live"}) for route in own])
+        return await self._call_function(_DECODE_ROUTES, "exchange_routes", namespace_id, routes)

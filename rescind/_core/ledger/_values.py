@@ -1,0 +1,233 @@
+"""Encodes the parameters of ledger functions, and marks those that are encrypted if encryption is on."""
+
+import base64
+import contextvars
+import hashlib
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Annotated, TypeAlias, cast
+
+from pydantic import AfterValidator, JsonValue
+from temporalio.api.common.v1 import Payload
+from temporalio.converter import PayloadCodec
+
+from rescind._core.encryption._config import get_key_fingerprints
+from rescind._core.encryption._keys import EncryptionError, make_missing_key_error
+from rescind._core.ledger._errors import LedgerKeyUnavailable
+
+
+class EncryptableJson(str):
+    """JSON text that SQL may store and return, but not inspect."""
+
+    __slots__ = ()
+
+
+class EncryptableText(str):
+    """A message that SQL may store, return and concatenate, but not inspect or truncate."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class JsonDocument:
+    """A jsonb parameter that SQL may inspect, except at the dotted paths in `encrypt`. None is SQL NULL."""
+
+    value: JsonValue
+    encrypt: Sequence[str] = ()
+
+
+_JSON_WRAPPER_KEY = "$json"
+
+_LARGE_FLOAT = re.compile(r"\de\+\d")
+
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def encode_jsonb(value: JsonValue) -> str:
+    """Encode any JSON value as text that jsonb accepts, so that no outcome is lost because of its content.
+
+    jsonb rejects NUL, lone surrogates, NaN and infinities, and turns large floats into slightly different integers.
+    Such values are stored as JSON text in an object with the single key `$json`. So is None, which is a real value
+    ("nothing existed before") and must stay distinct from SQL NULL.
+    """
+    return EncryptableJson(_encode_json(value))
+
+
+def _encode_json(value: JsonValue) -> str:
+    if value is None:
+        return _wrap_as_json_text(value)
+    try:
+        text = _encode_strict_json(value)
+        text.encode()
+    except ValueError:
+        return _wrap_as_json_text(value)
+    looks_wrapped = isinstance(value, dict) and _JSON_WRAPPER_KEY in value
+    if "\\u0000" in text or _LARGE_FLOAT.search(text) or looks_wrapped:
+        return _wrap_as_json_text(value)
+    return text
+
+
+def encode_optional_jsonb(value: JsonValue) -> str | None:
+    """Like `encode_jsonb`, but map None to SQL NULL."""
+    return None if value is None else encode_jsonb(value)
+
+
+def decode_jsonb(value: JsonValue) -> JsonValue:
+    """Reverse `encode_jsonb`."""
+    if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_JSON_WRAPPER_KEY), str):
+        return cast("JsonValue", json.loads(text))
+    return value
+
+
+StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
+"""A field of a ledger result that was written with `encode_jsonb`."""
+
+
+def truncate_message(text: str | None) -> str | None:
+    """Truncate a message to 10,000 characters and mark it for encryption."""
+    return None if text is None else EncryptableText(text[:10_000])
+
+
+def _wrap_as_json_text(value: JsonValue) -> str:
+    return json.dumps({_JSON_WRAPPER_KEY: json.dumps(value)}, separators=(",", ":"))
+
+
+resource_scope = contextvars.ContextVar("rescind_resource_scope", default="")
+"""Separates equal names. Set only by tests whose runs share a ledger but start from fresh external state."""
+
+
+def hash_text(text: str) -> str:
+    """Return 16 hexadecimal digits that stand for the text."""
+    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:16]
+
+
+def to_resource_path(namespace_id: str, name: str) -> str:
+    """Return the path of a normalized name. A name with a leading slash has the same path in every namespace."""
+    path, parent = "", resource_scope.get() + ("" if name.startswith("/") else namespace_id)
+    for segment in name.removeprefix("/").split("/"):
+        parent = hash_text(f"{parent}/{segment}")
+        path += f"{parent}/"
+    return path
+
+
+def index_by_path(saga: str, names: Iterable[str]) -> dict[str, str]:
+    """Map the path of each name, in the namespace of the saga's ledger ID, to the name."""
+    return {to_resource_path(saga.partition("/")[0], name): name for name in names}
+
+
+_PREFIX = "<rescind-encrypted:"
+
+_ESCAPED_PREFIX = f"{_PREFIX}!"
+"""How the prefix is stored if it occurs in plain text, so that no input can pose as a ciphertext."""
+
+_CIPHERTEXT = re.compile(
+    rf'"{_PREFIX}json:\w+:([\w=-]+)>"|{_PREFIX}text:\w+:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
+)
+
+_JSON_ENCODING = b"json/plain"
+
+
+def encode_parameter(value: object) -> str | None:
+    """Encode a parameter in PostgreSQL's text format, unencrypted. The server infers its type."""
+    match value:
+        case None:
+            return None
+        case JsonDocument():
+            return encode_parameter(encode_optional_jsonb(value.value))
+        case list():
+            return "{" + ",".join(map(_encode_array_element, cast("list[object]", value))) + "}"
+        case str():
+            return _sanitize_text(value).replace(_PREFIX, _ESCAPED_PREFIX)
+        case _:
+            return str(value)
+
+
+def _sanitize_text(text: str) -> str:
+    """Replace what PostgreSQL text cannot hold. Messages must be stored regardless, and IDs contain none of it."""
+    return text.replace("\0", "\N{SYMBOL FOR NULL}").encode(errors="backslashreplace").decode()
+
+
+def _encode_array_element(value: object) -> str:
+    """Encode an array element. Workflow IDs can contain commas, braces, quotes and backslashes."""
+    text = encode_parameter(value)
+    return "null" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+async def encrypt_parameter(codec: PayloadCodec, value: object) -> str | None:
+    """Encode a parameter, encrypting the parts that are marked for it."""
+    match value:
+        case EncryptableJson():
+            return f'"{await _encrypt(codec, "json", value)}"'
+        case EncryptableText():
+            return await _encrypt(codec, "text", json.dumps(_sanitize_text(value)))
+        case JsonDocument() if value.encrypt and value.value is not None:
+            return await _encrypt_members(codec, value.value, [path.split(".") for path in value.encrypt])
+        case _:
+            return encode_parameter(value)
+
+
+async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequence[Sequence[str]]) -> str:
+    """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name."""
+    if isinstance(value, str):
+        return f'"{await encrypt_parameter(codec, EncryptableText(value))}"'
+    if not isinstance(value, dict) or not all(paths):
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+        return f'"{await _encrypt(codec, "json", text)}"'
+    heads = {path[0] for path in paths}
+    marked = {name: member for name, member in value.items() if member and (name in heads or "*" in heads)}
+    rest = {name: member for name, member in value.items() if name not in marked}
+    members = [str(encode_parameter(json.dumps(rest)))[1:-1]] if rest else []
+    for name, member in marked.items():
+        text = await _encrypt_members(codec, member, [path[1:] for path in paths if path[0] in ("*", name)])
+        members.append(f"{json.dumps(encode_parameter(name))}:{text}")
+    return "{" + ",".join(members) + "}"
+
+
+async def _encrypt(codec: PayloadCodec, kind: str, json_text: str) -> str:
+    payload = Payload(metadata={"encoding": _JSON_ENCODING}, data=json_text.encode(errors="replace"))
+    encrypted = await _run_codec(codec.encode, payload)
+    key = next(iter(get_key_fingerprints(codec)), "codec")
+    return f"{_PREFIX}{kind}:{key}:{base64.urlsafe_b64encode(encrypted.SerializeToString()).decode()}>"
+
+
+def has_ciphertext(parameter: str | None) -> bool:
+    """Return whether any part of an encoded parameter is encrypted."""
+    return parameter is not None and (f"{_PREFIX}json:" in parameter or f"{_PREFIX}text:" in parameter)
+
+
+async def decrypt_result(codec: PayloadCodec | None, result: bytes) -> bytes:
+    """Replace each ciphertext in JSON text with its plain value, or raise `LedgerKeyUnavailable`."""
+    if _PREFIX.encode() not in result:
+        return result
+    plain = {_ESCAPED_PREFIX.encode(): _PREFIX.encode()}
+    for match in _CIPHERTEXT.finditer(result):
+        if match[0] not in plain:
+            json_text = await _decrypt(codec, match[1] or match[2])
+            plain[match[0]] = json_text if match[1] else json_text[1:-1]
+    return _CIPHERTEXT.sub(lambda match: plain[match[0]], result)
+
+
+async def _decrypt(codec: PayloadCodec | None, ciphertext: bytes) -> bytes:
+    payload = Payload.FromString(base64.urlsafe_b64decode(ciphertext))
+    if codec:
+        payload = await _run_codec(codec.decode, payload)
+    if codec is None or payload.metadata.get("encoding") != _JSON_ENCODING:
+        raise LedgerKeyUnavailable(str(make_missing_key_error(payload)))
+    return payload.data
+
+
+async def _run_codec(
+    convert: Callable[[Sequence[Payload]], Awaitable[list[Payload]]], payload: Payload
+) -> Payload:
+    """Convert a single payload: given several, a codec is allowed to merge them."""
+    try:
+        (converted,) = await convert([payload])
+    except EncryptionError as error:
+        raise LedgerKeyUnavailable(str(error)) from None
+    except Exception as error:
+        raise LedgerKeyUnavailable(
+            f"The payload codec failed on a ledger value: {error!r}. Nothing was lost. Check the codec's keys."
+        ) from error
+    return converted

@@ -1,0 +1,192 @@
+"""The saga state that is passed across continue-as-new and between parent and child workflows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from pydantic import Field
+from temporalio.api.common.v1 import Payload
+
+from rescind._core.contract._errors import SagaRefused
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._payloads import SagaRef
+from rescind._core.protocol._report import Record, has_no_outstanding_effect
+
+SAGA_HEADER = "rescind-saga"
+"""Carries the checkpoint. Payload codecs skip headers by default, so it must contain no request data."""
+
+MAX_HEADER_BYTES = 500_000
+"""The header and the workflow input share one event of at most 2 MiB."""
+
+
+NumberRanges = tuple[tuple[int, int], ...]
+"""Ascending, inclusive `(first, last)` ranges."""
+
+
+class ChildSagaPosition(FrozenModel):
+    """The position of a child saga in its root saga.
+
+    Attributes:
+        saga: The root saga's ID.
+        epoch: The root saga's epoch.
+        step: The child's step name, prefixed by those of its ancestors: `trip#1/hotel#2`.
+        seq: The child's position in the root's step order.
+        undoable_only: Whether the root rejects calls that have no undo.
+        concurrent_steps: What was running when the child started, or None unless an ancestor sets `parallel_undo`.
+    """
+
+    saga: str
+    epoch: int
+    step: str
+    seq: tuple[int, ...]
+    undoable_only: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
+
+
+class SagaCheckpoint(FrozenModel):
+    """A compact summary of the steps of earlier runs: a count per step name, plus the exceptions.
+
+    Its size depends only on the number of names and exceptions. An unwind loads everything else from the ledger.
+
+    Attributes:
+        steps: The total number of recorded steps.
+        numbers: The last number used for each step name. Read-only steps also use numbers.
+        gone: The numbers of steps that are not applied: absent, undone or read-only.
+        idle: The numbers of applied no-op steps.
+        parts: The checkpoint of each completed child saga, by step.
+        beside: Untracked calls: activity and workflow types that ran in the saga block without an undo.
+        under: The position in the root saga, if this is a child saga.
+    """
+
+    steps: int = 0
+    numbers: dict[str, int] = Field(default={})
+    gone: dict[str, NumberRanges] = Field(default={})
+    idle: dict[str, NumberRanges] = Field(default={})
+    parts: dict[str, SagaCheckpoint] = Field(default={})
+    beside: tuple[str, ...] = ()
+    under: ChildSagaPosition | None = None
+
+    def standing(self) -> Iterator[str]:
+        """Yield the applied steps, including no-ops."""
+        for name, count in self.numbers.items():
+            gone = set(_expand_ranges(self.gone.get(name, ())))
+            yield from (f"{name}#{number}" for number in range(1, count + 1) if number not in gone)
+        for step, child in self.parts.items():
+            yield from (f"{step}/{inner}" for inner in child.standing())
+
+    def changes(self) -> set[str]:
+        """Return the applied steps, excluding no-ops."""
+        idle = {f"{name}#{number}" for name, ranges in self.idle.items() for number in _expand_ranges(ranges)}
+        inner = {f"{step}/{name}" for step, child in self.parts.items() for name in child.standing()}
+        changing = {f"{step}/{name}" for step, child in self.parts.items() for name in child.changes()}
+        return set(self.standing()) - idle - (inner - changing)
+
+    @property
+    def step_prefix(self) -> str:
+        """What precedes these steps' names in the root saga."""
+        return f"{self.under.step}/" if self.under else ""
+
+    def without(self, step: str) -> SagaCheckpoint:
+        """Return a checkpoint that no longer counts one of the applied steps."""
+        for name, child in self.parts.items():
+            if step.startswith(f"{name}/"):
+                parts = {**self.parts, name: child.without(step.removeprefix(f"{name}/"))}
+                return self.model_copy(update={"parts": parts})
+        name, _, number = step.rpartition("#")
+        gone = dict(self.gone)
+        _extend_ranges(gone, name, sorted({*_expand_ranges(gone.pop(name, ())), int(number)}))
+        return self.model_copy(update={"gone": gone, "steps": self.steps - 1})
+
+    def and_then(
+        self,
+        numbers: Mapping[str, int],
+        records: Iterable[Record],
+        parts: Mapping[str, SagaCheckpoint] | None = None,
+        beside: Iterable[str] = (),
+    ) -> SagaCheckpoint:
+        """Return a checkpoint that also covers one more run, whose steps must all be settled.
+
+        `records` and `parts` belong to that run; `numbers` and `beside` are cumulative.
+        """
+        by_step = {record.step: record for record in records}
+        gone, idle = dict(self.gone), dict(self.idle)
+        for name, count in numbers.items():
+            new = range(self.numbers.get(name, 0) + 1, count + 1)
+            by_number = {number: by_step.get(f"{name}#{number}") for number in new}
+            not_applied = (number for number, record in by_number.items() if not (record and record.stands))
+            _extend_ranges(gone, name, not_applied)
+            applied = ((n, record) for n, record in by_number.items() if record and record.stands)
+            _extend_ranges(idle, name, (n for n, record in applied if has_no_outstanding_effect(record)))
+        return SagaCheckpoint(
+            steps=self.steps + len(by_step),
+            numbers=dict(numbers),
+            gone=gone,
+            idle=idle,
+            parts={**self.parts, **(parts or {})},
+            beside=tuple(beside),
+            under=self.under,
+        )
+
+    def payload(self) -> Payload:
+        """Serialize the checkpoint as a header, or raise `SagaRefused` if it is too large."""
+        return encode_header(self)
+
+
+def encode_header(value: FrozenModel) -> Payload:
+    """Serialize checkpoints as a header, or raise `SagaRefused` if they are too large."""
+    data = value.model_dump_json(exclude_defaults=True).encode()
+    if len(data) > MAX_HEADER_BYTES:
+        raise SagaRefused(
+            f"the workflow can't continue as new: its saga checkpoint has {len(data)} bytes, and the limit is "
+            f"{MAX_HEADER_BYTES}. Use fewer distinct step names; steps with the same name are numbered automatically"
+        )
+    return Payload(metadata={"encoding": b"json/plain"}, data=data)
+
+
+class BeginUnwindInput(SagaRef):
+    """Starts an unwind. `expected` holds the steps that the workflow knows to be applied."""
+
+    expected: SagaCheckpoint
+
+
+def _expand_ranges(ranges: NumberRanges) -> Iterator[int]:
+    for first, last in ranges:
+        yield from range(first, last + 1)
+
+
+def _extend_ranges(ranges_by_name: dict[str, NumberRanges], name: str, numbers: Iterable[int]) -> None:
+    """Append ascending numbers, all greater than those already in the ranges."""
+    ranges = list(ranges_by_name.get(name, ()))
+    for number in numbers:
+        if ranges and ranges[-1][1] == number - 1:
+            ranges[-1] = (ranges[-1][0], number)
+        else:
+            ranges.append((number, number))
+    if ranges:
+        ranges_by_name[name] = tuple(ranges)
+
+
+KEYED_SAGAS_HEADER = "rescind-keyed-sagas"
+
+
+class InterruptedSaga(FrozenModel):
+    """A saga that the next run must undo. `on_failure` holds the names of its notifier activities."""
+
+    checkpoint: SagaCheckpoint
+    on_failure: tuple[str, ...] = ()
+
+
+class KeyedSagasHeader(FrozenModel):
+    """The value of the header. Like a checkpoint, it contains no request data.
+
+    Attributes:
+        run_id: The run that wrote the header. Temporal also copies the header to retries of the next run.
+        execution: The part of the saga IDs that separates cron runs and workflow retries.
+        resumable: The sagas whose blocks continued as new, by escaped key.
+        interrupted: The other sagas that had not ended, by escaped key.
+    """
+
+    run_id: str = ""
+    execution: str = ""
+    resumable: dict[str, SagaCheckpoint] = Field(default={})
+    interrupted: dict[str, InterruptedSaga] = Field(default={})

@@ -1,0 +1,84 @@
+"""Parses the JSON argument of an Update sent by an operator or approver."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+from typing import Annotated, TypeAlias, TypeVar
+
+from pydantic import BaseModel, Field, ValidationError
+from pydantic_core import to_json
+from temporalio.exceptions import ApplicationError
+
+from rescind._core.contract._errors import format_validation_errors
+from rescind._core.contract._models import FrozenModel
+
+
+class Proof(FrozenModel, extra="forbid"):
+    """Evidence that a person made one decision.
+
+    Attributes:
+        statement: The `text` of the decision's `Statement`.
+        signature: An SSH signature of that text, or an OpenID Connect ID token with the statement's `nonce`.
+    """
+
+    statement: str = Field(min_length=1, max_length=16_000)
+    signature: str = Field(min_length=1, max_length=32_000)
+
+
+class IdentityMethod(StrEnum):
+    """How the name in a decision was established. `WORKFLOW` is an undo that the application's workflow requested."""
+
+    UNVERIFIED = "unverified"
+    SSH = "ssh"
+    LOGIN = "login"
+    WORKFLOW = "workflow"
+
+
+class AcceptedProof(FrozenModel):
+    """A proof in the journal. `id` is the statement's nonce, and `use` identifies the request that consumed it."""
+
+    id: str
+    use: str
+    statement: str
+    signature: str
+
+
+class Identity(FrozenModel):
+    """The author of a decision, as the journal records it. `policy` is the digest of the policy that verified them."""
+
+    name: str
+    method: IdentityMethod = IdentityMethod.UNVERIFIED
+    proof: AcceptedProof | None = None
+    policy: str | None = None
+
+
+UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
+
+MAX_OPERATOR_NAME_CHARS = 200
+MAX_NOTE_CHARS = 2000
+MAX_STEP_NAME_CHARS = 2500  # no saga accepts a longer step name
+
+StepName: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_STEP_NAME_CHARS)]
+OperatorName: TypeAlias = Annotated[
+    str, Field(min_length=1, max_length=MAX_OPERATOR_NAME_CHARS, pattern=r"\S")
+]
+OperatorNote: TypeAlias = Annotated[str, Field(min_length=1, max_length=MAX_NOTE_CHARS, pattern=r"\S")]
+
+
+def format_decision_summary(action: str, who: str, proof: Proof | None) -> str:
+    """Label a decision that is not verified yet. The name in a signed one may differ from the verified name."""
+    return f"signed {action}" if proof else f"{action} by {who}"
+
+
+def parse_update_input(
+    model: type[UpdateInputT], update: str, argument: object, make_error: Callable[[str], ApplicationError]
+) -> UpdateInputT:
+    """Parse an Update's argument as `model`, or raise `make_error` with a message that lists every problem."""
+    try:
+        return model.model_validate_json(to_json(argument))
+    except ValidationError as error:
+        problems = "; ".join(format_validation_errors(error, "argument"))
+        raise make_error(
+            f'{update} takes one JSON object, {{"step": "...", "who": "...", "note": "..."}}; {problems}'
+        ) from None

@@ -1,0 +1,474 @@
+"""Inputs and results of the step activities. Tool data is carried as JSON values, so decoding never fails."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Any, Generic, TypeVar, cast
+
+from pydantic import Field, JsonValue, RootModel, model_validator
+from pydantic_core import to_json
+from temporalio.common import RetryPolicy
+
+from rescind._core.contract._models import FrozenModel, Restoration
+from rescind._core.contract._sensitive import find_sensitive_names
+from rescind._core.contract._tool import HEARTBEAT_THRESHOLD, AnyTool, Risk, get_activity_names
+from rescind._core.protocol._keys import make_effect_key
+from rescind._core.protocol._states import RecordState
+from rescind.evidence import Refused
+
+
+class UndoOrder(FrozenModel):
+    """What the ledger knows about a step's dependencies. A step without this is undone on its own.
+
+    Attributes:
+        concurrent_steps: Steps and child sagas that were still running when the step was scheduled, so that it cannot
+            have used their results. The list may be incomplete.
+        paths: The hashed paths of the step's resources.
+    """
+
+    concurrent_steps: tuple[str, ...]
+    paths: tuple[str, ...]
+
+    def is_independent_of(self, earlier_step: str, earlier: UndoOrder) -> bool:
+        """Return whether the step ran concurrently with one that started before it, and shares no resource with it."""
+        ran_concurrently = earlier_step in self.concurrent_steps or earlier_step.startswith(
+            tuple(f"{step}/" for step in self.concurrent_steps)
+        )
+        return ran_concurrently and not (
+            _has_prefix_in(self.paths, earlier.paths) or _has_prefix_in(earlier.paths, self.paths)
+        )
+
+
+def _has_prefix_in(paths: tuple[str, ...], prefixes: tuple[str, ...]) -> bool:
+    # A Python loop over all pairs could reach the time limit of a workflow task.
+    return any(path.startswith(prefixes) for path in paths)
+
+
+HEARTBEAT_TIMEOUT = timedelta(seconds=10)
+"""Activities heartbeat three times within this period."""
+
+
+def choose_heartbeat_timeout(start_to_close: timedelta) -> timedelta | None:
+    """Return the heartbeat timeout, or None if attempts are too short to need one."""
+    return HEARTBEAT_TIMEOUT if start_to_close > HEARTBEAT_THRESHOLD else None
+
+
+InputT = TypeVar("InputT")
+ResultT = TypeVar("ResultT")
+
+MAX_SUMMARY_CHARS = 200
+_MAX_SUMMARY_BYTES = 360
+"""The server limits a summary payload to 400 bytes, including its encoding metadata."""
+
+UNLIMITED_RETRY_POLICY = RetryPolicy(
+    initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10)
+)
+"""For activities that call only the ledger or Temporal, and must outlast any outage of either."""
+
+
+class ActivitySpec(Generic[InputT, ResultT]):
+    """An internal activity's definition, shared by the workflow and the worker.
+
+    `name` is the activity type, which is stored in histories and must never change. With `wait_for_cancellation`,
+    cancellation waits for the running attempt.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        input_type: type[InputT],
+        result_type: type[ResultT] | None,
+        *,
+        start_to_close: timedelta = timedelta(seconds=10),
+        retry_policy: RetryPolicy = UNLIMITED_RETRY_POLICY,
+        heartbeats: bool = False,
+        wait_for_cancellation: bool = True,
+    ) -> None:
+        del input_type  # only binds the type variable
+        self.name, self.result_type, self.start_to_close = name, result_type, start_to_close
+        self.retry_policy = retry_policy
+        self.heartbeats = heartbeats
+        self.wait_for_cancellation = wait_for_cancellation
+
+
+def truncate_summary(summary: str) -> str:
+    """Truncate a summary to the server's size limit."""
+    kept = summary[:MAX_SUMMARY_CHARS]
+    while len(to_json(kept)) > _MAX_SUMMARY_BYTES:
+        kept = kept[:-4]
+    return summary if kept == summary else kept[: MAX_SUMMARY_CHARS - 1] + "…"
+
+
+class StepNeedsApproval(Refused):
+    """The attempt had no effect and needs approval. The message is the reason. Histories store the class name."""
+
+
+def add_approval_reason(request: JsonValue, reason: str | None) -> JsonValue:
+    """Return the request as approvers see it. Its digest binds the approval to the reason."""
+    if reason is None or not isinstance(request, dict):
+        return request
+    return {"needs approval because": reason, **request}  # hashed: do not reword
+
+
+MODEL_REQUEST_HEADER = "rescind-model-request"
+"""Marks an activity that a saga started to query a model."""
+
+_RETRYABLE_CLIENT_STATUSES = frozenset({408, 409, 425, 429})
+
+
+def is_permanent_status(status: int) -> bool:
+    """Return whether a provider would give the same HTTP error to a retry."""
+    return 400 <= status < 500 and status not in _RETRYABLE_CLIENT_STATUSES
+
+
+GENERIC_SETTLE_ACTIVITY = "rescind.settle"
+"""The activity that settles a step of any tool without a lookup."""
+
+
+class UndoSpec(FrozenModel):
+    """The activity names and options needed to settle or undo a step without access to its `Tool`.
+
+    Attributes:
+        compensate: The compensation's activity name, or None for an irreversible step.
+        settle: The name of the activity that determines the step's outcome.
+        start_to_close: The timeout of one attempt of either activity, in seconds.
+        first_wait: The initial retry interval, in seconds.
+        longest_wait: The maximum retry interval, in seconds.
+        queue: The activities' task queue, or None for the saga's.
+        quick: Whether the undo may run as a local activity.
+        schedule_to_start: How long to wait for a worker, in seconds. Set only by an unwind.
+        is_stored: Whether a worker without the tool read this from the ledger. The step's queue may have a newer one.
+        sensitive: The names of the request's and result's fields that are masked in output.
+    """
+
+    compensate: str | None
+    settle: str
+    start_to_close: float
+    first_wait: float
+    longest_wait: float
+    queue: str | None = None
+    quick: bool = False
+    schedule_to_start: float | None = None
+    is_stored: bool = False
+    sensitive: tuple[str, ...] = ()
+
+
+UNKNOWN_TOOL_UNDO_SPEC = UndoSpec(
+    compensate=None, settle=GENERIC_SETTLE_ACTIVITY, start_to_close=18, first_wait=0.5, longest_wait=30
+)
+"""Settles a step of an unregistered tool without a lookup, using the default timeouts."""
+
+
+def build_undo_spec(tool: AnyTool) -> UndoSpec:
+    """Extract the settings that a step record keeps from its tool."""
+    names = get_activity_names(tool)
+    return UndoSpec(
+        compensate=names.get("compensate"),
+        settle=names.get("lookup", GENERIC_SETTLE_ACTIVITY),
+        start_to_close=tool.undo_start_to_close.total_seconds(),
+        first_wait=tool.undo_retries.first_wait.total_seconds(),
+        longest_wait=tool.undo_retries.longest_wait.total_seconds(),
+        quick=tool.quick,
+        sensitive=find_sensitive_names(tool.request_type, tool.result_type),
+    )
+
+
+MAX_PAYLOAD_BYTES = 1_500_000
+"""Limits a request or result. Temporal rejects 2 MiB, and a codec may add overhead."""
+
+
+def get_changed_flag(result: JsonValue) -> bool:
+    """Return the `changed` field of a JSON result, defaulting to True."""
+    return not (isinstance(result, dict) and result.get("changed") is False)
+
+
+def _as_dict_or_empty(value: object) -> dict[str, Any]:
+    return cast("dict[str, Any]", value) if isinstance(value, dict) else {}
+
+
+class SagaRef(FrozenModel):
+    """A saga ID (`workflow_id/first_execution_run_id`) with the caller's epoch."""
+
+    saga: str
+    epoch: int
+
+
+class StepRef(SagaRef):
+    """Identifies one step of a saga.
+
+    Attributes:
+        step: The step name and number, such as `create_bucket#1`.
+        seq: The position in the saga's step order.
+        tool: The tool name.
+    """
+
+    step: str
+    seq: tuple[int, ...]
+    tool: str
+
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_direct_call(cls, value: object) -> object:
+        """Decode a `Call` or `Receipt` with an empty saga ID: a workflow called the tool's activity directly."""
+        fields = _as_dict_or_empty(value)
+        if "saga" in fields or not {"key", "call"} & fields.keys():
+            return value
+        return {"saga": "", "epoch": 0, "step": "", "seq": (), "tool": "", "request": None}
+
+    @property
+    def key(self) -> str:
+        """The effect's key."""
+        return make_effect_key(self.saga, self.step)
+
+
+class ForwardInput(StepRef):
+    """The input of a forward activity.
+
+    Attributes:
+        request: The tool's request.
+        approval: How an irreversible step was pre-approved, for the journal. With `asked`, the reason that the tool
+            gave for requiring approval, if any.
+        asked: Whether approval was requested. If so, starting the step consumes the approval in the ledger.
+        tries: The call's own maximum attempts: 0 for unlimited, None for the tool's setting.
+        beats_itself: Whether the call sets a heartbeat timeout, so that the activity sends its own heartbeats.
+        has_total_timeout: Whether the call sets a Schedule-To-Close timeout.
+        cancellable: False if the call's cancellation type is `ABANDON`.
+        parameters: The parameter names of an `undoable` activity in the workflow's release, in order.
+        resources: The rendered `acts_on`, or None if the workflow is too old to wait for a lock.
+        lock: Whether the step locks them. A restored ledger is rebuilt from both.
+        concurrent_steps: See `UndoOrder`. None unless the saga sets `parallel_undo`.
+    """
+
+    request: JsonValue
+    approval: str | None = None
+    asked: bool = False
+    tries: int | None = None
+    beats_itself: bool = False
+    has_total_timeout: bool = False
+    cancellable: bool = True
+    parameters: tuple[str, ...] = ()
+    resources: tuple[str, ...] | None = None
+    lock: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
+
+
+class SettleInput(StepRef):
+    """The input of a settle activity. If the step has `failed` definitely, any effect is undone instead of used."""
+
+    failed: bool = False
+
+
+class UndoInput(StepRef):
+    """The input of a compensation activity.
+
+    Attributes:
+        whole: False during a partial rollback.
+        last_try: The number of the last attempt allowed, or None for the tool's setting.
+        look_first: Run the lookup first, and skip the undo if the effect is gone. The attempt may take twice as long.
+        arguments: The encoded arguments, if the workflow called an `undoable` activity's compensation itself.
+    """
+
+    whole: bool = True
+    last_try: int | None = None
+    look_first: bool = False
+    arguments: list[JsonValue] | None = None
+
+
+class ExplicitUndoResult(Restoration):
+    """The result of a compensation that the workflow called itself, with its encoded return `value`."""
+
+    value: JsonValue = None
+
+
+class BeginChildUnwindInput(SagaRef):
+    """Requests the outstanding effects of the child saga whose `seq` is `place`."""
+
+    place: tuple[int, ...]
+
+
+class ReadUndoOrderInput(SagaRef):
+    """Requests the dependencies of the steps that a partial rollback will undo."""
+
+    steps: tuple[str, ...]
+
+
+class ReadUndoOrderResult(FrozenModel):
+    """The dependencies by step, for the steps that may be undone concurrently with others."""
+
+    orders: dict[str, UndoOrder]
+
+
+class UsedResources(FrozenModel):
+    """A step's resources and how they are protected."""
+
+    resources: tuple[str, ...]
+    lock: bool
+    detects_conflicts: bool | None
+
+
+class StepResult(FrozenModel):
+    """The result of a forward or settle activity.
+
+    Attributes:
+        state: The step's state in the ledger.
+        result: The tool's result, or None if it is missing or too large for a payload.
+        changed: False for a no-op.
+        recovered: True if the result came from the lookup.
+        why: The reason, if the step did not succeed or may have taken effect twice.
+        seconds: The duration, for a local activity.
+        order: The step's identity, for a local activity, whose input is not in the history.
+        used: The step's declared resources, so that a failover repair can restore them without the tool.
+    """
+
+    state: RecordState
+    result: JsonValue = None
+    changed: bool = True
+    recovered: bool = False
+    why: str | None = None
+    seconds: float = 0
+    order: StepRef | None = None
+    used: UsedResources | None = None
+
+
+class FailedAttempt(FrozenModel):
+    """The failure details of a step activity.
+
+    Attributes:
+        state: The state in which the attempt left the step.
+        definite: Whether the step has failed even if it took effect.
+        retry_state: The reason for not retrying that the caller should see, if it is not the usual one.
+    """
+
+    state: RecordState | None
+    restoration: Restoration | None = None
+    definite: bool = False
+    retry_state: int | None = None
+
+
+class OutstandingEffect(FrozenModel):
+    """An effect that may need undoing. `reversal` is None if the worker does not have its tool."""
+
+    step: str
+    seq: tuple[int, ...]
+    tool: str
+    state: RecordState
+    changed: bool
+    reversal: UndoSpec | None
+    undo_order: UndoOrder | None = None
+
+
+class BeginUnwindResult(FrozenModel):
+    """The ledger's view of a saga at the start of an unwind.
+
+    Attributes:
+        standing: The outstanding effects, in any order.
+        lost: Steps that the workflow knows to be applied but that are missing from the ledger.
+        more: Whether there are more effects than one run can undo.
+        shown: Whether the namespace has the `RescindState` search attribute.
+        min_version: The lowest ledger version that a worker needs for this saga, or 0 for any.
+    """
+
+    standing: list[OutstandingEffect]
+    lost: list[str] = Field(default=[])
+    more: bool = False
+    shown: bool = False
+    min_version: int = 0
+
+
+class FinalStepTable(RootModel[list[str]]):
+    """The lines of the final step table, returned by the saga's last activity.
+
+    This is a model because Temporal's converter rebuilds the schema of any other type in each workflow.
+    """
+
+
+class SealInput(SagaRef):
+    """The input of the seal activity. `digest` covers the keys of the applied effects.
+
+    `table` is echoed as the result, so that the history shows the steps without a running worker. `final` commits the
+    saga immediately instead of when the workflow completes. `untracked_calls` are stored for a later undo of a keyed
+    saga, which its workflow soon forgets.
+    """
+
+    digest: str
+    table: list[str]
+    final: bool = False
+    untracked_calls: tuple[str, ...] = ()
+
+
+class StoreReportInput(SagaRef):
+    """Stores the saga's report in the ledger. `table` is echoed as the result, as for the seal."""
+
+    report: JsonValue
+    table: list[str]
+
+
+class ChildWorkflowRef(FrozenModel):
+    """Identifies a child workflow as `workflow_id/first_execution_run_id`."""
+
+    child: str
+
+
+class StepOrigin(FrozenModel):
+    """Everything except the receipt that is needed to undo a step without its workflow.
+
+    Attributes:
+        task_queue: The task queue that ran the step.
+        workflow_id: The workflow that called the step. For a step of a child saga, this is the child.
+        run_id: That workflow's run.
+        workflow_type: That workflow's type.
+        activity_id: The ID of the forward activity.
+        scheduled_at: When that activity was scheduled, or None for a local activity.
+        headers: The headers in `RescindPlugin(stored_headers=...)`, each a serialized payload in base64.
+        dropped_headers: The names of the other headers that the step received.
+        header_checksums: Checksums of the dropped headers of a local activity, whose history does not have them.
+        undo: How to settle and undo the step. Its `queue` is set, and `compensate` is None if it is irreversible.
+        risk: The tool's risk.
+        undo_within: The undo window in seconds, or None for no limit.
+        parameters: The parameter names of an `undoable` activity, in order.
+        may_duplicate: Whether the step is retried although an earlier attempt may have had an effect of its own.
+        concurrent_steps: See `ForwardInput`.
+    """
+
+    task_queue: str
+    workflow_id: str
+    run_id: str
+    workflow_type: str
+    activity_id: str
+    scheduled_at: datetime | None = None
+    headers: dict[str, str] = Field(default={})
+    dropped_headers: tuple[str, ...] = ()
+    header_checksums: dict[str, str] = Field(default={})
+    undo: UndoSpec
+    risk: Risk
+    undo_within: float | None = None
+    parameters: tuple[str, ...] = ()
+    may_duplicate: bool = False
+    concurrent_steps: tuple[str, ...] | None = None
+
+
+def parse_origin(stored: JsonValue) -> StepOrigin | None:
+    """Parse an origin from the ledger. Steps recorded before ledger version 5 have none."""
+    return None if stored is None else StepOrigin.model_validate(stored)
+
+
+class CheckQueueInput(FrozenModel):
+    """A step whose task queue left an activity waiting. Only workers that polled after `since` count."""
+
+    step: StepRef
+    task_queue: str
+    since: datetime
+
+
+class StepQueueCheck(FrozenModel):
+    """The tool's current undo spec, or the step's new state and the reason if it was escalated."""
+
+    undo: UndoSpec | None = None
+    escalated: StepResult | None = None
+
+
+CHECK_QUEUE_ACTIVITY = ActivitySpec("rescind.check_queue", CheckQueueInput, StepQueueCheck)
+"""Escalates the step if its task queue has no workers. Runs on the calling workflow's queue."""
+
+CHECK_TOOL_ACTIVITY = ActivitySpec("rescind.check_tool", StepRef, StepQueueCheck)
+"""Escalates the step if the worker lacks its tool. Runs on the step's queue."""

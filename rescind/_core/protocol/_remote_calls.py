@@ -1,0 +1,92 @@
+"""The payloads of remote steps, whose calls run on workers without the plugin."""
+
+from datetime import datetime
+
+from pydantic import Field, JsonValue
+
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._payloads import ActivitySpec, ForwardInput, SagaRef, StepRef, StepResult
+from rescind.evidence._classification import AttemptOutcome
+
+REMOTE_CALL_WORKFLOW = "rescind.RemoteCall"
+
+STEP_KEY_HEADER = "rescind-step-key"
+"""The Nexus header that identifies a step to its operation, compensation and lookup."""
+
+UNDECLARED_CALL_HEADER = "rescind-undeclared"
+"""Marks an activity that a saga calls by name without knowing a compensation for it."""
+
+UNREGISTERED_FAILURE_TYPES = (
+    "NotFoundError",
+    "ActivityNotRegisteredError",
+    "java.lang.IllegalArgumentException",
+)
+"""The failure types with which Temporal's SDKs report an unknown activity type."""
+
+
+class BeginRemoteInput(ForwardInput):
+    """Records a remote call before it is scheduled. The call may be in flight for `seconds`."""
+
+    seconds: float
+
+
+class BeginRemoteResult(StepResult):
+    """Allows the call if `state` is `intended`. Otherwise the step was applied before a reset.
+
+    Attributes:
+        attempt: The ledger's number for the call.
+        began_at: A time on the server's clock shortly before the call was recorded.
+    """
+
+    attempt: int = 0
+    began_at: datetime | None = None
+
+
+class FinishRemoteInput(SagaRef):
+    """Records the outcome of a remote call, which may still be in flight for `seconds` if it is unknown.
+
+    `contradicts_lookup` means that the call reported a failure, so an effect that a lookup finds may be another's.
+    `rejected_event_id` is the history event that started a rejected attempt. If that was the call's first attempt, the
+    call had no effect.
+    """
+
+    step: StepRef
+    contradicts_lookup: bool = False
+    rejected_event_id: int = 0
+    attempt: int
+    outcome: AttemptOutcome
+    result: JsonValue = None
+    error: str | None = None
+    seconds: float = 0
+
+
+class RemoteCallInput(FrozenModel):
+    """One attempt of a remote compensation or lookup.
+
+    Attributes:
+        name: The activity type or Nexus operation.
+        service: The Nexus service, or None for an activity.
+        target: The task queue or Nexus endpoint.
+        args: The encoded arguments.
+        key: The activity ID, or the value of `STEP_KEY_HEADER`.
+        headers: The headers of the step's call, each a serialized payload in base64.
+        seconds: The Schedule-To-Close timeout.
+    """
+
+    name: str
+    service: str | None
+    target: str
+    args: list[JsonValue]
+    key: str
+    headers: dict[str, str] = Field(default={})
+    seconds: float
+
+
+class RemoteCallResult(FrozenModel):
+    """The encoded result of a remote compensation or lookup."""
+
+    value: JsonValue = None
+
+
+FINISH_REMOTE_ACTIVITY = ActivitySpec("rescind.finish_remote", FinishRemoteInput, StepResult)
+FENCE_STEP_ACTIVITY = ActivitySpec("rescind.fence_step", StepRef, StepResult)

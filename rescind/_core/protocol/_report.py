@@ -1,0 +1,287 @@
+"""The saga report: the overall outcome and the status of each step."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Sequence
+from datetime import datetime
+from enum import StrEnum
+
+from pydantic import BaseModel, JsonValue
+from pydantic_core import to_json
+
+from rescind._core.contract._models import FrozenModel, Grade, Restoration
+from rescind._core.protocol._payloads import UndoOrder, UndoSpec
+from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState
+
+
+class StepCounts(FrozenModel):
+    """Step counts by status.
+
+    Attributes:
+        steps: All steps.
+        standing: Outstanding steps: those that are, or may be, applied. Excludes no-ops.
+        undone: Undone steps, excluding no-ops.
+        residue: Undone steps whose compensation left part of the effect behind.
+    """
+
+    steps: int = 0
+    standing: int = 0
+    undone: int = 0
+    residue: int = 0
+
+    def __add__(self, other: StepCounts) -> StepCounts:
+        """Add the counts field by field."""
+        return StepCounts(
+            steps=self.steps + other.steps,
+            standing=self.standing + other.standing,
+            undone=self.undone + other.undone,
+            residue=self.residue + other.residue,
+        )
+
+    def __sub__(self, other: StepCounts) -> StepCounts:
+        """Subtract the counts field by field, stopping at zero."""
+        return StepCounts(
+            steps=max(0, self.steps - other.steps),
+            standing=max(0, self.standing - other.standing),
+            undone=max(0, self.undone - other.undone),
+            residue=max(0, self.residue - other.residue),
+        )
+
+
+class PendingApproval(BaseModel):
+    """A step's pending approval request.
+
+    Attributes:
+        digest: The hash of the tool, request and key to approve.
+        risk: The tool's risk.
+        people: The number of distinct approvers required.
+        given: The approvers so far, with their notes.
+        until: The expiry in workflow time. The ledger's clock is authoritative.
+    """
+
+    digest: str
+    risk: str
+    people: int
+    given: list[str] = []
+    until: datetime
+
+
+class Record(BaseModel):
+    """The serializable state of one step.
+
+    Attributes:
+        step: The step name and number, unique in the saga: `create_bucket#1`.
+        seq: The position in the saga's step order.
+        tool: The tool name.
+        summary: A one-line description.
+        state: The last known state of the effect.
+        request: The request as JSON.
+        reversal: How to settle and undo the step, or None if the worker does not have its tool.
+        result: The result as JSON.
+        changed: False for a no-op, which is never undone.
+        recovered: True if the result came from the lookup.
+        restoration: The result of the compensation.
+        error: The last error message of the step or its undo.
+        started: When the record was created.
+        ended: When the state last changed.
+        running: True while a forward or settle activity may still change the record.
+        settlings: The number of settle activities scheduled.
+        undoings: The number of compensation activities scheduled.
+        is_saga: True for a child saga, whose effects belong to its own steps.
+        waits: The pending approval request, if any.
+        undo_order: The step's dependencies, once a rollback has read them from the ledger.
+    """
+
+    step: str
+    seq: tuple[int, ...]
+    tool: str
+    summary: str
+    state: RecordState = RecordState.INTENDED
+    request: JsonValue = None
+    reversal: UndoSpec | None = None
+    result: JsonValue = None
+    changed: bool = True
+    recovered: bool = False
+    restoration: Restoration | None = None
+    error: str | None = None
+    started: datetime | None = None
+    ended: datetime | None = None
+    running: bool = False
+    settlings: int = 0
+    undoings: int = 0
+    is_saga: bool = False
+    waits: PendingApproval | None = None
+    undo_order: UndoOrder | None = None
+
+    @property
+    def stands(self) -> bool:
+        """Whether the step is applied. True for a no-op, False for a child saga."""
+        return self.state is RecordState.APPLIED and not self.is_saga
+
+    @property
+    def settled(self) -> bool:
+        """Whether the step is known to be applied, absent, undone or resolved."""
+        return self.state is RecordState.APPLIED or self.state in CLEARED_STATES
+
+
+def has_no_outstanding_effect(record: Record) -> bool:
+    """Return whether the step leaves nothing to undo."""
+    return record.state in CLEARED_STATES or (record.state is RecordState.APPLIED and not record.changed)
+
+
+def has_no_residue(record: Record) -> bool:
+    """Return True unless the compensation reported residue."""
+    return record.restoration is None or record.restoration.grade is not Grade.RESIDUE
+
+
+MAX_REPORT_STEPS = 30
+"""Reports are sent in failure details, so their size is bounded."""
+
+_MAX_REPORT_RESULT_BYTES = 300_000
+
+
+def count_by_status(records: Iterable[Record]) -> StepCounts:
+    """Count the records by status."""
+    steps = list(records)
+    return StepCounts(
+        steps=len(steps),
+        standing=sum(not has_no_outstanding_effect(record) for record in steps),
+        undone=sum(record.state is RecordState.UNDONE and record.changed for record in steps),
+        residue=sum(not has_no_residue(record) for record in steps),
+    )
+
+
+def select_report_steps(records: Sequence[Record], limit: int, *, first: Container[str] = ()) -> list[Record]:
+    """Select up to `limit` records in their original order, preferring `first`, then outstanding, then newest."""
+    if len(records) <= limit:
+        return list(records)
+    by_priority = sorted(
+        range(len(records)),
+        key=lambda n: (records[n].step not in first, has_no_outstanding_effect(records[n]), -n),
+    )
+    return [records[n] for n in sorted(by_priority[:limit])]
+
+
+def sort_newest_first(records: Iterable[Record]) -> list[Record]:
+    """Return the records in undo order: last started, first undone."""
+    return sorted(records, key=lambda record: record.seq, reverse=True)
+
+
+class CompensationStatus(StrEnum):
+    """The status of a step's undo in a report."""
+
+    COMPENSATED = "COMPENSATED"
+    NOT_NEEDED = "NOT_NEEDED"
+    FAILED = "FAILED"
+
+
+class StepReport(BaseModel):
+    """One step in a saga's report."""
+
+    step: str
+    tool: str
+    summary: str
+    state: RecordState
+    compensation: CompensationStatus | None = None
+    restoration: Restoration | None = None
+    changed: bool = True
+    recovered_by_lookup: bool = False
+    result: JsonValue = None
+    error: str | None = None
+    waits: PendingApproval | None = None
+
+
+def drop_oversized_results(steps: list[StepReport]) -> list[StepReport]:
+    """Drop all results if together they are too large for a report. They remain in the ledger."""
+    if len(to_json([step.result for step in steps])) <= _MAX_REPORT_RESULT_BYTES:
+        return steps
+    return [step.model_copy(update={"result": None}) for step in steps]
+
+
+_MAX_STEP_ERROR_CHARS = 2_000
+
+
+class Outcome(StrEnum):
+    """The outcome of a saga. `LEFT` means that it failed and closed, but an operator left an effect in place."""
+
+    RUNNING = "running"
+    COMPLETED = "completed"
+    UNDONE = "undone"
+    CANCELED = "canceled"
+    INCOMPLETE = "incomplete"
+    LEFT = "left"
+
+
+class SagaReport(BaseModel):
+    """A saga's outcome and steps, as found in failure details, in the ledger and in `--json` output.
+
+    Attributes:
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        outcome: The overall outcome.
+        failed_at: The step that failed, or None.
+        error: The original error message, or None.
+        steps: Up to 30 steps in start order, preferring outstanding steps, then the newest. The ledger has them all.
+        counts: Totals that include unlisted steps, or None if all steps are listed.
+        beside: Untracked calls: activities and child workflows that ran in the saga block without an undo.
+    """
+
+    saga: str
+    outcome: Outcome
+    failed_at: str | None = None
+    error: str | None = None
+    steps: list[StepReport] = []
+    counts: StepCounts | None = None
+    beside: list[str] = []
+
+    @property
+    def left(self) -> list[StepReport]:
+        """The listed steps that could not be undone."""
+        return [step for step in self.steps if step.compensation is CompensationStatus.FAILED]
+
+    @property
+    def tally(self) -> StepCounts:
+        """The step counts by status, including unlisted steps."""
+        if self.counts is not None:
+            return self.counts
+        grades = [step.restoration.grade for step in self.steps if step.restoration is not None]
+        return StepCounts(
+            steps=len(self.steps),
+            standing=len(self.left),
+            undone=sum(step.state is RecordState.UNDONE and step.changed for step in self.steps),
+            residue=grades.count(Grade.RESIDUE),
+        )
+
+
+def to_step_report(record: Record, *, unwound: bool) -> StepReport:
+    """Convert a step record to its report entry."""
+    remains = not has_no_outstanding_effect(record)
+    compensation = get_step_undo_status(record.state, changed=record.changed, remains=remains)
+    return StepReport(
+        step=record.step,
+        tool=record.tool,
+        summary=record.summary,
+        state=record.state,
+        compensation=compensation if unwound else None,
+        restoration=record.restoration,
+        changed=record.changed,
+        recovered_by_lookup=record.recovered,
+        result=record.result,
+        error=record.error and record.error[:_MAX_STEP_ERROR_CHARS],
+        waits=record.waits,
+    )
+
+
+def with_undo_status(step: StepReport) -> StepReport:
+    """Return a step of a failed saga with the status that follows from its last known state."""
+    is_outstanding = step.state in OUTSTANDING_STATES and step.changed
+    remains = is_outstanding or step.compensation is CompensationStatus.FAILED
+    status = get_step_undo_status(step.state, changed=step.changed, remains=remains)
+    return step.model_copy(update={"compensation": status})
+
+
+def get_step_undo_status(state: RecordState, *, changed: bool, remains: bool) -> CompensationStatus:
+    """Return a step's status after an unwind. `remains` means that its effect is, or may be, still in place."""
+    if remains:
+        return CompensationStatus.FAILED
+    was_undone = state is RecordState.UNDONE and changed
+    return CompensationStatus.COMPENSATED if was_undone else CompensationStatus.NOT_NEEDED

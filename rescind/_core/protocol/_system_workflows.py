@@ -1,0 +1,195 @@
+"""The task queue, IDs and inputs of the system workflows `rescind.Reconcile` and `rescind.UndoSaga`."""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import datetime
+
+from pydantic import BaseModel, Field
+
+from rescind._core.contract._errors import truncate_text
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
+from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, Proof
+from rescind._core.protocol._payloads import truncate_summary
+
+OPERATIONS_QUEUE = "rescind-operations"
+"""The task queue of the system worker that runs alongside each application worker.
+
+Applications in one namespace share this queue, and not all of them have a given saga's tools. System workflows
+therefore schedule a tool's activities on the queue that ran the step. Ledger activities and alerts run on a queue of
+the saga's application, or on the system workflow's own queue if that is unknown or has no workers.
+"""
+
+OPERATIONS_QUEUE_V5 = "rescind-operations-v5"
+"""Takes the system workflows of sagas that need ledger version 5. Earlier releases do not poll it."""
+
+OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
+
+SYSTEM_WORKFLOW_VERSION = 5
+"""The highest `min_version` of a saga that this release's system workflows can process."""
+
+
+def choose_operations_queue(min_version: int) -> str:
+    """Return the task queue for the system workflows of a saga with this minimum ledger version."""
+    return OPERATIONS_QUEUE_V5 if min_version >= SYSTEM_WORKFLOW_VERSION else OPERATIONS_QUEUE
+
+
+def make_system_workflow_id(kind: str, saga: str, longest: int = MAX_ID_BYTES) -> str:
+    """Return `kind/saga`, hashing the saga ID if the result exceeds `longest` bytes.
+
+    A workflow that starts a child with an overlong ID would hang.
+    """
+    full_id = f"{kind}/{saga}"
+    if len(full_id.encode()) <= longest:
+        return full_id
+    return f"{kind}/{hashlib.sha256(saga.encode()).hexdigest()}"
+
+
+_MAX_CLOSED_STEPS, _MAX_RESOLUTION_CHARS = 500, 600
+
+
+class ReconciliationProgress(BaseModel):
+    """The state that a reconciliation carries across continue-as-new.
+
+    Attributes:
+        alerts: The number of alerts since the last new effect.
+        all_alerts: The total number of alerts.
+        next_alert: When the next alert is due. None before the first poll.
+        retries: The number of automatic retries since the last new effect.
+        next_retry: When the next retry is due.
+        seen: The steps that operators have been alerted to.
+        closed: How the most recently closed steps were resolved, by step.
+        told: The channels that delivered an alert. They are also notified when the reconciliation ends.
+    """
+
+    alerts: int = 0
+    all_alerts: int = 0
+    next_alert: datetime | None = None
+    retries: int = 0
+    next_retry: datetime | None = None
+    seen: list[str] = []
+    closed: dict[str, str] = {}
+    told: list[str] = []
+
+    def close(self, step: str, resolution: str) -> None:
+        """Record how a step was resolved. Every alert carries these entries, so the oldest are dropped."""
+        self.closed.pop(step, None)
+        self.closed[step] = truncate_text(resolution, _MAX_RESOLUTION_CHARS)
+        if len(self.closed) > _MAX_CLOSED_STEPS:
+            del self.closed[next(iter(self.closed))]
+
+
+class ReconcileInput(BaseModel):
+    """The input of `rescind.Reconcile`.
+
+    Attributes:
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        task_queue: The task queue that has the saga's tools, or None for this workflow's queue.
+        reference: The saga's business reference, such as an order number.
+        progress: The state from the previous run.
+        longest_history: The number of history events after which the workflow continues as new.
+    """
+
+    saga: str
+    task_queue: str | None = None
+    reference: str | None = None
+    progress: ReconciliationProgress = ReconciliationProgress()
+    longest_history: int = 2_000
+
+
+class Reconciled(FrozenModel):
+    """The result of a reconciliation: how each step was resolved, for up to the last 500 steps."""
+
+    saga: str
+    closed: dict[str, str]
+
+
+RECONCILE_WORKFLOW = "rescind.Reconcile"
+REFRESH_SIGNAL = "look_again"
+RETRY_NOW_SIGNAL = "rescind_retry_now"
+
+
+def reconciliation_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
+    """Return the workflow ID of a saga's reconciliation, hashed if it exceeds `longest` bytes."""
+    return make_system_workflow_id("rescind-reconcile", saga, longest)
+
+
+def format_reconciliation_summary(params: ReconcileInput) -> str:
+    """Return the static summary for the Web UI."""
+    reference = params.reference or parse_saga_id(params.saga).short_name
+    return truncate_summary(escape_markdown(f"{reference} needs an operator"))
+
+
+def format_static_reconciliation_details(saga: str) -> str:
+    """Return the static details, which the Web UI shows even without a running worker."""
+    workflow_id, run = split_saga_id(saga)
+    return (
+        f"The saga of workflow {escape_markdown(workflow_id)}, run `{run}`, could not be undone completely. The "
+        "current details list the unresolved steps. Send the Update retry, resolve, waive, confirm or absent with "
+        '`{"step": "...", "who": "...", "note": "..."}`.'
+    )
+
+
+UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
+
+
+def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
+    """Return the ID of a saga's undo workflow, hashed if it exceeds `longest` bytes. Only one runs at a time."""
+    return make_system_workflow_id("rescind-undo", saga, longest)
+
+
+SWEEPER_NAME = "the sweeper"
+"""The `who` of an automatic undo."""
+
+REQUESTED_UNDO_PREFIX = "undone after the fact, "
+"""Prefixes a report's error if the undo was requested rather than caused by a failure. Stored and parsed."""
+
+
+def format_undo_reason(failed_at: str | None, error: str) -> str:
+    """Describe why a saga was undone: the failed step and its error, or who requested the undo."""
+    return error if error.startswith(REQUESTED_UNDO_PREFIX) else f"{failed_at or 'the saga'} failed: {error}"
+
+
+class UndoSagaInput(FrozenModel):
+    """The input of `rescind.UndoSaga`.
+
+    Attributes:
+        saga: The saga ID, `workflow_id/first_execution_run_id`.
+        who: The requester's name, up to 200 characters. A name that a worker verifies from `proof` replaces it.
+        why: The reason, for the report and the journal.
+        committed: Allow undoing a committed saga. The sweeper never sets this.
+        steps: The steps to undo, or None for the whole saga.
+        task_queue: The task queue that has the saga's tools, or None if unknown.
+        epoch: The epoch already claimed, in a continued run.
+        below: The position in the step order from which a continued run resumes.
+        page: The number of steps to undo per run, or None for the worker's setting.
+        let_stand: Irreversible steps that the requester agrees to leave in place. They raise no alert.
+        min_version: The saga's minimum ledger version, which selects the undo workflow's task queue.
+        proof: The requester's proof of identity. Workers with an operator policy need it unless the undo is automatic.
+        request_id: Set by the undo workflow to its first run ID.
+        has_parent: Set by the undo workflow if another workflow started it, rather than a client.
+        workflow_version: Set by the undo workflow for its claim activity. Workflow code of earlier releases drops it.
+    """
+
+    saga: str
+    who: OperatorName
+    why: str
+    let_stand: tuple[str, ...] = ()
+    committed: bool = False
+    steps: tuple[str, ...] | None = None
+    task_queue: str | None = None
+    epoch: int | None = None
+    below: tuple[int, ...] | None = None
+    page: int | None = Field(default=None, ge=1)
+    min_version: int = 0
+    proof: Proof | None = None
+    request_id: str = ""
+    has_parent: bool = False
+    workflow_version: int = 0
+
+    @property
+    def note(self) -> str | None:
+        """The reason, as the note of the requester's approval and waivers."""
+        return self.why[:MAX_NOTE_CHARS].strip() or None

@@ -1,0 +1,1 @@
+"""Reconciliation: one durable workflow for each saga with steps that are stuck or in doubt."""

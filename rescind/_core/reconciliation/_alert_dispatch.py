@@ -1,0 +1,130 @@
+"""Builds a reconciliation's alerts and sends them to the alert channels."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+
+from temporalio import workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError, is_cancelled_exception
+
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._keys import parse_saga_id, provider_key
+from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._system_workflows import ReconcileInput, ReconciliationProgress
+from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, OpenLine, Severity
+from rescind._core.reconciliation._payloads import (
+    ReconciliationStatus,
+    UnresolvedStep,
+    format_unresolved_cause,
+    get_suggested_action,
+)
+
+AlertSender = Callable[[str, Alert, timedelta], Awaitable[None]]
+
+
+class SendAlertInput(FrozenModel):
+    """Input of the activity that sends one alert to one channel."""
+
+    channel: str
+    alert: Alert
+
+
+SEND_ALERT_ACTIVITY: ActivitySpec[SendAlertInput, None] = ActivitySpec(
+    "rescind.alert",
+    SendAlertInput,
+    None,
+    start_to_close=timedelta(seconds=30),
+    retry_policy=RetryPolicy(initial_interval=timedelta(seconds=1), maximum_interval=timedelta(minutes=1)),
+)
+
+
+class AlertDispatcher:
+    """Sends the alerts of one reconciliation.
+
+    Attributes:
+        delivery_errors: The error for each channel that failed to deliver the last alert.
+        was_interrupted: Whether an alert was cancelled before every channel delivered it.
+    """
+
+    def __init__(self, params: ReconcileInput, send: AlertSender, progress: ReconciliationProgress) -> None:
+        self.delivery_errors: dict[str, str] = {}
+        self.was_interrupted = False
+        self._params, self._send, self._progress = params, send, progress
+        self._delivery_task: asyncio.Task[None] | None = None
+
+    def start_delivery(self, status: ReconciliationStatus, number: int) -> None:
+        """Log an alert and send it in the background. Only log it if the previous alert is still being sent."""
+        alert = self._build_alert(status, number)
+        log = workflow.logger.critical if alert.severity is Severity.CRITICAL else workflow.logger.error
+        log(alert.text)
+        if self._delivery_task is None or self._delivery_task.done():
+            self._delivery_task = asyncio.create_task(self._send_to_channels(status, status.channels, alert))
+
+    async def cancel_pending(self) -> None:
+        """Cancel delivery and wait for the current attempt, which may already have reached its channel."""
+        if self._delivery_task is not None and not self._delivery_task.done():
+            self._delivery_task.cancel()
+            await workflow.wait([self._delivery_task])
+            # A task that had not started has no activity to report the cancellation.
+            self.was_interrupted |= self._delivery_task.cancelled()
+
+    async def send_all_clear(self, status: ReconciliationStatus) -> None:
+        """Notify the channels that received an alert that all steps are resolved."""
+        channels = [name for name in status.channels if name in self._progress.told]
+        await self._send_to_channels(status, channels, self._build_alert(status, 0))
+
+    async def _send_to_channels(
+        self, status: ReconciliationStatus, channels: list[str], alert: Alert
+    ) -> None:
+        await asyncio.gather(*(self._send_to_channel(channel, status, alert) for channel in channels))
+
+    async def _send_to_channel(self, channel: str, status: ReconciliationStatus, alert: Alert) -> None:
+        try:
+            await self._send(channel, alert, status.pace.alert_for)
+        except ActivityError as error:
+            if is_cancelled_exception(error):
+                self.was_interrupted = True
+                return
+            self.delivery_errors[channel] = get_cause_message(error)
+            workflow.logger.error(
+                f"alert {alert.key} was not delivered to {channel}: {get_cause_message(error)}"
+            )
+        else:
+            self.delivery_errors.pop(channel, None)
+            if channel not in self._progress.told:
+                self._progress.told.append(channel)
+
+    def _build_alert(self, status: ReconciliationStatus, number: int) -> Alert:
+        params = self._params
+        return Alert(
+            key=provider_key(f"{params.saga}/alert/{workflow.info().first_execution_run_id}/{number}"),
+            number=number,
+            severity=get_alert_severity(status),
+            reference=params.reference or parse_saga_id(params.saga).short_name,
+            saga=params.saga,
+            error=status.error,
+            failed_at=status.failed_at,
+            total=status.total,
+            effects=[_to_alert_line(step) for step in status.steps[:MAX_ALERT_ITEMS]],
+            closed=[f"{step}: {message}" for step, message in self._progress.closed.items()],
+        )
+
+
+def get_alert_severity(status: ReconciliationStatus) -> Severity:
+    """Return CRITICAL if an irreversible step is still applied, otherwise HIGH."""
+    return Severity.CRITICAL if any(step.is_irreversible for step in status.steps) else Severity.HIGH
+
+
+def _to_alert_line(step: UnresolvedStep) -> OpenLine:
+    return OpenLine(
+        step=step.step,
+        summary=step.summary,
+        how=format_unresolved_cause(step.how),
+        since=step.since,
+        known=step.known,
+        to_do=get_suggested_action(step.how),
+    )

@@ -1,0 +1,230 @@
+"""Alert models, the alert channel protocol and the alert and retry schedule."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Annotated, Protocol, TypeAlias, runtime_checkable
+from urllib.parse import quote, urlsplit
+
+from pydantic import Field
+
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._system_workflows import format_undo_reason
+
+MAX_ALERT_ITEMS = 30
+"""Maximum number of steps or findings listed in an alert. The rest are only counted."""
+
+
+class Severity(StrEnum):
+    """Alert severity: CRITICAL if an irreversible step is still applied, otherwise HIGH."""
+
+    HIGH = "high"
+    CRITICAL = "critical"
+
+
+class OpenLine(FrozenModel):
+    """An unresolved step in an alert.
+
+    Attributes:
+        step: The step ID.
+        summary: A one-line description of the step.
+        how: Why the step is unresolved, such as "undo failed".
+        since: When the step first needed an operator.
+        known: The last error, or why the outcome is unknown.
+        to_do: The suggested action.
+    """
+
+    step: str
+    summary: str
+    how: str
+    since: datetime
+    known: str
+    to_do: str
+
+
+class SweepFinding(FrozenModel):
+    """A sweep finding: a problem that the sweeper cannot resolve automatically.
+
+    Attributes:
+        key: Identifies the finding across sweeps.
+        what: The problem.
+        world: The resulting state of the external systems.
+        to_do: The suggested action.
+    """
+
+    key: str
+    what: str
+    world: str
+    to_do: str
+
+    @property
+    def text(self) -> str:
+        """The finding as plain text."""
+        return f"{self.what}\n  state: {self.world}\n  action: {self.to_do}"
+
+
+class Alert(FrozenModel):
+    """A notification about a saga that needs an operator, or about sweep findings.
+
+    Attributes:
+        key: An idempotency key, the same for every delivery attempt of this alert.
+        number: The sequence number, from 1. The final all-clear has number 0.
+        severity: The alert's severity.
+        reference: The saga's business reference, by default the workflow ID.
+        saga: `<workflow ID>/<first run ID>`, as accepted by the CLI. None for sweep findings.
+        error: The provider's message for the error that failed the saga.
+        failed_at: The step that failed.
+        total: The number of unresolved steps or open findings.
+        effects: The newest unresolved steps.
+        questions: The sweep findings, oldest first.
+        closed: One line for each step that has been resolved.
+        url: The saga's page in the console, or its start page for sweep findings. None without a console URL.
+    """
+
+    key: str
+    number: int
+    severity: Severity
+    reference: str
+    saga: str | None = None
+    error: str | None = None
+    failed_at: str | None = None
+    total: int = 0
+    effects: list[OpenLine] = Field(default=[])
+    questions: list[SweepFinding] = Field(default=[])
+    closed: list[str] = Field(default=[])
+    url: str | None = None
+
+    @property
+    def headline(self) -> str:
+        """A one-line summary with the reference and the number of unresolved items."""
+        if not self.number:
+            return f"{self.reference}: all resolved"
+        noun = "finding" if self.questions else "step"
+        count = f"1 {noun}" if self.total == 1 else f"{self.total} {noun}s"
+        return f"{self.severity.value.upper()}: {self.reference} needs an operator: {count} unresolved"
+
+    @property
+    def text(self) -> str:
+        """The full alert as plain text."""
+        lines = [self.headline + ".", *([self.url] if self.url else [])]
+        if self.error:
+            lines.append(f"Cause: {format_undo_reason(self.failed_at, self.error)}")
+        for effect in self.effects:
+            lines += [
+                "",
+                f"- {effect.step} ({effect.summary}): {effect.how}, since {effect.since:%Y-%m-%d %H:%M} UTC",
+                f"  details: {effect.known}",
+                f"  action: {effect.to_do}",
+            ]
+        for finding in self.questions:
+            lines += ["", f"- {finding.text}"]
+        if more := self.total - len(self.effects) - len(self.questions):
+            lines += ["", f"And {more} more."]
+        if self.closed:
+            lines += ["", *(f"- {line}" for line in self.closed)]
+        footer = f"Saga {self.saga}, alert {self.key}" if self.saga else f"Alert {self.key}"
+        return "\n".join([*lines, "", footer])
+
+
+@runtime_checkable
+class AlertChannel(Protocol):
+    """A destination for alerts. Implement this protocol and pass instances to the plugin.
+
+    `send` runs in an activity on the application's worker, so it can use any client. If it raises, it is retried for
+    `Pace.alert_for`. A failed delivery is logged and blocks neither other channels nor the reconciliation. `send` may
+    be called more than once with the same `alert.key`.
+    """
+
+    @property
+    def name(self) -> str:
+        """The channel's name, unique in the application and stable across deployments."""
+        ...
+
+    async def send(self, alert: Alert) -> None:
+        """Deliver the alert."""
+        ...
+
+
+ScheduleDelay: TypeAlias = Annotated[timedelta, Field(ge=timedelta(milliseconds=100))]
+
+
+class Pace(FrozenModel, extra="forbid"):
+    """The alert and retry schedule of a reconciliation.
+
+    The first alert is sent immediately. By default, reminders follow after 15 minutes, after another hour and then
+    daily. A failed undo is retried after 1, 5, 15 and 60 minutes and then every 6 hours: at most 8 times on the first
+    day and 4 times a day after that.
+
+    Attributes:
+        alerts: The delays before the second alert, the third, and so on.
+        alert_every: The delay between alerts once `alerts` is exhausted.
+        retries: The delays before the first automatic retry, the second, and so on.
+        retry_every: The delay between retries once `retries` is exhausted.
+        alert_for: How long to retry the delivery of one alert on a failing channel.
+    """
+
+    alerts: tuple[ScheduleDelay, ...] = (timedelta(minutes=15), timedelta(hours=1))
+    alert_every: ScheduleDelay = timedelta(days=1)
+    retries: tuple[ScheduleDelay, ...] = (
+        timedelta(minutes=1),
+        timedelta(minutes=5),
+        timedelta(minutes=15),
+        timedelta(hours=1),
+    )
+    retry_every: ScheduleDelay = timedelta(hours=6)
+    alert_for: ScheduleDelay = timedelta(minutes=10)
+
+    def before_alert(self, number: int) -> timedelta:
+        """Return the delay between alert `number` (counted from 1) and the next alert."""
+        return self.alerts[number - 1] if number <= len(self.alerts) else self.alert_every
+
+    def before_retry(self, number: int) -> timedelta:
+        """Return the delay before retry `number` (counted from 1)."""
+        return self.retries[number - 1] if number <= len(self.retries) else self.retry_every
+
+
+@dataclass(frozen=True)
+class AlertConfig:
+    """A worker's alert channels and schedule, and the URL of the console that its alerts link to."""
+
+    channels: tuple[AlertChannel, ...] = ()
+    pace: Pace = field(default_factory=Pace)
+    console_url: str | None = None
+
+    def add_link(self, alert: Alert, ledger_id: str | None) -> Alert:
+        """Return the alert with the URL of its saga's page, if a console URL is configured."""
+        if self.console_url is None:
+            return alert
+        path = format_saga_path(ledger_id) if ledger_id else "/"
+        return alert.model_copy(update={"url": f"{self.console_url}{path}"})
+
+
+def format_saga_path(ledger_id: str) -> str:
+    """Return the path of a saga's page. Browsers would normalize an ID such as `a/../b` outside the query."""
+    return f"/saga?id={quote(ledger_id, safe='')}"
+
+
+def resolve_console_url(url: str | None) -> str | None:
+    """Return the origin in `url` or `RESCIND_CONSOLE_URL`, or None. Raise `ValueError` if it is not an origin."""
+    url = url or os.environ.get("RESCIND_CONSOLE_URL")
+    if not url:
+        return None
+    parts = urlsplit(url.lower())
+    origin = f"{parts.scheme}://{parts.netloc}"
+    if (
+        parts.scheme not in _DEFAULT_PORTS
+        or not parts.hostname
+        or "@" in origin
+        or url.lower().rstrip("/") != origin
+    ):
+        raise ValueError(
+            f"The console URL {url!r} is not an origin. Nothing was started. Set RESCIND_CONSOLE_URL to a scheme and a "
+            "host without a path, such as https://rescind.example.com."
+        )
+    return origin.removesuffix(_DEFAULT_PORTS[parts.scheme])
+
+
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}

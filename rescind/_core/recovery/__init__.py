@@ -1,0 +1,1 @@
+"""Undoes sagas whose workflow has closed: undo after completion, and the sweeper."""

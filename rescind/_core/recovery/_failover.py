@@ -1,0 +1,185 @@
+"""Notices a database failover in each worker, and repairs the ledger in one of them while sagas are paused."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections.abc import AsyncGenerator, Coroutine
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+
+from pydantic import JsonValue
+from temporalio.client import Client
+
+from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._failover import REPAIR_EPOCH
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._payloads import build_undo_spec
+from rescind._core.recovery._history_scan import scan_histories
+from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
+from rescind._core.recovery._sweep_workflow import fetch_sweep_count
+from rescind._core.worker._existing_activities import can_duplicate, choose_repeat
+from rescind._core.worker._isolation import build_step_isolation
+from rescind._core.worker._ledger import AttemptMemory
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._start_recovery import request_recovery
+
+_LOG = logging.getLogger(__name__)
+
+_POLL_SECONDS = 2.0
+_PAUSED_POLL_SECONDS = 0.5
+
+_REPORT_SECONDS = 3.0
+"""How long a repair waits for the other workers, and for Temporal's visibility store."""
+
+_RETRY_SECONDS = 12.0
+"""Longer than the lease, so that another worker takes over after a failed repair."""
+
+_TOOL_SETTINGS_SECONDS = 30.0
+
+_MAX_CLOCK_SKEW = timedelta(minutes=1)
+
+
+async def repair_ledger(
+    client: Client, ledger: Ledger, namespace_id: str, who: str, *, skip_unreadable: bool = False
+) -> set[str]:
+    """Restore the lost writes of a paused ledger and resume its sagas. Return the IDs of the repaired sagas.
+
+    If this raises, the sagas stay paused and the call can be repeated.
+    """
+    rebuilder = LedgerRebuilder(ledger, namespace_id)
+    async with run_in_background(_renew_lease(ledger, namespace_id, who)):
+        while (status := await ledger.watch_timeline(namespace_id, who)).is_paused:
+            await asyncio.sleep(_REPORT_SECONDS)
+            activities = await scan_histories(
+                client, status.complete_at - _MAX_CLOCK_SKEW, skip_unreadable=skip_unreadable
+            )
+            await asyncio.sleep(_REPORT_SECONDS)  # workers report the attempts that the scan has counted
+            await rebuilder.apply(activities)
+            await _wait_for_tool_settings(ledger, namespace_id)
+            await ledger.compare(namespace_id, await fetch_sweep_count(client), is_look=False)
+            await ledger.finish_repair(namespace_id, status.timeline, who)
+    return rebuilder.restored
+
+
+async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
+    """Wait for the workers that have the tools, since only they know the locks of unfinished steps."""
+    for _ in range(int(_TOOL_SETTINGS_SECONDS / _PAUSED_POLL_SECONDS)):
+        if not (await ledger.watch_timeline(namespace_id)).has_incomplete:
+            return
+        await asyncio.sleep(_PAUSED_POLL_SECONDS)
+
+
+async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:
+    while True:
+        await asyncio.sleep(_POLL_SECONDS)
+        with suppress(LedgerUnavailable):
+            await ledger.watch_timeline(namespace_id, who)
+
+
+@asynccontextmanager
+async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator[None]:
+    """Run `work` during the block, then cancel it and wait until it has ended."""
+    task = asyncio.create_task(work)
+    try:
+        yield
+    finally:
+        while not task.done():  # a database error can replace the cancellation
+            task.cancel()
+            await asyncio.wait([task], timeout=_PAUSED_POLL_SECONDS)
+
+
+class FailoverWatcher(AttemptMemory):
+    """One worker's part in a repair. Add it to the worker's interceptors."""
+
+    def __init__(self, runtime: WorkerRuntime) -> None:
+        super().__init__()
+        self._runtime, self._name = runtime, f"worker {uuid.uuid4()}"
+        self._is_repairer = asyncio.Event()
+        self._is_backing_off = False
+
+    @asynccontextmanager
+    async def watch(self, client: Client, task_queue: str) -> AsyncGenerator[None]:
+        """Watch the ledger during the block. The first check comes before the worker's first step."""
+        delay = await self._check(task_queue)
+        async with (
+            run_in_background(self._poll(task_queue, delay)),
+            run_in_background(self._repair(client)),
+        ):
+            yield
+
+    async def _poll(self, task_queue: str, delay: float) -> None:
+        while True:
+            await asyncio.sleep(delay)
+            delay = await self._check(task_queue)
+
+    async def _check(self, task_queue: str) -> float:
+        """Contribute to a repair if there is one, and return the seconds until the next check."""
+        ledger, namespace_id = self._runtime.ledger, self._runtime.namespace_id
+        try:
+            status = await ledger.watch_timeline(namespace_id, None if self._is_backing_off else self._name)
+            if status.is_repairer:
+                self._is_repairer.set()
+            if status.is_paused:
+                await self.report(ledger, namespace_id, (status.timeline, status.complete_at))
+            else:
+                self.forget_old_attempts()
+            if status.has_incomplete:
+                await self._complete_effects(task_queue)
+        except LedgerUnavailable:
+            return _PAUSED_POLL_SECONDS
+        except Exception:  # noqa: BLE001  (no failure here may end the watch)
+            _LOG.exception("Could not check the ledger for a failover. The check is repeated.")
+            return _RETRY_SECONDS
+        return _PAUSED_POLL_SECONDS if status.is_paused else _POLL_SECONDS
+
+    async def _repair(self, client: Client) -> None:
+        runtime = self._runtime
+        while await self._is_repairer.wait():
+            _LOG.warning(
+                "The ledger's database has failed over. Sagas are paused while it is checked for lost writes."
+            )
+            try:
+                restored = await repair_ledger(client, runtime.ledger, runtime.namespace_id, self._name)
+                _LOG.warning(
+                    "Sagas have resumed. Lost writes of %d sagas were restored from history.", len(restored)
+                )
+                for saga in restored:
+                    await request_recovery(client, runtime, saga)
+            except Exception:  # noqa: BLE001  (every failure is retried)
+                _LOG.exception(
+                    "The repair of the ledger failed. Sagas stay paused, and the repair is repeated."
+                )
+                self._is_backing_off = True
+                await asyncio.sleep(_RETRY_SECONDS)
+                self._is_backing_off = False
+            self._is_repairer.clear()
+
+    async def _complete_effects(self, task_queue: str) -> None:
+        """Add what only a worker with the tool knows to the effects that were rebuilt."""
+        ledger, catalogue = self._runtime.ledger, self._runtime.catalogue
+        names = [tool.name for tool in catalogue]
+        while effects := await ledger.list_incomplete(self._runtime.namespace_id, task_queue, names):
+            for effect in effects:
+                tool = catalogue[effect.tool]
+                address = EffectAddress(effect.saga, REPAIR_EPOCH, effect.key, ())
+                await ledger.restore_locks(address, build_step_isolation(tool, effect.request))
+                await ledger.complete_effect(effect, _describe_tool(tool, task_queue))
+
+
+def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
+    repeat = choose_repeat(tool, has_own_heartbeats=False)
+    return {
+        "version": tool.version,
+        "repeat": repeat.value,
+        "late": tool.late_for.total_seconds(),
+        "origin": {
+            "undo": build_undo_spec(tool).model_dump(mode="json") | {"queue": task_queue},
+            "may_duplicate": can_duplicate(tool, repeat),
+            "risk": tool.risk.value,
+            "undo_within": tool.undo_within.total_seconds() if tool.undo_within else None,
+        },
+    }

@@ -1,0 +1,347 @@
+"""Repeats the ledger writes of the activities in Temporal's histories. Writes that were not lost change nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+from pydantic import JsonValue
+from temporalio.client import Client
+
+from rescind._core.approvals._payloads import (
+    RECORD_DECISION_ACTIVITY,
+    REQUEST_APPROVAL_ACTIVITY,
+    ApprovalStatus,
+    RecordDecisionInput,
+    RequestApprovalInput,
+)
+from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._tool import Risk
+from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._errors import IllegalTransition, SagaPurged
+from rescind._core.ledger._failover import REPAIR_EPOCH, RestoredStep
+from rescind._core.ledger._operator_calls import LookupFinding
+from rescind._core.ledger._results import EffectAddress, StepIsolation
+from rescind._core.protocol import _saga_activities
+from rescind._core.protocol._keys import get_application_queue, make_effect_key
+from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
+from rescind._core.protocol._payloads import (
+    GENERIC_SETTLE_ACTIVITY,
+    UNKNOWN_TOOL_UNDO_SPEC,
+    StepOrigin,
+    UsedResources,
+)
+from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
+from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
+from rescind._core.protocol._system_workflows import undo_id
+from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
+from rescind._core.reconciliation._payloads import OperatorActionInput, OperatorActionResult
+from rescind._core.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
+from rescind._core.recovery._history import root_failure_message
+from rescind._core.recovery._history_scan import SagaActivity, scan_histories
+from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind._core.worker._approvals import record_approval_request
+
+_INTERNAL_STEP_ACTIVITIES = (
+    GENERIC_SETTLE_ACTIVITY,
+    _saga_activities.MARK_STUCK_ACTIVITY.name,
+    FINISH_REMOTE_ACTIVITY.name,
+)
+
+_StepWrite = tuple[EffectAddress, RestoredStep, JsonValue]
+"""A step to restore, with the result of its forward activity."""
+
+
+class LedgerRebuilder:
+    """Restores the steps first, and then the locks, approvals, seals, claims and decisions in their original order.
+
+    Attributes:
+        restored: The IDs of the sagas of which a step or a state was missing.
+    """
+
+    def __init__(self, ledger: Ledger, namespace_id: str) -> None:
+        self._ledger, self._namespace_id = ledger, namespace_id
+        self.restored: set[str] = set()
+
+    async def apply(self, activities: Sequence[SagaActivity]) -> None:
+        """Restore the writes of activities that are in the order in which they ended."""
+        await self._restore_steps(activities)
+        last_requests = {
+            self._address(item): item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name
+        }
+        for activity in activities:
+            is_superseded = (
+                activity.name == REQUEST_APPROVAL_ACTIVITY.name
+                and last_requests[self._address(activity)] is not activity
+            )
+            if activity.has_succeeded and not is_superseded:
+                with suppress(IllegalTransition):  # the saga was purged, or has moved on
+                    await self._restore_decision(activity)
+                    if await self._restore_saga_state(activity):
+                        self.restored.add(activity.saga)
+
+    def _address(self, activity: SagaActivity) -> EffectAddress:
+        params = activity.params
+        key = make_effect_key(activity.saga, params.get("step") or params.get("requester", ""))
+        return EffectAddress(
+            f"{self._namespace_id}/{activity.saga}", REPAIR_EPOCH, key, tuple(params.get("seq", ()))
+        )
+
+    def collect_steps(self, activities: Sequence[SagaActivity]) -> dict[EffectAddress, RestoredStep]:
+        """Return the last state of each step that the activities show."""
+        steps: dict[EffectAddress, RestoredStep] = {}
+        for activity in filter(_is_step_activity, activities):
+            address = self._address(activity)
+            known = steps.get(address)
+            if known is None or (
+                "request" in activity.params and known.state in (RecordState.INTENDED, RecordState.ABSENT)
+            ):
+                known = steps[address] = _start_step(activity)
+            _advance_step(known, activity)
+        return steps
+
+    async def _restore_steps(self, activities: Sequence[SagaActivity]) -> None:
+        steps = self.collect_steps(activities)
+        recorded = await self._ledger.effect_states(address.key for address in steps)
+        lost = {
+            address: step
+            for address, step in steps.items()
+            if step.state is RecordState.INTENDED or step.state is not recorded.get(address.key)
+        }
+        await self._restore_used_approvals(activities, lost)
+        for address, step, result in self._order_writes(activities, lost):
+            with suppress(IllegalTransition):
+                if await self._ledger.restore_step(address, step):
+                    self.restored.add(address.saga.removeprefix(f"{self._namespace_id}/"))
+                    if step.only_start and isinstance(result, dict) and result.get("used"):
+                        used = UsedResources.model_validate(result["used"])
+                        isolation = StepIsolation(used.resources, used.lock, used.detects_conflicts)
+                        await self._ledger.restore_locks(address, isolation)
+
+    def _order_writes(
+        self, activities: Sequence[SagaActivity], steps: Mapping[EffectAddress, RestoredStep]
+    ) -> list[_StepWrite]:
+        """Return the starts and ends of the calls by time, because conflict detection compares their order."""
+        calls: dict[EffectAddress, SagaActivity] = {}
+        for activity in filter(_is_step_activity, activities):
+            known = calls.get(address := self._address(activity))
+            if known is None or ("request" in activity.params and not known.has_succeeded):
+                calls[address] = activity
+        writes: list[tuple[datetime, _StepWrite]] = []
+        for address, step in steps.items():
+            call, has_ended = calls[address], step.state is not RecordState.INTENDED
+            start = step.model_copy(update={"only_start": has_ended})
+            writes.append((call.scheduled_at or call.last_active, (address, start, call.result)))
+            if has_ended:
+                writes.append((call.last_active, (address, step, call.result)))
+        return [write for _, write in sorted(writes, key=lambda item: item[0])]
+
+    async def _restore_used_approvals(
+        self, activities: Sequence[SagaActivity], steps: Mapping[EffectAddress, RestoredStep]
+    ) -> None:
+        """Restore who approved the steps that took effect. The ledger accepts no request once a step is applied."""
+        applied = (RecordState.APPLIED, RecordState.UNDONE, RecordState.STUCK)
+        keys = {address.key for address, step in steps.items() if step.state in applied}
+        for activity in activities:
+            if activity.has_succeeded and self._address(activity).key in keys:
+                with suppress(IllegalTransition):
+                    await self._restore_approval(activity, elapsed_seconds=0)
+
+    async def _restore_approval(self, activity: SagaActivity, *, elapsed_seconds: float) -> None:
+        address, run = self._address(activity), activity.run
+        if activity.name == REQUEST_APPROVAL_ACTIVITY.name:
+            seconds = max(0, activity.params["seconds"] - elapsed_seconds)
+            request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
+            await record_approval_request(
+                self._ledger, address, request, workflow_id=run.id, run_id=run.run_id
+            )
+        elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:
+            vote = RecordDecisionInput.model_validate(activity.params)
+            await self._ledger.decide(
+                address,
+                digest=vote.digest,
+                verdict=vote.verdict.value,
+                who=ApprovalStatus.model_validate(activity.result).author or vote.who,
+                note=vote.note,
+                word=vote.word,
+            )
+
+    async def _restore_saga_state(self, activity: SagaActivity) -> bool:
+        ledger, saga, params = self._ledger, self._address(activity).saga, activity.params
+        match activity.name:
+            case _saga_activities.SEAL_ACTIVITY_NAME:
+                return await ledger.restore_saga(
+                    saga, SagaState.COMMITTED if params.get("final") else SagaState.SEALED
+                )
+            case _saga_activities.BEGIN_UNWIND_ACTIVITY.name:
+                return await ledger.restore_saga(saga, SagaState.UNWINDING)
+            case (
+                _saga_activities.STORE_REPORT_ACTIVITY.name
+                | _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name
+            ) if activity.saga in self.restored:
+                await ledger.report(saga, REPAIR_EPOCH, params["report"])
+                return True
+            case CLAIM_SAGA_ACTIVITY.name if epoch := activity.result["epoch"]:
+                state = SagaState.UNWINDING if params["steps"] is None else SagaState.COMMITTED
+                part = [make_effect_key(activity.saga, step) for step in params["steps"] or ()]
+                return await ledger.restore_saga(
+                    saga,
+                    state,
+                    epoch=epoch,
+                    owner=undo_id(activity.saga),
+                    part=part,
+                    requester=ClaimSagaResult.model_validate(activity.result).requester,
+                )
+            case _:
+                return False
+
+    async def _restore_decision(self, activity: SagaActivity) -> None:
+        address, run = self._address(activity), activity.run
+        match activity.name:
+            case WAIT_FOR_LOCKS_ACTIVITY.name if activity.params["take"]:
+                await self._ledger.restore_locks(
+                    address, StepIsolation(tuple(activity.params["resources"]), lock=True)
+                )
+            case REQUEST_APPROVAL_ACTIVITY.name | RECORD_DECISION_ACTIVITY.name if run.close_time is None:
+                await self._restore_approval(activity, elapsed_seconds=_seconds_since(activity.last_active))
+            case OPERATOR_ACTION_ACTIVITY.name if activity.result["state"] in CLEARED_STATES:
+                action = OperatorActionInput.model_validate(activity.params)
+                result = OperatorActionResult.model_validate(activity.result)
+                await self._ledger.resolve(
+                    address,
+                    VERDICT_BY_ACTION[action.verb],
+                    who=result.author or action.word.who,
+                    note=action.word.note,
+                    word=f"{run.run_id}/{activity.scheduled.activity_id}",
+                    seen=LookupFinding(result.seen, result.disagrees) if result.seen else None,
+                )
+            case _:
+                pass
+
+
+def _seconds_since(moment: datetime) -> float:
+    return (datetime.now(UTC) - moment).total_seconds()
+
+
+def _is_step_activity(activity: SagaActivity) -> bool:
+    """Return whether the activity runs, settles or undoes a step. Read-only steps have no position."""
+    is_internal = activity.name.startswith("rescind.") and activity.name not in _INTERNAL_STEP_ACTIVITIES
+    return bool(activity.params.get("seq")) and ("asked" in activity.params or not is_internal)
+
+
+def _start_step(activity: SagaActivity) -> RestoredStep:
+    """Describe a step from its first activity. A worker that has the tool replaces the placeholders later."""
+    scheduled, run, is_forward = activity.scheduled, activity.run, "request" in activity.params
+    queue = get_application_queue(scheduled.task_queue.name)
+    origin = StepOrigin(
+        task_queue=queue,
+        workflow_id=run.id,
+        run_id=run.run_id,
+        workflow_type=run.workflow_type,
+        activity_id=scheduled.activity_id,
+        scheduled_at=activity.scheduled_at if is_forward else None,
+        dropped_headers=tuple(sorted(scheduled.header.fields)),
+        undo=UNKNOWN_TOOL_UNDO_SPEC.model_copy(update={"queue": queue, "sensitive": _list_fields(activity)}),
+        risk=Risk.HIGH,
+    )
+    was_blocked = (
+        activity.failure is not None
+        and activity.failure.application_failure_info.type == BLOCKED_FAILURE_TYPE
+    )
+    timeout = scheduled.start_to_close_timeout.ToTimedelta().total_seconds()
+    timeout += activity.params.get("seconds", 0)  # a remote call starts after the activity that records it
+    return RestoredStep(
+        tool=activity.params["tool"],
+        origin=origin.model_dump(mode="json"),
+        request=activity.params.get("request"),
+        activity_attempts=0 if was_blocked else activity.attempts,  # only a step without effect is blocked
+        in_flight=max(0, timeout - _seconds_since(activity.last_active)),
+    )
+
+
+def _list_fields(activity: SagaActivity) -> tuple[str, ...]:
+    """Return the request's fields, all of which are masked as long as the tool is unknown."""
+    request: JsonValue = activity.params.get("request")
+    return tuple(request) if isinstance(request, dict) else ()
+
+
+def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
+    """Apply what an activity's result or failure proves. A timeout or a cancellation proves nothing."""
+    failure, is_undo = activity.failure, "whole" in activity.params
+    match activity.result:
+        case _ if activity.name == _saga_activities.MARK_STUCK_ACTIVITY.name and activity.has_succeeded:
+            step.state, step.error = RecordState.STUCK, f"{step.tool} cannot be undone and needs an operator"
+        case {"grade": _} if is_undo:
+            step.state, step.restoration = RecordState.UNDONE, activity.result
+        case {"state": RecordState.STUCK} if failure:
+            step.state, step.error = RecordState.STUCK, truncate_and_escape(failure.message)
+            outcomes = {"Conflict": "conflict", "Stuck": "failed"}
+            step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
+        case {"state": RecordState.APPLIED, "changed": bool(changed)} if not failure:
+            step.state, step.result, step.changed = RecordState.APPLIED, activity.result["result"], changed
+        case {
+            "state": RecordState.INTENDED,
+            "attempt": int(attempt),
+        }:  # the number that a remote outcome will name
+            step.attempt = attempt
+        case {"state": RecordState.ABSENT | RecordState.IN_DOUBT as state} if not is_undo:
+            step.state = RecordState(state)
+            step.error = (
+                truncate_and_escape(root_failure_message(failure)) if failure else activity.result["why"]
+            )
+        case _:
+            pass
+
+
+_MAX_CLOCK_SKEW = timedelta(minutes=10)
+"""Assumed upper bound on the skew between Temporal's clock and the ledger's."""
+
+_RESTORED_LEDGER_MESSAGE = (
+    "the ledger was restored from an older backup; this step may have run after the backup was taken"
+)
+
+
+async def reconcile_restored_ledger(
+    client: Client, ledger: Ledger, namespace_id: str, *, skip_unreadable: bool = False
+) -> dict[str, RecordState]:
+    """Mark the steps whose attempts may be missing from a restored ledger. Safe to run repeatedly.
+
+    A step is marked if a workflow scheduled it and the ledger has no record, no outcome, or only attempts without
+    effect. The scan covers running workflows and those that closed after the ledger's newest saga started. It skips
+    steps that the history shows as undone or without effect. Sagas that reached their commit, and declared locks, are
+    restored from the history.
+
+    The client needs the application's data converter.
+
+    Returns:
+        The new state by effect key: `in_doubt` needs an operator, and `intended` is settled like a lost response.
+
+    Raises:
+        RescindError: A history cannot be decoded and `skip_unreadable` is not set. Nothing was changed.
+        temporalio.service.RPCError: The server is unavailable. Steps marked so far stay marked.
+        rescind.ledger.LedgerError: The ledger is unavailable. Steps marked so far stay marked.
+    """
+    marked: dict[str, RecordState] = {}
+    cutoff = await _find_restore_cutoff(ledger, namespace_id)
+    activities = await scan_histories(client, cutoff, skip_unreadable=skip_unreadable)
+    sealed = {item.saga for item in activities if item.name == SEAL_ACTIVITY_NAME and item.has_succeeded}
+    rebuilder = LedgerRebuilder(ledger, namespace_id)
+    await rebuilder.apply(
+        [item for item in activities if item.saga in sealed or item.name == WAIT_FOR_LOCKS_ACTIVITY.name]
+    )
+    steps = rebuilder.collect_steps([item for item in activities if item.saga not in sealed])
+    for address, step in steps.items():
+        if step.state in CLEARED_STATES:
+            continue
+        with suppress(SagaPurged):
+            if state := await ledger.mistrust(address, late=step.in_flight, why=_RESTORED_LEDGER_MESSAGE):
+                marked[address.key] = state
+    return marked
+
+
+async def _find_restore_cutoff(ledger: Ledger, namespace_id: str) -> datetime:
+    """Return a time, by Temporal's clock, up to which the ledger is complete."""
+    newest = await ledger.sagas(f"{namespace_id}/", limit=1)
+    return newest[0].started - _MAX_CLOCK_SKEW if newest else datetime.fromtimestamp(0, UTC)

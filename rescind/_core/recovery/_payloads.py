@@ -1,0 +1,61 @@
+"""Payloads shared by the recovery workflows and their activities."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from pydantic import Field
+from temporalio.exceptions import ApplicationError
+
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._report import Record, StepCounts
+from rescind._core.protocol._system_workflows import UndoSagaInput
+
+UNDO_REFUSED = "UndoRefused"
+"""The failure type of an undo that was rejected before it changed anything."""
+
+MAX_PREVIEW_STEPS = 1500
+"""About 500 kB, which is within Temporal's payload limit."""
+
+
+def undo_rejected_error(reason: str) -> ApplicationError:
+    """Build the failure for an undo that was rejected before it started."""
+    message = f"not undone: {reason}. Nothing was changed"
+    return ApplicationError(message, type=UNDO_REFUSED, non_retryable=True)
+
+
+class ClaimSagaResult(FrozenModel):
+    """A claimed saga, or the steps that need approval before it can be claimed.
+
+    Attributes:
+        epoch: The claim's epoch, or None if nothing is outstanding or approval is pending.
+        records: The records that this run undoes or that the report lists.
+        beyond: Counts of the remaining records.
+        take_back: The IDs of the steps that this run undoes.
+        more: Whether steps remain for the next run.
+        critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
+        seen: The saga's epoch before the claim.
+        beside: Untracked calls in the saga's block, if its workflow can still be queried.
+        shown: Whether the `RescindState` search attribute is available.
+        min_version: The saga's minimum ledger version.
+        requester: Who requested the undo, or None if the undo is automatic.
+    """
+
+    epoch: int | None
+    records: list[Record]
+    beyond: StepCounts = StepCounts()
+    take_back: list[str]
+    more: bool = False
+    critical: list[str] = Field(default=[])
+    seen: int = 0
+    beside: list[str] = Field(default=[])
+    shown: bool = False
+    min_version: int = 0
+    requester: Identity | None = None
+
+
+CLAIM_SAGA_ACTIVITY = ActivitySpec(
+    "rescind.take_over", UndoSagaInput, ClaimSagaResult, start_to_close=timedelta(seconds=30)
+)

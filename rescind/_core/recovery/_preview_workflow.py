@@ -1,0 +1,207 @@
+"""The workflow that previews an undo without changing anything."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+
+from pydantic import Field
+from temporalio import workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError
+
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._tool import Risk
+from rescind._core.protocol._payloads import ActivitySpec, StepRef
+from rescind._core.protocol._report import SagaReport
+from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.saga._scheduling import (
+    STEP_ORIGINS_PATCH,
+    is_schedule_to_start_timeout,
+    start_internal_activity,
+)
+
+PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
+
+_PREVIEW_TIMEOUT = timedelta(minutes=2)
+
+_WORKER_WAIT = timedelta(seconds=15)
+
+MAX_CONCURRENT_CHECKS = 5
+
+
+class PreviewUndoInput(FrozenModel):
+    """Selects what to preview: a whole saga, or one step and the steps that depend on it."""
+
+    saga: str
+    step: str | None = None
+    task_queue: str | None = None
+
+
+class StepUndoPreview(FrozenModel):
+    """One step that would be undone.
+
+    Attributes:
+        step: The step ID.
+        tool: The tool's name.
+        summary: A one-line description of the step.
+        state: The step's current state.
+        risk: The tool's risk, or None if the tool is not registered.
+        undo: The tool's description, if the step can be undone.
+        window_left: Seconds left in the undo window, or None if unlimited.
+        found: The lookup's finding, or None if no lookup ran.
+        conflict: Whether the lookup found that the resource has changed since.
+        left: Why the step would not be undone, or None if it would.
+        stays: Whether the step is applied and irreversible.
+        conflict_saga: The saga that has used the resource since, if the ledger knows of one.
+        is_superseded: Whether a later step of the same saga may be what changed the resource.
+    """
+
+    step: str
+    tool: str
+    summary: str
+    state: RecordState
+    risk: str | None = None
+    undo: str = ""
+    window_left: float | None = None
+    found: str | None = None
+    conflict: bool = False
+    left: str | None = None
+    stays: bool = False
+    conflict_saga: str | None = None
+    is_superseded: bool = False
+
+
+class StepCheck(FrozenModel):
+    """A check of the step at `index` in the preview, which must run on that step's own task queue."""
+
+    index: int
+    seq: tuple[int, ...]
+    task_queue: str
+    run_lookup: bool
+
+
+class PreviewStepInput(StepRef):
+    """A step's preview from the ledger alone, to be completed by a worker that has the tool."""
+
+    preview: StepUndoPreview
+    run_lookup: bool
+
+
+class SagaUndoPreview(FrozenModel):
+    """The dry run of an undo.
+
+    Attributes:
+        state: The saga's state.
+        refused: Why the undo would be rejected, or None.
+        steps: The steps that would be undone, in undo order.
+        untouched: Outstanding steps that a partial undo would keep.
+        already: The saga's report, if none of the requested steps is outstanding.
+        checks: The checks that the workflow has yet to run.
+    """
+
+    state: SagaState
+    refused: str | None = None
+    steps: list[StepUndoPreview] = Field(default=[])
+    untouched: list[str] = Field(default=[])
+    already: SagaReport | None = None
+    checks: list[StepCheck] = Field(default=[])
+
+    @property
+    def needs_approval(self) -> bool:
+        """Whether the undo would wait for a second approver."""
+        committed = self.state in (SagaState.COMMITTED, SagaState.SEALED)
+        return committed and any(step.risk == Risk.CRITICAL and not step.left for step in self.steps)
+
+    @property
+    def would_be_clean(self) -> bool:
+        """Whether every selected step is expected to be undone."""
+        return not any(step.left or step.conflict for step in self.steps)
+
+
+PREVIEW_UNDO_ACTIVITY = ActivitySpec(
+    "rescind.preview_undo",
+    PreviewUndoInput,
+    SagaUndoPreview,
+    start_to_close=_PREVIEW_TIMEOUT,
+    retry_policy=RetryPolicy(),
+    wait_for_cancellation=False,
+)
+
+PREVIEW_STEP_ACTIVITY = ActivitySpec(
+    "rescind.preview_step",
+    PreviewStepInput,
+    StepUndoPreview,
+    start_to_close=timedelta(seconds=30),
+    wait_for_cancellation=False,
+)
+
+
+@workflow.defn(name=PREVIEW_UNDO_WORKFLOW)
+class PreviewUndoWorkflow:
+    """Previews an undo by reading the ledger, Temporal and the tools' lookups."""
+
+    @workflow.run
+    async def run(self, params: PreviewUndoInput) -> SagaUndoPreview:
+        """Return the preview."""
+        return await preview_undo(params, activity_id="preview")
+
+
+async def preview_undo(params: PreviewUndoInput, *, activity_id: str | None) -> SagaUndoPreview:
+    """Preview an undo from any workflow."""
+    preview = await start_internal_activity(
+        PREVIEW_UNDO_ACTIVITY,
+        params,
+        activity_id,
+        "preview the undo",
+        queue=params.task_queue,
+        schedule_to_close_timeout=_PREVIEW_TIMEOUT,
+    )
+    if not preview.checks or not workflow.patched(STEP_ORIGINS_PATCH):
+        return preview
+    checker = _StepChecker(params.saga, list(preview.steps))
+    await asyncio.gather(*map(checker.check, preview.checks))
+    return preview.model_copy(update={"steps": checker.steps, "checks": []})
+
+
+class _StepChecker:
+    """Completes step previews on their own task queues. A queue that fails once is not tried again."""
+
+    def __init__(self, saga: str, steps: list[StepUndoPreview]) -> None:
+        self._saga, self.steps = saga, steps
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._problems: dict[str, str] = {}
+
+    async def check(self, check: StepCheck) -> None:
+        step, queue = self.steps[check.index], check.task_queue
+        params = PreviewStepInput(
+            saga=self._saga,
+            epoch=0,
+            step=step.step,
+            seq=check.seq,
+            tool=step.tool,
+            preview=step,
+            run_lookup=check.run_lookup,
+        )
+        async with self._slots:
+            checked = None if queue in self._problems else await self._run_activity(params, queue)
+        self.steps[check.index] = checked or step.model_copy(
+            update={"left": step.left or self._problems[queue]}
+        )
+
+    async def _run_activity(self, params: PreviewStepInput, queue: str) -> StepUndoPreview | None:
+        try:
+            return await start_internal_activity(
+                PREVIEW_STEP_ACTIVITY,
+                params,
+                None,
+                f"preview {params.step}",
+                queue=queue,
+                schedule_to_start_timeout=_WORKER_WAIT,
+                schedule_to_close_timeout=_PREVIEW_TIMEOUT / 2,
+            )
+        except ActivityError as error:
+            cause = "no worker polls it" if is_schedule_to_start_timeout(error) else get_cause_message(error)
+            self._problems[queue] = f"it cannot be checked on its task queue {queue!r}: {cause}"[:300]
+            return None

@@ -1,0 +1,275 @@
+"""The sweep activity: checks the workflow of each unfinished saga and recovers abandoned sagas."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import TypeVar
+
+from temporalio import activity
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
+from rescind._core.ledger._recovery import Unfinished
+from rescind._core.ledger._report import strip_namespace
+from rescind._core.protocol._states import SagaState
+from rescind._core.protocol._system_workflows import reconciliation_id, undo_id
+from rescind._core.reconciliation._alerts import AlertConfig, SweepFinding
+from rescind._core.recovery import _sweep_alerts
+from rescind._core.recovery._progress import ProgressCheck
+from rescind._core.recovery._sweep_workflow import SweepInput, SweepResult
+from rescind._core.worker._failures import truncated_message
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._start_recovery import RecoveryOutcome, SagaRecovery
+from rescind._core.worker._workflow_status import (
+    OwnerWorkflowStatus,
+    SagaWorkflowState,
+    describe_workflow_or_none,
+)
+
+T = TypeVar("T")
+
+_MAX_CONCURRENT_RPCS = 10
+
+_MAX_LISTED_SAGAS = 50
+
+_MAX_REPAIR_SECONDS = 60
+
+_UNSWEPT_NAMESPACE_AGE = timedelta(hours=1)
+"""Another namespace with unfinished sagas is reported if it has not been swept for this long."""
+
+_SWEEP_TIME_BUDGET = timedelta(minutes=4)
+"""A sweep starts no new page after this long, because its activity times out after five minutes."""
+
+_OWN_RECONCILIATION_SECONDS = 30
+"""How long a running workflow has to start its own reconciliation, which carries the business reference."""
+
+_TRANSIENT_RPC_STATUSES = (
+    RPCStatusCode.UNAVAILABLE,
+    RPCStatusCode.DEADLINE_EXCEEDED,
+    RPCStatusCode.RESOURCE_EXHAUSTED,
+    RPCStatusCode.CANCELLED,
+)
+
+
+def _is_transient(error: Exception) -> bool:
+    return (isinstance(error, LedgerUnavailable) and not isinstance(error, LedgerKeyUnavailable)) or (
+        isinstance(error, RPCError) and error.status in _TRANSIENT_RPC_STATUSES
+    )
+
+
+@dataclass(slots=True)
+class _SweepTally:
+    scanned: int = 0
+    too_many_gone: bool = False
+    gone: list[str] = field(default_factory=list[str])
+    running: int = 0
+    promoted: int = 0
+    closed: int = 0
+    undoing: list[str] = field(default_factory=list[str])
+    reconciling: list[str] = field(default_factory=list[str])
+    stalled: list[str] = field(default_factory=list[str])
+    resumed: list[str] = field(default_factory=list[str])
+    findings: list[SweepFinding] = field(default_factory=list[SweepFinding])
+
+
+class Sweeper:
+    """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others."""
+
+    def __init__(
+        self,
+        runtime: WorkerRuntime,
+        client: Client,
+        params: SweepInput,
+        alerting: AlertConfig,
+        *,
+        longest: timedelta = _SWEEP_TIME_BUDGET,
+    ) -> None:
+        self.runtime, self.client, self.params, self.alerting = runtime, client, params, alerting
+        self.tally = _SweepTally()
+        self.sweep_count = 0
+        self._recovery = SagaRecovery(client, runtime.ledger, params.sweeping.grace)
+        self._deadline = time.monotonic() + longest.total_seconds()
+        self._rpc_slots = asyncio.Semaphore(_MAX_CONCURRENT_RPCS)
+
+    async def run(self) -> SweepResult:
+        """Run the sweep. If the ledger is behind Temporal, only report that."""
+        params = self.params
+        try:
+            self.sweep_count = await self.runtime.ledger.compare(
+                self.runtime.namespace_id, params.looks, is_look=True
+            )
+        except LedgerBehind as error:
+            return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
+        if (status := await self.runtime.ledger.watch_timeline(self.runtime.namespace_id)).is_paused:
+            is_slow = status.paused_seconds > _MAX_REPAIR_SECONDS
+            return self._skip_sweep(
+                _sweep_alerts.slow_repair_finding(status.paused_seconds) if is_slow else None
+            )
+        next_after = await self._sweep_pages(params.after)
+        await self.runtime.ledger.clear_stalls(self.tally.resumed)
+        if self.tally.too_many_gone:
+            self.tally.findings.append(
+                _sweep_alerts.missing_workflows_finding(self.tally.gone, self.tally.scanned)
+            )
+        self.tally.findings += _sweep_alerts.unswept_namespace_findings(
+            await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
+        )
+        return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
+
+    def _skip_sweep(self, finding: SweepFinding | None) -> SweepResult:
+        """End the sweep without acting on a ledger that may lack writes, preserving Temporal's count."""
+        self.tally.findings += [finding] if finding else []
+        result = SweepResult(looks=self.params.looks or 0, next_after=self.params.after)
+        return self._add_alert_state(result, round_over=False)
+
+    async def _sweep_pages(self, after: str) -> str:
+        """Sweep pages until none remain or time runs out. Return the cursor for the next sweep."""
+        limit = self.params.sweeping.limit
+        while True:
+            page = await self.runtime.ledger.sweep(self.runtime.namespace_id, limit, after=after)
+            await self._sweep_page(page)
+            if len(page) < limit:
+                return ""
+            after = page[-1].saga
+            if time.monotonic() >= self._deadline:
+                return after
+
+    async def _sweep_page(self, page: Sequence[Unfinished]) -> None:
+        tally = self.tally
+        owners = await self._map_concurrently(self._recovery.describe_owner, page)
+        gone = [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.GONE]
+        tally.scanned += len(page)
+        tally.gone += [strip_namespace(saga.saga) for saga in gone]
+        tally.too_many_gone = tally.too_many_gone or self._has_too_many_gone(len(gone), len(page))
+        await self._handle_sagas(owners, gone if tally.too_many_gone else [])
+
+    def _has_too_many_gone(self, gone: int, total: int) -> bool:
+        return gone > self.params.sweeping.many_gone and gone > total / 2
+
+    async def _handle_sagas(
+        self, owners: Mapping[Unfinished, OwnerWorkflowStatus], skipped: Sequence[Unfinished]
+    ) -> None:
+        """Reload and handle each saga, because its workflow may have advanced after the page was read."""
+        by_id = {saga.saga: saga for saga in owners if saga not in skipped}
+        running = [saga for saga, owner in owners.items() if owner.state is SagaWorkflowState.RUNNING]
+        closed = by_id.keys() - {saga.saga for saga in running}
+
+        async def handle(current: Unfinished) -> None:
+            saga = by_id[current.saga]
+            if current.epoch == saga.epoch:  # otherwise it was just claimed; leave it to the next sweep
+                handler = self._handle_closed if saga.saga in closed else self._handle_running
+                await self._record_finding(current, await handler(current, owners[saga]))
+
+        await self._map_concurrently(handle, running)
+        if closed:
+            await self._map_concurrently(handle, await self.runtime.ledger.look_again(closed))
+
+    async def _map_concurrently(
+        self, work: Callable[[Unfinished], Awaitable[T]], sagas: Sequence[Unfinished]
+    ) -> dict[Unfinished, T]:
+        """Run `work` on each saga with bounded concurrency and return the successful results.
+
+        If there are several sagas and all fail transiently, a server is down: raise, so that the sweep is retried.
+        """
+
+        async def limited(saga: Unfinished) -> T:
+            async with self._rpc_slots:
+                return await work(saga)
+
+        results = await asyncio.gather(*map(limited, sagas), return_exceptions=True)
+        by_saga = list(zip(sagas, results, strict=True))
+        failed = {saga: result for saga, result in by_saga if isinstance(result, Exception)}
+        if len(failed) > 1 and len(failed) == len(sagas) and all(map(_is_transient, failed.values())):
+            raise next(iter(failed.values()))
+        for saga, error in failed.items():
+            self._record_failure(saga, error)
+        return {saga: result for saga, result in by_saga if not isinstance(result, BaseException)}
+
+    def _record_failure(self, saga: Unfinished, error: Exception) -> None:
+        """Leave a saga to the next sweep, and add a finding unless the error is transient."""
+        name = strip_namespace(saga.saga)
+        activity.logger.error(f"the sweeper could not process {name}: {truncated_message(error)}")
+        if not _is_transient(error):
+            self.tally.findings.append(_sweep_alerts.sweep_error_finding(name, truncated_message(error)))
+
+    async def _record_finding(self, saga: Unfinished, finding: SweepFinding | None) -> None:
+        """Add a saga's finding to the alert and to the list of `rescind unresolved`, or withdraw an earlier one."""
+        if finding is None:
+            self.tally.resumed += [saga.saga] if saga.is_stalled else []
+            return
+        kind = finding.key.partition("/")[0]
+        self.tally.findings.append(finding)
+        self.tally.stalled += [strip_namespace(saga.saga)] if kind == "stalled" else []
+        await self.runtime.ledger.record_stall(
+            saga.saga, kind=kind, problem=finding.what, action=finding.to_do
+        )
+
+    async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        self.tally.running += 1
+        has_unwound = saga.state is SagaState.UNWINDING and not saga.epoch and not saga.undoable
+        if has_unwound and saga.needs_person and saga.quiet > _OWN_RECONCILIATION_SECONDS:
+            self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
+        return await ProgressCheck(self.client, self.params.sweeping, saga).find_stall(owner.run)
+
+    async def _handle_closed(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
+        name, outcome = strip_namespace(saga.saga), await self._recovery.recover(saga, owner)
+        self._count_outcome(saga, outcome)
+        match outcome:
+            case RecoveryOutcome.SEAL_LOST:
+                return _sweep_alerts.lost_seal_finding(name, saga.undoable)
+            case RecoveryOutcome.SEALED_AND_GONE:
+                return _sweep_alerts.sealed_orphan_finding(name)
+            case RecoveryOutcome.UNDOING:
+                activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
+                workflow_id = undo_id(name)
+            case RecoveryOutcome.UNCHANGED if saga.needs_person:
+                workflow_id = reconciliation_id(name)
+            case _:
+                return None
+        run = await describe_workflow_or_none(self.client, workflow_id)
+        return await ProgressCheck(self.client, self.params.sweeping, saga).find_stall(run)
+
+    def _count_outcome(self, saga: Unfinished, outcome: RecoveryOutcome) -> None:
+        self.tally.promoted += outcome is RecoveryOutcome.PROMOTED
+        self.tally.closed += outcome is RecoveryOutcome.CLOSED
+        if outcome is RecoveryOutcome.UNDOING:
+            self.tally.undoing.append(strip_namespace(saga.saga))
+        elif outcome is RecoveryOutcome.RECONCILING:
+            self.tally.reconciling.append(strip_namespace(saga.saga))
+
+    def _build_result(self, next_after: str) -> SweepResult:
+        tally = self.tally
+        return SweepResult(
+            looks=self.sweep_count,
+            next_after=next_after,
+            looked_at=tally.scanned,
+            running=tally.running,
+            promoted=tally.promoted,
+            closed=tally.closed,
+            undoing=tally.undoing[:_MAX_LISTED_SAGAS],
+            reconciling=tally.reconciling[:_MAX_LISTED_SAGAS],
+            stalled=tally.stalled[:_MAX_LISTED_SAGAS],
+        )
+
+    def _add_alert_state(self, result: SweepResult, *, round_over: bool) -> SweepResult:
+        """Add the findings and any due alert to the result. The alert is always logged too."""
+        pace, previous, findings = self.alerting.pace, self.params.asking, self.tally.findings
+        sweeper = f"the sweeper of the namespace {self.client.namespace}"
+        merged = previous.merge_findings(findings, round_over=round_over)
+        alert_state, alert = merged.take_due_alert(previous, sweeper, pace)
+        if alert is not None:
+            activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
+        channels = [channel.name for channel in self.alerting.channels]
+        update = {
+            "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
+            "asking": alert_state,
+            "ask": alert
+            and _sweep_alerts.SweepAlertInput(alert=alert, channels=channels, limit=pace.alert_for),
+        }
+        return result.model_copy(update=update)

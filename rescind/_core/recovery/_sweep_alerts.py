@@ -1,0 +1,310 @@
+"""Sweep findings, their alert state and the workflow that sends their alerts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+
+from pydantic import Field
+from temporalio import workflow
+from temporalio.common import WorkflowIDReusePolicy
+from temporalio.exceptions import ActivityError, WorkflowAlreadyStartedError
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.contract._models import FrozenModel
+from rescind._core.ledger._errors import LedgerBehind
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import provider_key
+from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.reconciliation._alert_dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
+from rescind._core.reconciliation._alerts import MAX_ALERT_ITEMS, Alert, Pace, Severity, SweepFinding
+from rescind._core.recovery._claim_activity import format_duration
+from rescind._core.saga._scheduling import start_internal_activity
+
+SWEEP_ALERT_WORKFLOW = "rescind.Ask"
+
+SWEEP_ALERT_WORKFLOW_ID = "rescind-ask"
+"""A fixed ID, so that only one alert is sent at a time."""
+
+
+class SweepAlertInput(FrozenModel):
+    """An alert, the channels to send it to, and how long to retry each channel."""
+
+    alert: Alert
+    channels: list[str]
+    limit: timedelta
+
+
+@workflow.defn(name=SWEEP_ALERT_WORKFLOW)
+class SendSweepAlert:
+    """Sends one alert to every channel. A failed delivery is logged and covered by the next reminder."""
+
+    @workflow.run
+    async def run(self, params: SweepAlertInput) -> list[str]:
+        """Return the names of the channels that failed."""
+        failed = await asyncio.gather(*(_send_to_channel(params, channel) for channel in params.channels))
+        return [channel for channel in failed if channel is not None]
+
+
+async def start_sweep_alert(params: SweepAlertInput) -> bool:
+    """Start the alert workflow without awaiting it. Return False if the previous alert is still being sent."""
+    try:
+        await workflow.start_child_workflow(
+            SWEEP_ALERT_WORKFLOW,
+            params,
+            id=SWEEP_ALERT_WORKFLOW_ID,
+            parent_close_policy=ParentClosePolicy.ABANDON,
+            cancellation_type=ChildWorkflowCancellationType.ABANDON,
+            id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
+            static_summary=truncate_summary(escape_markdown(params.alert.headline)),
+        )
+    except WorkflowAlreadyStartedError:
+        return False
+    return True
+
+
+async def _send_to_channel(params: SweepAlertInput, channel: str) -> str | None:
+    try:
+        alert = SendAlertInput(channel=channel, alert=params.alert)
+        summary = f"{channel}: {params.alert.headline}"
+        await start_internal_activity(
+            SEND_ALERT_ACTIVITY, alert, f"alert/{channel}", summary, schedule_to_close_timeout=params.limit
+        )
+    except ActivityError as error:
+        reason = get_cause_message(error)
+        workflow.logger.error(f"alert {params.alert.key} was not delivered to {channel}: {reason}")
+        return channel
+    return None
+
+
+_MAX_OPEN_FINDINGS = 100
+"""Further findings are reported once earlier ones are resolved."""
+
+
+class SweepAlertState(FrozenModel):
+    """Alert state that the schedule carries from one sweep to the next.
+
+    Attributes:
+        open: Open findings, oldest first. A finding closes when a full pass over the sagas no longer reports it.
+        seen: The keys of the findings reported in the current pass.
+        alerts: The number of alerts since the last new finding.
+        next_alert: When the next alert is due. None means at the next sweep.
+    """
+
+    open: list[SweepFinding] = Field(default=[])
+    seen: list[str] = Field(default=[])
+    alerts: int = 0
+    next_alert: datetime | None = None
+
+    def merge_findings(self, findings: Sequence[SweepFinding], *, round_over: bool) -> SweepAlertState:
+        """Return the state after another sweep. A new finding restarts the alert schedule."""
+        known = {finding.key for finding in self.open}
+        latest = {finding.key: finding for finding in findings}
+        new = [finding for key, finding in latest.items() if key not in known]
+        seen = {*self.seen, *latest}
+        open_ = [latest.get(finding.key, finding) for finding in self.open] + new
+        if round_over:
+            open_ = [finding for finding in open_ if finding.key in seen]
+        open_ = open_[:_MAX_OPEN_FINDINGS]
+        is_new = any(finding.key not in known for finding in open_)
+        return SweepAlertState(
+            open=open_,
+            seen=[] if round_over else [finding.key for finding in open_ if finding.key in seen],
+            alerts=0 if is_new else self.alerts,
+            next_alert=None if is_new else self.next_alert,
+        )
+
+    def take_due_alert(
+        self, previous: SweepAlertState, sweeper: str, pace: Pace
+    ) -> tuple[SweepAlertState, Alert | None]:
+        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
+        now = datetime.now(UTC)
+        if not self.open:
+            return SweepAlertState(), self._build_alert(sweeper, now, 0) if previous.open else None
+        if self.next_alert is not None and now < self.next_alert:
+            return self, None
+        number = self.alerts + 1
+        updated = self.model_copy(update={"alerts": number, "next_alert": now + pace.before_alert(number)})
+        return updated, self._build_alert(sweeper, now, number)
+
+    def mark_undelivered(self, previous: SweepAlertState) -> SweepAlertState:
+        """Return a state that makes the next sweep send the alert again."""
+        return (self if self.open else previous).model_copy(update={"next_alert": None})
+
+    def _build_alert(self, sweeper: str, now: datetime, number: int) -> Alert:
+        return Alert(
+            key=provider_key(f"{sweeper}/alert/{now.isoformat()}"),
+            number=number,
+            severity=Severity.HIGH,
+            reference=sweeper,
+            total=len(self.open),
+            questions=self.open[:MAX_ALERT_ITEMS],
+        )
+
+
+_MAX_EXAMPLE_SAGAS = 3
+
+
+def missing_workflows_finding(sagas: Sequence[str], scanned: int) -> SweepFinding:
+    """Report that Temporal does not know the workflows of many sagas."""
+    return SweepFinding(
+        key="many-gone",
+        what=(
+            f"{len(sagas)} of {scanned} unfinished sagas have a workflow that is unknown to Temporal "
+            f"({_format_example_sagas(sagas)}); the server may have been wiped or replaced"
+        ),
+        world="their steps are still applied; nothing was undone",
+        to_do="reconnect the original server or, if the workflows are lost, run `rescind undo SAGA` for each",
+    )
+
+
+def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
+    """Report a completed workflow whose history shows a seal that the ledger does not have."""
+    return SweepFinding(
+        key=f"not-committed/{saga}",
+        what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
+        world=f"{outstanding} of its steps are still applied; nothing was undone",
+        to_do="run `rescind restored --force`",
+    )
+
+
+def sweep_error_finding(saga: str, reason: str) -> SweepFinding:
+    """Report a saga that the sweeper failed to inspect or recover."""
+    return SweepFinding(
+        key=f"not-looked-at/{saga}",
+        what=f"the sweeper cannot process {saga}: {reason}",
+        world="its steps are still applied; other sagas are unaffected",
+        to_do="fix the error above, or run `rescind undo SAGA`",
+    )
+
+
+def sealed_orphan_finding(saga: str) -> SweepFinding:
+    """Report a sealed saga whose workflow is no longer known to Temporal."""
+    return SweepFinding(
+        key=f"sealed-and-gone/{saga}",
+        what=f"{saga} is sealed and its workflow is gone; it probably completed, but this cannot be verified",
+        world="its steps are still applied; nothing was undone",
+        to_do="keep the effects or run `rescind undo SAGA`; set workflow retention longer than any sweeper downtime",
+    )
+
+
+def stalled_workflow_finding(saga: str, failures: int) -> SweepFinding:
+    """Report a running workflow whose workflow task keeps failing."""
+    return SweepFinding(
+        key=f"stalled/{saga}",
+        what=(
+            f"{saga} is stalled: its workflow task has failed {failures} times because of a bug or an incompatible "
+            "worker version"
+        ),
+        world="its steps are still applied, nothing is being undone, and the workflow cannot process a cancellation",
+        to_do="deploy a fix to let the workflow continue, or terminate it to undo the saga",
+    )
+
+
+def blocked_activity_finding(saga: str, reason: str) -> SweepFinding:
+    """Report a running workflow that waits for an activity that keeps failing."""
+    return SweepFinding(
+        key=f"held-up/{saga}",
+        what=f"{saga} is blocked: {reason}",
+        world="its steps are still applied, and the workflow makes no progress",
+        to_do=(
+            "fix the error above (a tool may be missing from RescindPlugin), or cancel the workflow to undo the saga"
+        ),
+    )
+
+
+def stalled_undo_finding(saga: str, seconds: float, last_error: str) -> SweepFinding:
+    """Report an undo that has not finished or escalated a step for a long time."""
+    cause = last_error and f"; the last error was: {last_error}"
+    return SweepFinding(
+        key=f"no-progress/{saga}",
+        what=f"the undo of {saga} has made no progress for {format_duration(seconds)}{cause}",
+        world="its remaining steps are still applied; the undo keeps running",
+        to_do="run `rescind show SAGA`, then check the workers and the provider of the step that is being undone",
+    )
+
+
+def failing_recovery_finding(saga: str, workflow_id: str, failures: int) -> SweepFinding:
+    """Report an undo or reconciliation workflow whose workflow task keeps failing."""
+    return SweepFinding(
+        key=f"stalled/{saga}",
+        what=f"the recovery of {saga} is stalled: the workflow task of {workflow_id} has failed {failures} times",
+        world="its remaining steps are still applied, and that workflow sends no alerts",
+        to_do="fix the cause shown in that workflow's history, or terminate it; the sweeper starts a new one",
+    )
+
+
+def unserved_queue_finding(saga: str, task: str) -> SweepFinding:
+    """Report a task that no worker picks up."""
+    return SweepFinding(
+        key=f"no-worker/{saga}",
+        what=f"{saga} is blocked: no worker has started {task}",
+        world="its remaining steps are still applied; a step is never undone on another task queue",
+        to_do="start a worker on that task queue, or add workers if the existing ones are busy",
+    )
+
+
+def in_flight_finding(saga: str, activity_id: str, seconds: float) -> SweepFinding:
+    """Report a long wait for an attempt whose worker has not reported."""
+    return SweepFinding(
+        key=f"in-flight/{saga}",
+        what=(
+            f"{saga} waits at {activity_id}: an earlier attempt has not reported and can take effect for another "
+            f"{format_duration(seconds)}"
+        ),
+        world="the outcome of that attempt is unknown, and the saga keeps its locks",
+        to_do="check that attempt's worker; the saga continues automatically when it reports or the time has passed",
+    )
+
+
+def old_lock_finding(saga: str, seconds: float) -> SweepFinding:
+    """Report a saga that has long held a lock for which others wait."""
+    return SweepFinding(
+        key=f"old-lock/{saga}",
+        what=f"{saga} has held a lock for {format_duration(seconds)}, and other sagas are waiting for it",
+        world="the waiting sagas fail when their lock_timeout passes",
+        to_do="run `rescind locks`, then let the holder finish (it may need an approval) or cancel it",
+    )
+
+
+def slow_repair_finding(seconds: float) -> SweepFinding:
+    """Report a failover whose repair has not finished."""
+    return SweepFinding(
+        key="ledger-repair",
+        what=f"the ledger's database failed over, and its repair has not finished after {format_duration(seconds)}",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="look for the repair's error in the workers' logs, or run `rescind restored` to see it",
+    )
+
+
+def ledger_behind_finding(error: LedgerBehind) -> SweepFinding:
+    """Report a ledger that has recorded fewer sweeps than Temporal."""
+    return SweepFinding(
+        key="ledger-behind",
+        what=f"{str(error).partition(': ')[0]}: it was restored from an older backup or is the wrong database",
+        world="sagas are paused; no step is started, undone or settled",
+        to_do="stop the workers, then restore a newer backup or run `rescind restored`",
+    )
+
+
+def unswept_namespace_findings(namespace_ids: Iterable[str]) -> list[SweepFinding]:
+    """Report namespaces that have unfinished sagas and no active sweeper."""
+    return [
+        SweepFinding(
+            key=f"unattended/{namespace_id}",
+            what=(
+                f"the namespace with ID {namespace_id} has unfinished sagas and has not been swept for an hour: its "
+                "server was replaced, or none of its workers runs the sweeper"
+            ),
+            world="their steps are still applied; nothing was undone",
+            to_do="start a worker in that namespace or, if it is gone, inspect the ledger view rescind.standing",
+        )
+        for namespace_id in namespace_ids
+    ]
+
+
+def _format_example_sagas(sagas: Sequence[str]) -> str:
+    more = f" and {len(sagas) - _MAX_EXAMPLE_SAGAS} more" if len(sagas) > _MAX_EXAMPLE_SAGAS else ""
+    return ", ".join(sagas[:_MAX_EXAMPLE_SAGAS]) + more

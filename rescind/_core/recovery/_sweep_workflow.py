@@ -1,0 +1,278 @@
+"""The sweep workflow, its settings and its payloads."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
+from temporalio import workflow
+from temporalio.api.common.v1 import Payload, Payloads
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionExecutionStartWorkflow,
+    ScheduleActionStartWorkflow,
+    ScheduleAlreadyRunningError,
+    ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
+    SchedulePolicy,
+    ScheduleSpec,
+    ScheduleState,
+    ScheduleUpdate,
+    ScheduleUpdateInput,
+)
+from temporalio.common import RetryPolicy
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind._core.contract._models import FrozenModel
+from rescind._core.encryption._config import get_workflow_converter
+from rescind._core.encryption._keys import StrictKeyRing, make_missing_key_error
+from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
+from rescind._core.recovery._sweep_alerts import SweepAlertInput, SweepAlertState, start_sweep_alert
+from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.worker._start_recovery import DEFAULT_GRACE
+
+_DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)
+
+
+class Sweeping(FrozenModel, extra="forbid"):
+    """Sweeper settings.
+
+    Attributes:
+        every: The interval between sweeps. A sweep is skipped if the previous one is still running.
+        limit: The number of sagas read per page. After four minutes a sweep starts no new page, and the next sweep
+            resumes from its cursor.
+        grace: How long a saga must be inactive, by the database's clock, before a workflow that is unknown to Temporal
+            counts as gone.
+        many_gone: If more than this many workflows, and more than half of a page, are gone, none of their sagas is
+            undone. That pattern suggests a wiped or wrong Temporal server.
+        stalled_after: The number of workflow task failures after which a workflow is reported as stalled. Five failures
+            take about 15 seconds.
+        no_progress_after: How long an undo may make no progress, or a saga may wait for a worker or an unreported
+            attempt, before it is reported. A lock with waiters is reported after half this time. Workers of 0.2.0 and
+            earlier reject any value but the default.
+    """
+
+    every: timedelta = Field(default=timedelta(minutes=1), ge=timedelta(seconds=1))
+    limit: int = Field(default=500, ge=1, le=5000)
+    grace: timedelta = DEFAULT_GRACE
+    many_gone: int = Field(default=10, ge=0)
+    stalled_after: int = Field(default=5, ge=1)
+    no_progress_after: timedelta = Field(default=_DEFAULT_NO_PROGRESS_AFTER, gt=timedelta(0))
+
+    @model_serializer(mode="wrap")
+    def _omit_new_default(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Keep the default settings readable for earlier releases, which reject unknown fields."""
+        fields: dict[str, Any] = serialize(self)
+        if self.no_progress_after == _DEFAULT_NO_PROGRESS_AFTER:
+            fields.pop("no_progress_after", None)
+        return fields
+
+
+class IdleSweepRef(FrozenModel):
+    """A sweep that had nothing to report. The next sweep deletes it to keep the workflow list short."""
+
+    workflow_id: str
+    run_id: str
+
+
+class SweepInput(FrozenModel):
+    """Input of the sweep activity.
+
+    Attributes:
+        sweeping: The sweeper settings.
+        after: The ID of the saga at which the previous sweep ran out of time.
+        looks: The sweep count that Temporal recorded.
+        asking: The alert state from the previous sweep.
+        quiet: The previous sweep, if it was idle and should be deleted.
+    """
+
+    sweeping: Sweeping
+    after: str
+    looks: int | None = None
+    asking: SweepAlertState = SweepAlertState()
+    quiet: IdleSweepRef | None = None
+
+
+class SweepResult(FrozenModel):
+    """The result of one sweep. Lists hold at most 50 entries.
+
+    Attributes:
+        looks: The ledger's sweep count. A lower count at the next sweep reveals a restored backup.
+        next_after: The cursor for the next sweep, empty after a full pass.
+        looked_at: The number of sagas scanned.
+        running: Sagas skipped because their workflow is running.
+        promoted: Sealed sagas that were committed because their workflow completed.
+        closed: Sagas closed because no step was outstanding.
+        undoing: IDs of the sagas for which an undo was started.
+        reconciling: IDs of the sagas for which a missing reconciliation was started.
+        stalled: IDs of the sagas whose workflow task keeps failing.
+        questions: The text of each finding that needs an operator.
+        asking: The alert state for the next sweep.
+        ask: The alert that is due now, if any.
+        quiet: This sweep, if it was idle.
+    """
+
+    looks: int = 0
+    next_after: str = ""
+    looked_at: int = 0
+    running: int = 0
+    promoted: int = 0
+    closed: int = 0
+    undoing: list[str] = Field(default=[])
+    reconciling: list[str] = Field(default=[])
+    stalled: list[str] = Field(default=[])
+    questions: list[str] = Field(default=[])
+    asking: SweepAlertState = SweepAlertState()
+    ask: SweepAlertInput | None = None
+    quiet: IdleSweepRef | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the sweep started no recovery and has nothing to report."""
+        return not (self.undoing or self.reconciling or self.stalled or self.questions or self.ask)
+
+
+SWEEP_ACTIVITY = ActivitySpec(
+    "rescind.sweep",
+    SweepInput,
+    SweepResult,
+    start_to_close=timedelta(minutes=5),
+    retry_policy=RetryPolicy(maximum_attempts=3),
+    heartbeats=True,
+    wait_for_cancellation=False,
+)
+"""After three failed attempts, the next scheduled sweep resumes from the last successful one."""
+
+SWEEP_WORKFLOW = "rescind.Sweep"
+
+
+@workflow.defn(name=SWEEP_WORKFLOW)
+class SweepWorkflow:
+    """Sweeps the unfinished sagas, alerts on findings and passes its cursor to the schedule's next run."""
+
+    @workflow.run
+    async def run(self, sweeping: Sweeping) -> SweepResult:
+        """Run one sweep."""
+        last = workflow.get_last_completion_result(SweepResult) or SweepResult()
+        params = SweepInput(
+            sweeping=sweeping,
+            after=last.next_after,
+            looks=last.looks or None,
+            asking=last.asking,
+            quiet=last.quiet,
+        )
+        summary = "check the workflow of each unfinished saga"
+        result = await start_internal_activity(SWEEP_ACTIVITY, params, "sweep", summary)
+        if result.ask is None or not result.ask.channels or await start_sweep_alert(result.ask):
+            return result
+        return result.model_copy(update={"asking": result.asking.mark_undelivered(last.asking)})
+
+
+SWEEP_ID = "rescind-sweep"
+"""The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
+
+
+async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
+    """Create or update the namespace's sweep schedule. Safe to call concurrently; a paused schedule stays paused.
+
+    Raises:
+        temporalio.service.RPCError: The server is unavailable or denies the request.
+    """
+    wanted = _build_schedule(sweeping)
+    handle = client.get_schedule_handle(SWEEP_ID)
+    try:
+        existing = (await handle.describe()).schedule
+    except RPCError as error:
+        if error.status is not RPCStatusCode.NOT_FOUND:
+            raise
+        try:
+            await client.create_schedule(SWEEP_ID, wanted)
+        except ScheduleAlreadyRunningError:
+            return  # another worker created it first
+    else:
+        # With a codec, the stored input must be encoded again in case its key has been rotated.
+        if existing.state.note != wanted.state.note or client.data_converter.payload_codec:
+            await handle.update(lambda update: _build_schedule_update(update, wanted))
+
+
+def _build_schedule_update(update: ScheduleUpdateInput, wanted: Schedule) -> ScheduleUpdate:
+    wanted.state.paused = update.description.schedule.state.paused
+    return ScheduleUpdate(wanted)
+
+
+def _build_schedule(sweeping: Sweeping) -> Schedule:
+    return Schedule(
+        action=ScheduleActionStartWorkflow(
+            SWEEP_WORKFLOW,
+            sweeping,
+            id=SWEEP_ID,
+            task_queue=OPERATIONS_QUEUE,
+            static_summary="find and undo sagas whose workflow closed without finishing them",
+        ),
+        spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=sweeping.every)]),
+        policy=SchedulePolicy(
+            overlap=ScheduleOverlapPolicy.SKIP, catchup_window=max(sweeping.every, timedelta(seconds=10))
+        ),
+        # Workers of every release compare this note to detect changed settings. Do not reword it.
+        state=ScheduleState(note=f"kept by Rescind's workers with {sweeping.model_dump_json()}"),
+    )
+
+
+_SCHEDULE_UNREADABLE_STATUSES = (
+    RPCStatusCode.NOT_FOUND,
+    RPCStatusCode.PERMISSION_DENIED,
+    RPCStatusCode.UNIMPLEMENTED,
+)
+
+
+async def fetch_sweep_count(client: Client) -> int | None:
+    """Return the sweep count that Temporal recorded for the last successful sweep, or None if it has none to show.
+
+    Raises:
+        temporalio.service.RPCError: The server is unavailable.
+    """
+    try:
+        recent = (await client.get_schedule_handle(SWEEP_ID).describe()).info.recent_actions
+        if not recent or not isinstance(recent[-1].action, ScheduleActionExecutionStartWorkflow):
+            return None
+        return await _sweep_count_from_run(client, recent[-1].action)
+    except RPCError as error:
+        if error.status in _SCHEDULE_UNREADABLE_STATUSES:
+            return None
+        raise
+
+
+async def _sweep_count_from_run(
+    client: Client, sweep_run: ScheduleActionExecutionStartWorkflow
+) -> int | None:
+    """Return the count from a sweep's result, falling back to its last completion result."""
+    count: int | None = None
+    handle = client.get_workflow_handle(sweep_run.workflow_id, run_id=sweep_run.first_execution_run_id)
+    async for event in handle.fetch_history_events():
+        match event.WhichOneof("attributes"):
+            case "workflow_execution_started_event_attributes":
+                result_payloads = event.workflow_execution_started_event_attributes.last_completion_result
+            case "workflow_execution_completed_event_attributes":
+                result_payloads = event.workflow_execution_completed_event_attributes.result
+            case _:
+                continue
+        count = await _decode_sweep_count(client, result_payloads) or count
+    return count
+
+
+async def _decode_sweep_count(client: Client, result_payloads: Payloads) -> int | None:
+    payloads: Sequence[Payload] = result_payloads.payloads
+    if not payloads:
+        return None
+    converter = get_workflow_converter(client, SWEEP_ID)
+    try:
+        result: SweepResult = (await converter.decode(payloads[:1], [SweepResult]))[0]
+    except KeyError as error:  # the payload's encoding is unknown
+        if isinstance(converter.payload_codec, StrictKeyRing):
+            return None  # a client without the keys wrote it, and must not keep workers from starting
+        raise make_missing_key_error(payloads[0]) from error
+    return result.looks

@@ -1,0 +1,303 @@
+"""The workflow that undoes all or part of a saga from its ledger records."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+
+from pydantic import JsonValue
+from temporalio import workflow
+from temporalio.exceptions import ActivityError, ApplicationError
+
+from rescind._core.contract._errors import (
+    StepFailed,
+    UndoIncomplete,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind._core.contract._models import Grade, Restoration
+from rescind._core.contract._tool import Catalogue, Risk
+from rescind._core.ledger._recovery import EffectOutline
+from rescind._core.protocol._formatting import format_step_summary, mask_stored_request
+from rescind._core.protocol._keys import approval_digest, make_effect_key
+from rescind._core.protocol._payloads import UndoInput, parse_origin
+from rescind._core.protocol._report import (
+    CompensationStatus,
+    Outcome,
+    Record,
+    SagaReport,
+    has_no_outstanding_effect,
+)
+from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAttributeValue
+from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._core.protocol._system_workflows import (
+    REQUESTED_UNDO_PREFIX,
+    SYSTEM_WORKFLOW_VERSION,
+    UNDO_SAGA_WORKFLOW,
+    UndoSagaInput,
+)
+from rescind._core.reconciliation._payloads import Action, OperatorActionInput, OperatorInput
+from rescind._core.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
+from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
+from rescind._core.saga._approvals import ApprovalCoordinator
+from rescind._core.saga._block import raise_unwind_outcome
+from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga._saga import QUERY
+from rescind._core.saga._scheduling import StepQueues, start_internal_activity
+from rescind._core.saga._state import SagaContext
+from rescind._core.saga._system_workflows import open_reconciliation
+from rescind._core.saga._unwind import finish_unwind, undo_steps
+from rescind._core.worker._origin import find_local_tool
+
+_UNDO_APPROVAL_STEP = "undo"
+"""Must match the key suffix in the ledger's SQL function `undo_question`."""
+
+_UNDO_APPROVAL_TOOL = "rescind.undo"
+
+_REQUIRED_APPROVERS = 2
+
+_APPROVAL_TIMEOUT = timedelta(days=1)
+
+_MAX_LISTED_CRITICAL_STEPS = 30
+
+
+def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
+    """Summarize the outstanding, undoable steps of critical tools, newest first."""
+    # This text is hashed into the approval digest. Rewording it invalidates pending approvals.
+    summaries = [
+        f"{effect.key.rpartition('/')[2]}: "
+        f"{format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}"
+        for effect in effects
+        if effect.state in OUTSTANDING_STATES
+        and not effect.no_op
+        and _is_undoable_and_critical(catalogue, effect)
+    ]
+    summaries.reverse()
+    more = len(summaries) - _MAX_LISTED_CRITICAL_STEPS
+    return [*summaries[:_MAX_LISTED_CRITICAL_STEPS], f"and {more} more"] if more > 0 else summaries
+
+
+def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bool:
+    if tool := find_local_tool(catalogue, effect):
+        return tool.risk is Risk.CRITICAL and tool.compensate is not None
+    origin = parse_origin(effect.origin)
+    return origin is not None and origin.risk is Risk.CRITICAL and origin.undo.compensate is not None
+
+
+def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
+    """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
+    key = make_effect_key(params.saga, _UNDO_APPROVAL_STEP)
+    return approval_digest(_UNDO_APPROVAL_TOOL, _build_approval_request(params, critical), key)
+
+
+def _build_approval_request(params: UndoSagaInput, critical: list[str]) -> dict[str, JsonValue]:
+    # Keys and values are hashed into the approval digest. Do not reword them.
+    return {
+        "saga": params.saga,
+        "who": params.who,
+        "why": params.why,
+        "critical": "\n".join(critical),
+        "steps": ", ".join(params.steps) if params.steps else "all of it",
+        # A signed request needs its own approvals, the first of which records its proof.
+        **(
+            {"request": params.request_id, "waived": ", ".join(params.let_stand) or "none"}
+            if params.proof
+            else {}
+        ),
+    }
+
+
+async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, critical: list[str]) -> None:
+    """Wait until an approver other than the requester sends the `approve` Update.
+
+    Raises:
+        ApplicationError: Type `UndoRefused` if the undo was rejected or not approved in a day. Nothing was changed.
+        SagaTakenOver: Another workflow has claimed the saga.
+        asyncio.CancelledError: The undo was cancelled. Nothing was changed.
+    """
+    approvals = ApprovalCoordinator(context, _APPROVAL_TIMEOUT, params)
+    approvals.register_update_handlers()
+    record = Record(
+        step=_UNDO_APPROVAL_STEP,
+        seq=(),
+        tool=_UNDO_APPROVAL_TOOL,
+        summary=f"undo {params.saga}",
+        request=_build_approval_request(params, critical),
+        started=workflow.now(),
+    )
+    context.records.append(record)
+    try:
+        await approvals.wait_for_approval(record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS)
+    except StepFailed as failed:
+        context.set_headline(f"not undone: {record.error}")
+        raise undo_rejected_error(str(record.error)) from failed
+
+
+@workflow.defn(name=UNDO_SAGA_WORKFLOW)
+class UndoSagaWorkflow:
+    """Claims a saga and unwinds it the same way as the saga's own workflow would.
+
+    The workflow returns the report once all requested steps are undone, even if they already were. It fails with
+    `UndoIncomplete` if an effect remains, `UndoRefused` if the undo never started, and `SagaTakenOver` if another
+    workflow claims the saga. Cancellation takes effect only while it waits for approval.
+    """
+
+    def __init__(self) -> None:
+        self._context: SagaContext | None = None
+        self._queues = StepQueues()
+
+    @workflow.run
+    async def run(self, params: UndoSagaInput) -> SagaReport:
+        """Undo one saga."""
+        info = workflow.info()  # a client must not choose these two
+        origin = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
+        params = params.model_copy(update=origin)
+        claim = await run_shielded(_claim_saga(params, self._queues))
+        if claim.requester:
+            params = params.model_copy(update={"who": claim.requester.name})
+        while claim.critical:
+            await self._wait_for_approval(params, claim)
+            claim = await run_shielded(_claim_saga(params, self._queues))
+        outcome = await run_shielded(self._undo_page(params, claim))
+        if isinstance(outcome, UndoSagaInput):
+            workflow.continue_as_new(outcome)
+        return outcome
+
+    @workflow.query(name=QUERY)
+    def report(self) -> SagaReport:
+        """Return the progress of the undo."""
+        if self._context is None:
+            return SagaReport(saga="", outcome=Outcome.RUNNING)
+        return self._context.build_report(Outcome.RUNNING)
+
+    def _choose_ledger_queue(self, params: UndoSagaInput) -> str | None:
+        return None if self._queues.is_unserved(params.task_queue) else params.task_queue
+
+    async def _wait_for_approval(self, params: UndoSagaInput, claim: ClaimSagaResult) -> None:
+        self._context = SagaContext.from_claimed_saga(
+            params.saga, claim.seen, [], whole=False, queue=self._choose_ledger_queue(params)
+        )
+        await wait_for_undo_approval(self._context, params, claim.critical)
+
+    async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
+        whole = params.steps is None
+        context = SagaContext.from_claimed_saga(
+            params.saga, claim.epoch or 0, claim.records, whole=whole, queue=self._choose_ledger_queue(params)
+        )
+        for record in context.records:  # only ledger activities may fall back to another queue
+            if record.reversal and not record.reversal.queue:
+                record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
+        context.step_queues, context.min_version = self._queues, claim.min_version
+        context.unlisted_counts = claim.beyond
+        context.untracked_calls = claim.beside
+        context.has_state_attribute = claim.shown
+        self._context = context
+        context.set_headline("being undone")
+        to_undo = [record for record in context.newest_first() if record.step in claim.take_back]
+        applied = (record for record in to_undo if record.state is RecordState.APPLIED)
+        to_waive = [record for record in applied if record.step in params.let_stand]
+        if to_waive and not workflow.patched("rescind-lets-stand"):  # older histories did not waive
+            to_waive = []
+        await undo_steps(context, [candidate for candidate in to_undo if candidate not in to_waive])
+        for record in to_waive:
+            await _waive_irreversible_step(context, params, record)
+        if claim.more:
+            return params.model_copy(update={"epoch": claim.epoch, "below": to_undo[-1].seq})
+        return await _finish_undo(context, params, claimed=claim.epoch is not None)
+
+
+async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaResult:
+    claim, summary = (
+        params.model_copy(update={"workflow_version": SYSTEM_WORKFLOW_VERSION}),
+        f"take over {params.saga}",
+    )
+    try:
+        return await queues.run_with_fallback(
+            params.task_queue,
+            lambda queue, wait: start_internal_activity(
+                CLAIM_SAGA_ACTIVITY, claim, "take-over", summary, queue=queue, schedule_to_start_timeout=wait
+            ),
+        )
+    except ActivityError as error:
+        raise_if_taken_over(error)
+        failure_type = get_failure_type(error)
+        raise ApplicationError(get_cause_message(error), type=failure_type, non_retryable=True) from error
+
+
+async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, record: Record) -> None:
+    """Waive an irreversible step on behalf of the requester. If that fails, leave it stuck for an operator."""
+    effect, queue = context.make_step_ref(record).model_dump(), context.task_queue
+    decision = OperatorInput(step=record.step, who=params.who, note=params.note)
+    summary = f"waived by {params.who}: {record.summary}"
+    try:
+        await start_internal_activity(
+            MARK_STUCK_ACTIVITY, UndoInput(**effect), f"{record.step}/give-up", summary, queue=queue
+        )
+        context.set_state(record, RecordState.STUCK, error="the step is irreversible")
+        waived = OperatorActionInput(**effect, verb=Action.WAIVE, word=decision, undo=params)
+        await start_internal_activity(
+            OPERATOR_ACTION_ACTIVITY, waived, f"{record.step}/waive", summary, queue=queue
+        )
+    except ActivityError as error:
+        raise_if_taken_over(error)
+        workflow.logger.error(f"{record.step} needs an operator: {get_cause_message(error)}")
+        context.set_state(record, RecordState.STUCK, error=get_cause_message(error))
+        return
+    # Same wording as the detail that the ledger's SQL function `resolve` stores.
+    detail = f"left standing, says {params.who}: {params.why}"
+    record.restoration = Restoration(grade=Grade.RESIDUE, detail=detail)
+    context.set_state(record, RecordState.RESOLVED)
+
+
+async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    report = await _report_undo_outcome(context, params, claimed=claimed)
+    waived_steps = {
+        record.step: record.summary
+        for record in context.records
+        if record.step in params.let_stand and record.state is RecordState.RESOLVED
+    }
+    if not waived_steps:
+        return report
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
+    summary = "; ".join(waived_steps.values())
+    steps = [
+        step.model_copy(update={"compensation": CompensationStatus.FAILED})
+        if step.step in waived_steps
+        else step
+        for step in report.steps
+    ]
+    raise UndoIncomplete(
+        f"{report.error}. All steps were undone except these irreversible ones, waived by {params.who}: {summary}",
+        report.model_copy(update={"outcome": Outcome.LEFT, "steps": steps}),
+    )
+
+
+async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
+    cause = ApplicationError(f"{REQUESTED_UNDO_PREFIX}{params.who}: {params.why}", non_retryable=True)
+    if claimed and context.is_full_undo:
+        report = await finish_unwind(context, cause)
+        if report.outcome is Outcome.INCOMPLETE:
+            raise_unwind_outcome(report, cause, cause)
+        return report
+    unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
+    outcome = Outcome.INCOMPLETE if unresolved else Outcome.UNDONE
+    report = context.build_report(outcome, error=cause.message, unwound=True)
+    context.set_headline("NOT fully undone: needs an operator" if unresolved else "undone")
+    context.set_state_attribute(StateAttributeValue.NOT_CLEAN if unresolved else StateAttributeValue.UNDONE)
+    if unresolved:
+        await open_reconciliation(
+            context.saga, task_queue=context.task_queue, reference=None, min_version=context.min_version
+        )
+        raise UndoIncomplete(_format_incomplete_undo(unresolved), report)
+    return report
+
+
+def _format_incomplete_undo(unresolved: list[Record]) -> str:
+    summary = "; ".join(
+        f"{record.summary} is {record.state.value}: {record.error or 'reason unknown'}"
+        for record in unresolved
+    )
+    return (
+        f"The partial undo is NOT complete and needs an operator: {summary}. The other steps remain applied"
+    )

@@ -1,0 +1,490 @@
+"""The ways in which a saga ends: by leaving its block, by `rollback`, or because its workflow closes."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+from typing import NoReturn
+from weakref import WeakSet
+
+from temporalio import workflow
+from temporalio.exceptions import ActivityError, ApplicationError, ChildWorkflowError, is_cancelled_exception
+
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, are_all_undoable_activities
+from rescind._core.approvals._decisions import is_denied
+from rescind._core.contract._errors import (
+    SagaRefused,
+    SagaTakenOver,
+    SagaUndone,
+    StepFailed,
+    UndoIncomplete,
+    error_if_serializable,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind._core.contract._models import Grade
+from rescind._core.protocol._checkpoint import SagaCheckpoint
+from rescind._core.protocol._keys import parse_saga_id, seal_digest
+from rescind._core.protocol._payloads import SealInput
+from rescind._core.protocol._report import Outcome, SagaReport, sort_newest_first
+from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
+from rescind._core.saga import _exit, _preconditions, _scheduling
+from rescind._core.saga._concurrency import (
+    raise_if_evicted,
+    redeliver_cancellation,
+    run_shielded,
+    wait_shielded,
+)
+from rescind._core.saga._scheduling import are_quick_steps_enabled, start_internal_activity
+from rescind._core.saga._state import SagaContext
+from rescind._core.saga._step import raise_if_cancelled
+from rescind._core.saga._unwind import make_record_from_effect, undo_step, unwind_child_saga, unwind_saga
+from rescind._temporal_compat import has_runnable_tasks
+
+_MAX_LISTED_STEPS = 10
+
+
+def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
+    """Raise the error that ends the workflow, or return to let the original cancellation propagate.
+
+    `error` caused the unwind. `raised` left the block: `error`, a group containing it, or None for a missing commit.
+    """
+    if report.outcome is Outcome.CANCELED:
+        if raised is not None and is_cancelled_exception(raised):
+            return
+        raise asyncio.CancelledError from error
+    _raise_saga_failure(report, error)
+
+
+def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
+    message = f"{report.failed_at} failed: {report.error}" if report.failed_at else f"{report.error}"
+    if report.outcome is Outcome.INCOMPLETE:
+        raise UndoIncomplete(
+            f"{message}. The undo is NOT complete; an operator must resolve: {_format_unresolved_steps(report)}. The "
+            f"rest is undone{_format_residue(report)}{_format_untracked_calls(report)}",
+            report,
+        ) from error_if_serializable(error)
+    undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
+    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(
+        error
+    )  # a retry gets new sagas only with keys
+    raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
+        error
+    )
+
+
+def _is_retryable(error: BaseException) -> bool:
+    """Return whether the workflow's retry policy would retry this error. A failed step counts as a failed activity."""
+    policy = workflow.info().retry_policy
+    if policy is None or is_cancelled_exception(error):
+        return False
+    if isinstance(error, ApplicationError):
+        is_final = is_denied(error) if isinstance(error, StepFailed) else error.non_retryable
+        return not is_final and error.type not in (policy.non_retryable_error_types or ())
+    return type(error).__name__ not in (policy.non_retryable_error_types or ())
+
+
+def _format_unresolved_steps(report: SagaReport) -> str:
+    listed = report.left[:_MAX_LISTED_STEPS]
+    entries = [f"{step.summary} is {step.state.value}: {step.error or 'no reason known'}" for step in listed]
+    if more := report.tally.standing - len(listed):
+        entries.append(f"and {more} more, which are in the ledger")
+    return "; ".join(entries)
+
+
+def _format_untracked_calls(report: SagaReport) -> str:
+    """List the calls that had no undo, so that "undone" does not overstate the result."""
+    listed = report.beside[:_MAX_LISTED_STEPS]
+    more = len(report.beside) - len(listed)
+    return (
+        f". Ran without an undo: {', '.join(listed)}{f' and {more} more' if more else ''}" if listed else ""
+    )
+
+
+def _format_undone_count(steps: int) -> str:
+    if not steps:
+        return "Nothing had been changed"
+    return "1 step took effect and was undone" if steps == 1 else f"{steps} steps took effect and were undone"
+
+
+def _format_residue(report: SagaReport) -> str:
+    if not report.tally.residue:
+        return ""
+    residue = [
+        f"{step.step}: {step.restoration.detail}"
+        for step in report.steps
+        if step.restoration and step.restoration.grade is Grade.RESIDUE
+    ]
+    more = report.tally.residue - len(residue[:_MAX_LISTED_STEPS])
+    suffix = f"; and from {more} more steps" if more else ""
+    return f", but residue remains: {'; '.join(residue[:_MAX_LISTED_STEPS])}{suffix}"
+
+
+async def seal_saga(context: SagaContext) -> BaseException | None:
+    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
+
+    A child saga is sealed with its root.
+    """
+    if dropped := await find_dropped_steps(context):
+        return SagaRefused(
+            f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
+            "every step before `saga.commit()`"
+        )
+    if context.parent is not None:
+        context.set_headline("done, as a child saga")
+        return None
+    was_cancelled = workflow.cancellation_reason() is not None
+    context.has_recorded_seal = must_record_before_seal(context)
+    if not context.has_recorded_seal:
+        await context.local_activities.end_task_if_required()
+    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
+    is_provisional = context.has_recorded_seal and (context.local_activities.was_used or not context.final)
+    final = context.final and not is_provisional
+    error = await _run_seal(context, "seal", final=final)
+    if error and await _undo_unclaimed_steps(context, error):
+        error = await _run_seal(context, "seal-2", final=final)
+    if error or not is_provisional:
+        return error
+    if not was_cancelled and workflow.cancellation_reason() is not None:
+        return asyncio.CancelledError(workflow.cancellation_reason())
+    return context.abort_cause or (await _run_seal(context, "commit", final=True) if context.final else None)
+
+
+def must_record_before_seal(context: SagaContext) -> bool:
+    """Return whether the seal must be a regular activity, which runs only once the history has the decision.
+
+    A local seal saves a workflow task, but Temporal can discard the task in which it ran. That is harmless only if the
+    seal can still be undone, every step is in the history, and no new event can send a repeated task elsewhere.
+    """
+    if context.key:
+        return True
+    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
+    # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
+    return (is_needed or workflow.unsafe.is_replaying()) and workflow.patched("rescind-records-before-seal")
+
+
+async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
+    keys = context.get_applied_keys()
+    context.set_headline("done")
+    params = SealInput(
+        saga=context.saga,
+        epoch=context.epoch,
+        digest=seal_digest(keys),
+        table=context.render_table("done"),
+        final=final,
+        untracked_calls=tuple(context.untracked_calls) if context.key and final else (),
+    )
+    context.closed = True
+    summary = f"done: {len(keys)} steps applied"
+    try:
+        if context.has_recorded_seal:
+            await start_internal_activity(SEAL_ACTIVITY, params, activity_id, summary)
+        else:
+            await _scheduling.start_seal_activity(params, summary)
+    # A local activity's failure is not wrapped in an ActivityError.
+    except (ActivityError, ApplicationError) as error:
+        raise_if_taken_over(error)
+        cause = error.cause if context.has_recorded_seal else None
+        return cause if isinstance(cause, ApplicationError) else error
+    return None
+
+
+async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
+    """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
+    is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
+    if not is_possible or not workflow.patched("rescind-undoes-unclaimed-quick-steps"):
+        return False
+    summary = "find the steps of a discarded workflow task"
+    unclaimed = await start_internal_activity(
+        FIND_UNCLAIMED_STEPS_ACTIVITY, context.make_unwind_input(), "unclaimed", summary
+    )
+    known = {record.step for record in context.records}
+    origin = "from a discarded workflow task"
+    records = [
+        make_record_from_effect(effect, origin) for effect in unclaimed.standing if effect.step not in known
+    ]
+    context.records += records
+    for record in sort_newest_first(records):
+        await undo_step(context, record, whole=False)
+    return bool(records)
+
+
+async def find_dropped_steps(context: SagaContext) -> list[str]:
+    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
+
+    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
+    """
+    is_possible = (
+        workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
+    )
+    if not context.key and not (is_possible and workflow.patched("rescind-rejects-unawaited-steps")):
+        return []
+    await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
+    return context.starting_steps.get_dropped()
+
+
+_TAKEN_OVER = "taken over by another workflow"
+
+_runs_without_declarations = WeakSet[asyncio.AbstractEventLoop]()
+"""The event loops of the runs that have the marker. It applies to the rest of a run, as it does on replay."""
+
+
+class SagaBlock:
+    """Ends one saga, exactly once.
+
+    Attributes:
+        owner: The `Saga`, or None if this run never entered the block.
+        handler: The signal or Update that entered the block, or None for the workflow's run method.
+        on_ended: Called when the saga has ended.
+        has_exited: Whether the code has left the block.
+        is_ending: Whether a seal or unwind has begun.
+        has_ended: Whether it has finished, or the saga was taken over.
+        is_sealed: Whether the saga ended successfully.
+        is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
+    """
+
+    def __init__(self, context: SagaContext, on_failure: Sequence[_exit.FailureNotifier | str] = ()) -> None:
+        self.context, self.on_failure = context, on_failure
+        self.owner: object = None
+        self.handler: object = None
+        self.on_ended: list[Callable[[], None]] = []
+        self.has_exited = self.is_ending = self.has_ended = self.is_sealed = False
+        self.is_outcome_unreported = False
+        self._handover_reason: str | None = None
+        self._unwound: tuple[SagaReport, BaseException] | None = None
+        self._background_undo: asyncio.Task[None] | None = None
+        self._has_own_rollback = False
+
+    def report(self) -> SagaReport:
+        """Return the saga's current report."""
+        if self._unwound:
+            return self._unwound[0]
+        if self._handover_reason:
+            error = f"{self._handover_reason}; `rescind show` has the outcome"
+            return self.context.build_report(Outcome.RUNNING, error=error)
+        return self.context.build_report(Outcome.COMPLETED if self.is_sealed else Outcome.RUNNING)
+
+    def hand_over(self, reason: str) -> None:
+        """Report that another workflow decides the outcome, which this run will never learn."""
+        self._handover_reason = reason
+        self.context.set_headline(reason)
+
+    async def exit(self, error: BaseException | None) -> None:
+        """Seal a committed saga or unwind a failed one. Do nothing on an eviction or continue-as-new."""
+        raise_if_evicted()
+        context = self.context
+        context.starting_steps.has_block_exited = True
+        if (
+            error is None
+            and sys.exception()
+            and not context.key
+            and not workflow.patched(_exit.CAUGHT_EXCEPTION_PATCH)
+        ):
+            # Earlier releases mistook an exception being handled around the block for its own.
+            error = sys.exception()
+        action = _exit.classify_exit(error, committed=context.committed)
+        try:
+            with redeliver_cancellation(
+                when=lambda: bool(context.key) or (context.has_recorded_seal and self.is_sealed)
+            ):
+                if action is _exit.ExitAction.LEAVE:
+                    self._leave(error)
+                elif self.is_ending:
+                    await self._exit_after_undo(error)
+                else:
+                    await self._seal_or_unwind(action, error)
+        finally:
+            self.has_exited = True
+
+    def _leave(self, error: BaseException | None) -> None:
+        if error is not None and not self.is_ending:
+            if _exit.is_takeover(error):
+                with self._ending():
+                    self.hand_over(_TAKEN_OVER)
+            elif _exit.should_undo_if_caught(error):
+                self.is_outcome_unreported = True
+                self.undo_in_background(_exit.to_failure(error))
+        _exit.raise_takeover_from_group(error)
+
+    async def _seal_or_unwind(
+        self, action: _exit.ExitAction | BaseException, error: BaseException | None
+    ) -> None:
+        with self._ending():
+            cause = (
+                action if isinstance(action, BaseException) else await run_shielded(seal_saga(self.context))
+            )
+            if cause is None:
+                self.is_sealed = True
+                return
+            await self._unwind(cause)
+            self.has_exited = True
+            await self._send_notices()
+        self.raise_outcome(error)
+
+    async def _exit_after_undo(self, error: BaseException | None) -> None:
+        """Leave the block of a saga that was rolled back or aborted. Raise the outcome unless it is expected."""
+        await self.wait_until_ended()
+        is_expected = self._has_own_rollback or (error is None and not self.context.committed)
+        if self.context.abort_cause or not is_expected:
+            self.raise_outcome(error)
+
+    @contextmanager
+    def _ending(self) -> Generator[None]:
+        self.is_ending = True
+        try:
+            yield
+        except SagaTakenOver:
+            self.hand_over(_TAKEN_OVER)
+            raise
+        finally:
+            self.has_ended = True
+            while self.on_ended:
+                self.on_ended.pop()()
+
+    async def _unwind(self, cause: BaseException) -> None:
+        self.context.closed = True
+        unwind = unwind_saga if self.context.parent is None else unwind_child_saga
+        self._unwound = await run_shielded(unwind(self.context, cause)), cause
+
+    async def _send_notices(self) -> None:
+        await run_shielded(_exit.send_failure_notices(self.on_failure, self.context.reference, self.report()))
+
+    def undo_in_background(self, cause: BaseException, *, is_failure: bool = True) -> None:
+        """Start the unwind in a task of its own. Its commands are discarded if the current workflow task fails."""
+
+        async def undo() -> None:
+            with self._ending():
+                await self._unwind(cause)
+                if is_failure or self.is_incomplete:
+                    await self._send_notices()
+
+        self.is_ending = self.context.closed = True
+        self.has_ended = self.is_sealed = False
+        self._background_undo = asyncio.ensure_future(undo())
+
+    @property
+    def is_undoing_in_background(self) -> bool:
+        """Whether an unwind is running for which the block did not wait."""
+        return self._background_undo is not None and self.has_exited and not self.has_ended
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the unwind has left steps for an operator."""
+        return self._unwound is not None and self._unwound[0].outcome is Outcome.INCOMPLETE
+
+    async def wait_until_ended(self) -> None:
+        """Wait for the seal or unwind, ignoring cancellation. Raise the error of an unwind in the background."""
+        await wait_shielded(lambda: self.has_ended)
+        if self._background_undo:
+            self._background_undo.result()
+
+    async def roll_back(self, reason: str) -> SagaReport:
+        """Implement `Saga.rollback`."""
+        if self._background_undo is None:
+            if self.context.task is None or self.has_exited or self.is_ending:
+                raise SagaRefused(
+                    "the saga can't be rolled back outside its block; nothing was changed. Use `rescind undo` for a "
+                    "committed saga"
+                )
+            self.undo_in_background(
+                ApplicationError(reason, type="RolledBack", non_retryable=True), is_failure=False
+            )
+        if asyncio.current_task() is self.context.task:
+            self._has_own_rollback, self.context.committed = True, False
+        with redeliver_cancellation():
+            await self.wait_until_ended()
+            if self.is_incomplete:
+                self.raise_outcome(None)
+        return self.report()
+
+    def abort(self, cause: BaseException) -> None:
+        """Cancel the code in the block and start the unwind, unless the saga is already ending."""
+        self.context.abort_cause = cause
+        if not self.is_ending:
+            workflow.logger.warning(f"undoing the saga {self.context.saga}, because its workflow is closing")
+            self.undo_in_background(cause)
+            if self.context.task and not self.has_exited:
+                self.context.task.cancel()
+
+    async def undo_after(self, error: BaseException) -> None:
+        """Unwind a child saga whose workflow failed after the block, and raise the outcome."""
+        cause = _exit.classify_exit(error, committed=False)
+        if isinstance(cause, _exit.ExitAction) or not self.has_exited:
+            return
+        if not self.context.closed:
+            await self._unwind(cause)
+            self.raise_outcome(error)
+        elif self._background_undo and self._unwound:  # the parent must learn that the steps are undone
+            raise_unwind_outcome(self.report(), cause, error)
+
+    @property
+    def can_continue(self) -> bool:
+        """Whether a continue-as-new concerns this saga. A child saga always does, because its root is still open."""
+        return self.context.parent is not None or not (self.has_exited or self.has_ended)
+
+    def make_next_checkpoint(self) -> SagaCheckpoint:
+        """Return the checkpoint for the next run. See `Saga.hand_on` for the errors."""
+        raise_if_cancelled()
+        _preconditions.validate_continue_as_new(self.context)
+        return self.context.make_checkpoint()
+
+    def mark_continued(self) -> None:
+        """Reject further steps, which the next run would not know."""
+        self.context.stop_reason = "the workflow has continued as new"
+        self.context.starting_steps.has_continued = True
+
+    def make_parent_checkpoint(self) -> SagaCheckpoint:
+        """Return a child saga's checkpoint for its parent."""
+        if self._unwound and not self.is_incomplete:
+            return SagaCheckpoint(beside=tuple(self.context.untracked_calls))
+        return self.context.make_checkpoint()
+
+    def raise_outcome(self, raised: BaseException | None) -> None:
+        """Raise the outcome of the unwind. Return if there was none, or if `raised` should propagate instead."""
+        if self._unwound is None:
+            return
+        report, cause = self._unwound
+        if report.outcome is Outcome.UNDONE and raised is cause and self._should_keep_original_error(cause):
+            return  # callers see the same error as without a saga
+        raise_unwind_outcome(report, cause, raised)
+
+    def _should_keep_original_error(self, error: BaseException) -> bool:
+        """Return whether the saga has only `undoable` calls, whose callers expect the unwrapped error."""
+        if (
+            self.context.parent is not None
+            or self.context.wraps_errors
+            or isinstance(error, StepFailed)
+            or _exit.is_agent_stop_error(error)
+        ):
+            return False
+        tools = [record.tool for record in self.context.records if not record.is_saga]
+        is_call_error = isinstance(error, ActivityError | ChildWorkflowError)
+        made_no_step = not (tools or self.context.has_read_only_step)
+        return are_all_undoable_activities(tools) or (
+            made_no_step and is_call_error and _had_undoable_activities()
+        )
+
+
+def _had_undoable_activities() -> bool:
+    """Return whether any activity is declared. A marker records "no", so that a first declaration still replays."""
+    may_have_had_none = not UNDOABLE_ACTIVITIES or workflow.unsafe.is_replaying()
+    run = asyncio.get_running_loop()
+    if may_have_had_none and workflow.patched("rescind-no-declarations"):
+        _runs_without_declarations.add(run)
+    return bool(UNDOABLE_ACTIVITIES) and run not in _runs_without_declarations
+
+
+async def wait_for_blocks(blocks: Sequence[SagaBlock]) -> None:
+    """Wait until the sagas have ended. One that was taken over is left to its new owner."""
+    for block in blocks:
+        with suppress(SagaTakenOver):
+            await block.wait_until_ended()
+
+
+def raise_if_incomplete(blocks: Sequence[SagaBlock]) -> None:
+    """Raise `UndoIncomplete` for the first saga that needs an operator."""
+    for block in blocks:
+        if block.is_incomplete:
+            block.raise_outcome(None)

@@ -1,0 +1,212 @@
+"""Child sagas: child workflows whose steps are recorded in the root saga and undone with it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import Any, NoReturn, TypeVar, get_type_hints
+
+from pydantic import JsonValue, TypeAdapter
+from pydantic_core import to_json
+from temporalio import workflow
+from temporalio.api.common.v1 import Payload
+from temporalio.exceptions import (
+    ApplicationError,
+    ChildWorkflowError,
+    TerminatedError,
+    WorkflowAlreadyStartedError,
+    is_cancelled_exception,
+)
+from temporalio.workflow import ChildWorkflowHandle
+
+from rescind._core.contract._errors import (
+    StepFailed,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import parse_saga_id, shorten_id
+from rescind._core.protocol._payloads import ChildWorkflowRef, truncate_summary
+from rescind._core.protocol._report import Record, SagaReport
+from rescind._core.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
+from rescind._core.protocol._states import RecordState
+from rescind._core.saga._concurrency import await_shielded
+from rescind._core.saga._scheduling import SHORT_IDS_PATCH, start_internal_activity
+from rescind._core.saga._state import SagaContext
+from rescind._core.saga._step import raise_if_cancelled
+from rescind._temporal_compat import get_workflow_name
+
+ChildInputT = TypeVar("ChildInputT")
+ChildResultT = TypeVar("ChildResultT")
+
+
+pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.ContextVar(
+    "rescind_child", default=None
+)
+"""The header for the child workflow that is being started; the interceptor adds it."""
+
+
+class ChildSagaResult(FrozenModel):
+    """A child workflow's own `result`, with the checkpoint of its applied steps in `part`."""
+
+    result: JsonValue
+    part: SagaCheckpoint
+
+
+async def run_child_saga(
+    context: SagaContext,
+    run: Callable[[Any, ChildInputT], Awaitable[ChildResultT]] | str,
+    arg: ChildInputT,
+    *,
+    name: str | None,
+    id: str | None,  # noqa: A002  (Temporal's own parameter name)
+) -> ChildResultT:
+    """Run a child saga, given its run method or workflow type, as a step. See `Saga.child` for the errors."""
+    workflow_type = run if isinstance(run, str) else get_workflow_name(run)
+    record = context.push_step(name or workflow_type, "", f"child saga {workflow_type}")
+    record.is_saga = True
+    owner = parse_saga_id(context.saga).short_name if context.key else workflow.info().workflow_id
+    child_id = id or _shorten_child_id(f"{owner}/{record.step}")
+    with context.mark_running(record):
+        with context.throttle.count_running():
+            child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
+        context.child_checkpoints[record.step] = child_result.part
+        context.add_untracked_calls(child_result.part.beside)
+        record.changed = False
+        context.set_state(record, RecordState.APPLIED)
+        raise_if_cancelled()
+        result_type: Any = Any if isinstance(run, str) else get_type_hints(run).get("return", Any)
+        result: ChildResultT = TypeAdapter(result_type).validate_json(to_json(child_result.result))
+        return result
+
+
+def _shorten_child_id(full_id: str) -> str:
+    short_id = shorten_id(full_id)
+    return short_id if short_id == full_id or workflow.patched(SHORT_IDS_PATCH) else full_id
+
+
+async def _execute_child_step(
+    context: SagaContext, record: Record, workflow_type: str, arg: object, child_id: str
+) -> ChildSagaResult:
+    parent = ChildSagaPosition(
+        saga=context.saga,
+        epoch=context.epoch,
+        step=record.step,
+        seq=record.seq,
+        undoable_only=context.undoable_only,
+        concurrent_steps=context.list_concurrent_steps(record),
+    )
+    header = SagaCheckpoint(under=parent).payload()
+    execution = _execute_child_workflow(header, workflow_type, arg, child_id, record.summary)
+    task = asyncio.ensure_future(execution)
+    try:
+        return await context.in_flight.wait_for_step(record.step, task)
+    except WorkflowAlreadyStartedError as error:
+        reason = f"a workflow with the id {child_id} is running already"  # do not reword: see below
+        context.set_state(record, RecordState.ABSENT, error=reason)
+        _raise_child_failure(record, error)
+    except ChildWorkflowError as error:
+        _record_child_failure(context, record, error)
+        _raise_child_failure(record, error)
+
+
+async def _execute_child_workflow(
+    header: Payload, workflow_type: str, arg: object, child_id: str, summary: str
+) -> ChildSagaResult:
+    pending_child_header.set(header)
+    handle = await workflow.start_child_workflow(
+        workflow_type,
+        arg,
+        id=child_id,
+        result_type=ChildSagaResult,
+        static_summary=truncate_summary(escape_markdown(summary)),
+    )
+    child_result: ChildSagaResult = await wait_for_child(handle)
+    return child_result
+
+
+def _record_child_failure(context: SagaContext, record: Record, error: ChildWorkflowError) -> None:
+    """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
+    raise_if_taken_over(error)
+    cause: BaseException | None = error.cause
+    failure_type = get_failure_type(cause) if cause else None
+    if isinstance(cause, ApplicationError) and failure_type in ("SagaUndone", "UndoIncomplete"):
+        context.add_untracked_calls(SagaReport.model_validate(cause.details[0]).beside)
+    nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)
+    state = RecordState.ABSENT if nothing_left else RecordState.IN_DOUBT
+    context.set_state(record, state, error=get_cause_message(error))
+
+
+def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
+    if is_cancelled_exception(error):
+        raise asyncio.CancelledError from error
+    absent = record.state is RecordState.ABSENT
+    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
+    remaining = "something of it stands, or may stand, so this saga can't go on"
+    outcome = "nothing of it is left" if absent else remaining
+    message = f"{record.step} failed: {record.error} ({outcome})"
+    raise StepFailed(message, step=record.step, absent=absent) from error
+
+
+_INITIAL_POLL_INTERVAL = timedelta(seconds=30)
+_MAX_POLL_INTERVAL = timedelta(hours=1)
+"""The interval doubles up to this limit: two events for a short child, about 200 a day for a long one."""
+
+_CLOSE_EVENT_GRACE_PERIOD = timedelta(seconds=10)
+
+
+async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> ChildResultT:
+    """Await a child workflow, and poll in case its close event never arrives.
+
+    Terminating a workflow terminates its children. If the parent is then reset to an earlier point, it considers them
+    running, and Temporal (observed with server 1.32) never delivers their close events.
+
+    Raises:
+        temporalio.exceptions.ChildWorkflowError: The child failed, or closed without an event in this run.
+        asyncio.CancelledError: The child was cancelled and has closed.
+    """
+    poller = asyncio.ensure_future(_poll_until_child_closed(child))
+    first = workflow.wait([child, poller], return_when=asyncio.FIRST_COMPLETED)
+    await await_shielded(asyncio.ensure_future(first), child.cancel)
+    if not child.done():
+        raise _make_lost_close_event_error(child)
+    # A cancelled poll activity raises `ActivityError`, which asyncio logs unless it is retrieved.
+    poller.add_done_callback(lambda task: task.cancelled() or task.exception())
+    poller.cancel()
+    return await child
+
+
+async def _poll_until_child_closed(child: ChildWorkflowHandle[Any, Any]) -> None:
+    """Return once the child has closed and its close event has had time to arrive."""
+    interval = _INITIAL_POLL_INTERVAL
+    while True:
+        await workflow.sleep(interval, summary=truncate_summary(f"wait before polling {child.id}"))
+        params = ChildWorkflowRef(child=f"{child.id}/{child.first_execution_run_id}")
+        if await start_internal_activity(
+            HAS_CHILD_CLOSED_ACTIVITY, params, None, f"check whether {params.child} has closed"
+        ):
+            await workflow.sleep(_CLOSE_EVENT_GRACE_PERIOD)
+            return
+        interval = min(2 * interval, _MAX_POLL_INTERVAL)
+
+
+def _make_lost_close_event_error(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:
+    info = workflow.info()
+    error = ChildWorkflowError(
+        "Child Workflow execution closed",
+        namespace=info.namespace,
+        workflow_id=child.id,
+        run_id=child.first_execution_run_id or "",
+        workflow_type="",
+        initiated_event_id=0,
+        started_event_id=0,
+        retry_state=None,
+    )
+    message = f"{child.id} closed, but this run received no close event, probably because the run was reset"
+    error.__cause__ = TerminatedError(message)
+    return error

@@ -1,0 +1,276 @@
+"""Deterministic cancellation, step throttling, shielding and eviction handling in workflows."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from temporalio import workflow
+
+from rescind._core.contract._errors import SagaRefused
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind._core.protocol._report import Record
+
+T = TypeVar("T")
+
+is_cancellation_handled = contextvars.ContextVar("rescind_cancellation_handled", default=False)
+"""True in a keyed saga that cleans up after the workflow's cancellation."""
+
+
+def is_workflow_cancelled() -> bool:
+    """Return whether the workflow has a cancellation request that applies to the current task's saga."""
+    return workflow.cancellation_reason() is not None and not is_cancellation_handled.get()
+
+
+def mark_cancellation_handled() -> None:
+    """Keep a cancellation that the current task has caught from cancelling its next steps."""
+    is_cancellation_handled.set(workflow.cancellation_reason() is not None)
+    task = asyncio.current_task()
+    while task and task.cancelling():
+        task.uncancel()
+
+
+class InFlightTasks:
+    """The running activities and child workflows of a saga, by step, in start order.
+
+    `asyncio.TaskGroup` cancels tasks in set order, which differs between replays, but Temporal requires a deterministic
+    command order. Cancellations are therefore collected for one event loop iteration and issued in start order.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: dict[str, asyncio.Task[Any]] = {}
+        self._cancelled: set[str] = set()
+
+    async def wait_for_step(self, step: str, task: asyncio.Task[T]) -> T:
+        """Await a step's task, forwarding cancellation in deterministic order."""
+        self._tasks[step] = task
+        task.add_done_callback(lambda _: self._tasks.pop(step, None))
+        return await await_shielded(task, lambda: self._cancel_soon(step))
+
+    def cancel(self, step: str) -> None:
+        """Request cancellation of a step's task. The step still waits for the task to finish."""
+        if task := self._tasks.get(step):
+            task.cancel()
+
+    def _cancel_soon(self, step: str) -> None:
+        if not self._cancelled:
+            asyncio.get_running_loop().call_soon(self._cancel_all)
+        self._cancelled.add(step)
+
+    def _cancel_all(self) -> None:
+        for step, task in [*self._tasks.items()]:
+            if step in self._cancelled:
+                task.cancel()
+        self._cancelled.clear()
+
+
+_MAX_WORKFLOW_TASK_BYTES = 2 * MAX_PAYLOAD_BYTES
+"""The server terminates a workflow if the commands of one workflow task exceed 4 MiB."""
+
+_MAX_CONCURRENT_STEPS = 500
+"""With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
+
+
+class StepThrottle:
+    """Limits concurrent steps and the request bytes per workflow task. `waiting` lists the delayed steps."""
+
+    def __init__(self) -> None:
+        self.waiting: list[str] = []
+        self._running_count = 0
+        self._history_length, self._bytes, self._lock = 0, 0, asyncio.Lock()
+
+    @contextmanager
+    def count_running(self) -> Generator[None]:
+        """Count a step as running for the duration of the block."""
+        self._running_count += 1
+        try:
+            yield
+        finally:
+            self._running_count -= 1
+
+    async def admit(self, step: str, size: int) -> None:
+        """Wait until a request of `size` bytes can be scheduled."""
+        is_full = self._running_count >= _MAX_CONCURRENT_STEPS
+        at_capacity = is_full and workflow.patched("rescind-runs-so-many-at-a-time")
+        if not at_capacity and (
+            self._try_reserve_bytes(size) or not workflow.patched("rescind-asks-in-turns")
+        ):
+            return
+        self.waiting.append(step)
+        try:
+            async with self._lock:
+                if at_capacity:
+                    await workflow.wait_condition(lambda: self._running_count < _MAX_CONCURRENT_STEPS)
+                while not self._try_reserve_bytes(size):
+                    await workflow.sleep(timedelta(milliseconds=1), summary="throttle large requests")
+        finally:
+            self.waiting.remove(step)
+
+    def _try_reserve_bytes(self, size: int) -> bool:
+        history_length = workflow.info().get_current_history_length()
+        if history_length != self._history_length:
+            self._history_length, self._bytes = history_length, 0
+        if self._bytes and self._bytes + size > _MAX_WORKFLOW_TASK_BYTES:
+            return False
+        self._bytes += size
+        return True
+
+
+class StartingSteps:
+    """Tracks steps until they have a record, to find those that a commit or continue-as-new overtakes unnoticed."""
+
+    def __init__(self) -> None:
+        self.has_block_exited = self.has_continued = False
+        self._starting: list[str] = []
+        self._rejected: list[tuple[str, asyncio.Task[Any] | None]] = []
+
+    @contextmanager
+    def track(self, label: str, is_committed: Callable[[], bool]) -> Generator[None]:
+        """Count a step as starting for the duration of the block, and remember it if it was overtaken."""
+        self._starting.append(label)
+        try:
+            yield
+        except SagaRefused as error:
+            if is_committed() or self.has_continued:
+                workflow.logger.error(error.message)
+                self._rejected.append((label, None if self.has_block_exited else asyncio.current_task()))
+            raise
+        finally:
+            self._starting.remove(label)
+
+    def get_dropped(self) -> list[str]:
+        """Return the steps that are still starting, or whose rejection no code in the saga block has received."""
+        # asyncio sets this flag while a task's exception has not been retrieved.
+        unseen = (
+            label for label, task in self._rejected if task is None or getattr(task, "_log_traceback", False)
+        )
+        return [*self._starting, *unseen]
+
+
+def raise_if_evicted() -> None:
+    """Raise if the workflow is being evicted from the worker's cache.
+
+    Eviction cancels every task and runs every `finally`, but must not trigger an unwind. The SDK raises on any workflow
+    mutation during eviction, so a no-op update of the current details detects it.
+    """
+    workflow.set_current_details(workflow.get_current_details())
+
+
+async def run_shielded(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine to completion in its own task, ignoring cancellation of the caller."""
+    return await await_shielded(asyncio.ensure_future(coroutine), lambda: None)
+
+
+async def wait_shielded(condition: Callable[[], bool]) -> None:
+    """Wait for a condition, ignoring cancellation. Do not yield if it already holds."""
+    if not condition():
+        await run_shielded(workflow.wait_condition(condition))
+
+
+@contextmanager
+def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Generator[None]:
+    """Raise a cancellation that the block ignored at the task's next `await`, so that a long-lived task still stops."""
+    task = asyncio.current_task()
+    requests = task.cancelling() if task else 0
+
+    def cancel_again() -> None:
+        if (
+            task and task.cancelling() > requests
+        ):  # an `asyncio.timeout` may have withdrawn its request by now
+            task.uncancel()
+            task.cancel()
+
+    def schedule() -> None:
+        if task and task.cancelling() > requests and when():
+            task.get_loop().call_soon(cancel_again)
+
+    try:
+        yield
+    except Exception:
+        schedule()
+        raise
+    schedule()
+
+
+async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
+    """Await a task until it finishes, calling `on_cancel` each time the caller is cancelled."""
+    while True:
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            raise_if_evicted()
+            if task.done():
+                raise
+            on_cancel()
+
+
+PARALLEL_UNDO_PATCH = "rescind-parallel-undo"
+"""Workflow code of earlier releases ignored the order that a current worker's activity returned."""
+
+MAX_CONCURRENT_UNDOS = 32
+
+_MAX_PENDING_UNDOS = 4 * MAX_CONCURRENT_UNDOS
+"""How far the scheduler looks ahead. Each step is compared with at most this many others."""
+
+_MAX_LISTED_BYTES = 1_000
+"""The list is part of each step's input, and a workflow task can schedule 500 steps."""
+
+
+def limit_concurrent_steps(newest_first: Iterable[str]) -> tuple[str, ...]:
+    """Keep the newest steps that fit the limits. An omitted step counts as a dependency."""
+    kept, size = list[str](), 0
+    for step in newest_first:
+        size += len(step.encode(errors="surrogatepass"))
+        if len(kept) == MAX_CONCURRENT_UNDOS - 1 or size > _MAX_LISTED_BYTES:
+            break
+        kept.append(step)
+    return tuple(kept)
+
+
+def can_undo_concurrently(records: Sequence[Record]) -> bool:
+    """Return whether the ledger has reported concurrent steps among the records."""
+    has_concurrent = any(record.undo_order and record.undo_order.concurrent_steps for record in records)
+    return has_concurrent and workflow.patched(PARALLEL_UNDO_PATCH)
+
+
+async def undo_concurrently(
+    newest_first: Iterable[Record], undo: Callable[[Record], Awaitable[None]]
+) -> None:
+    """Call `undo` for each record once it has returned for the record's dependents.
+
+    If a call raises, no further one starts, and the error is raised when the running ones have ended.
+    """
+    slots = asyncio.Semaphore(MAX_CONCURRENT_UNDOS)
+    pending: dict[asyncio.Task[None], Record] = {}
+    errors: list[Exception] = []
+
+    async def undo_after(dependents: list[asyncio.Task[None]], record: Record) -> None:
+        for dependent in dependents:
+            await dependent
+        async with slots:
+            try:
+                if not errors:
+                    await undo(record)
+            except Exception as error:  # noqa: BLE001  (raised below)
+                errors.append(error)
+
+    for record in newest_first:
+        if len(pending) >= _MAX_PENDING_UNDOS:
+            await workflow.wait_condition(lambda: len(pending) < _MAX_PENDING_UNDOS)
+        dependents = [task for task, later in pending.items() if not _are_independent(record, later)]
+        task = asyncio.create_task(undo_after(dependents, record))
+        pending[task] = record
+        task.add_done_callback(pending.pop)
+    for task in list(pending):
+        await task
+    if errors:
+        raise errors[0]
+
+
+def _are_independent(earlier: Record, later: Record) -> bool:
+    first, second = earlier.undo_order, later.undo_order
+    return first is not None and second is not None and second.is_independent_of(earlier.step, first)

@@ -1,0 +1,123 @@
+"""Gives a step the options of the call that it replaces, and gives the caller the errors that it expects."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any
+
+from temporalio import workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    CancelledError,
+    RetryState,
+    is_cancelled_exception,
+)
+from temporalio.worker import (
+    StartActivityInput,
+    StartLocalActivityInput,
+)
+
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._scheduling import make_activity_error
+from rescind._core.saga._step import read_failed_attempt
+
+ActivityCallInput = StartActivityInput | StartLocalActivityInput
+
+_LOCAL_ERRORS_PATCH = "rescind-local-call-errors"
+"""Temporal raises a local activity's own error without an `ActivityError` around it."""
+
+
+def get_call_queue(call: ActivityCallInput) -> str:
+    """Return the task queue on which a call runs."""
+    return getattr(call, "task_queue", None) or workflow.info().task_queue
+
+
+def apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:
+    """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
+    policy = call.retry_policy or RetryPolicy()
+    heartbeat = getattr(call, "heartbeat_timeout", None)
+    overrides = {
+        "tries": policy.maximum_attempts,
+        "parameters": tuple(UNDOABLE_ACTIVITIES[call.activity].tool.request_type.model_fields),
+        "beats_itself": heartbeat is not None,
+        "has_total_timeout": call.schedule_to_close_timeout is not None,
+        "cancellable": call.cancellation_type is not workflow.ActivityCancellationType.ABANDON,
+    }
+    params: ForwardInput = step.args[0].model_copy(update=overrides)
+    options: dict[str, Any] = {
+        "args": [params],
+        "activity_id": call.activity_id or step.activity_id,
+        "retry_policy": dataclasses.replace(policy, maximum_attempts=0),
+        "start_to_close_timeout": _pad_timeout(call.start_to_close_timeout),
+        "schedule_to_close_timeout": _pad_timeout(call.schedule_to_close_timeout),
+        "schedule_to_start_timeout": call.schedule_to_start_timeout,
+        "summary": call.summary or step.summary,
+        "headers": {**call.headers, **step.headers},
+    }
+    if isinstance(call, StartActivityInput):
+        options |= {
+            "task_queue": call.task_queue,
+            "heartbeat_timeout": heartbeat or step.heartbeat_timeout,
+            "disable_eager_execution": call.disable_eager_execution,
+            "versioning_intent": call.versioning_intent,
+            "priority": call.priority,
+        }
+    return dataclasses.replace(step, **options)
+
+
+def _pad_timeout(timeout: timedelta | None) -> timedelta | None:
+    return None if timeout is None else timeout + ATTEMPT_OVERHEAD
+
+
+def to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
+    """Return the error that the call would raise without a saga, or None if there is no equivalent."""
+    original = failure.__cause__
+    if isinstance(original, ApplicationError):  # the wrapper added for an unusable result
+        original = original.__cause__
+    task = asyncio.current_task()
+    is_cancelled = is_workflow_cancelled() or bool(task and task.cancelling())
+    if isinstance(original, ActivityError) and not is_cancelled:
+        error = rebuild_activity_error(original, call)
+        is_unwrapped = isinstance(call, StartLocalActivityInput) and isinstance(error.cause, ApplicationError)
+        return error.cause if is_unwrapped and workflow.patched(_LOCAL_ERRORS_PATCH) else error
+    if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
+        return None
+    error = make_activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)
+    error.__cause__ = CancelledError("Activity cancelled")
+    return error
+
+
+def rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> ActivityError:
+    """Return a step activity's failure under the name of the call, without the step's wrapper."""
+    cause, state = original.cause, original.retry_state
+    if isinstance(cause, ApplicationError) and _is_step_wrapper_error(cause) and cause.cause is not None:
+        cause = cause.cause  # the activity's own error
+        types = (call.retry_policy or RetryPolicy()).non_retryable_error_types or ()
+        is_final = isinstance(cause, ApplicationError) and (cause.non_retryable or cause.type in types)
+        if state is RetryState.NON_RETRYABLE_FAILURE and not is_final and not is_cancelled_exception(cause):
+            state = RetryState(
+                read_failed_attempt(original).retry_state or RetryState.MAXIMUM_ATTEMPTS_REACHED
+            )
+    error = ActivityError(
+        original.message,
+        scheduled_event_id=original.scheduled_event_id,
+        started_event_id=original.started_event_id,
+        identity=original.identity,
+        activity_type=call.activity,
+        activity_id=original.activity_id,
+        retry_state=state,
+    )
+    error.__cause__ = cause
+    return error
+
+
+def _is_step_wrapper_error(error: ApplicationError) -> bool:
+    return bool(error.details) and isinstance(error.details[0], Mapping) and "state" in error.details[0]

@@ -1,0 +1,358 @@
+"""Runs a remote call as a step: record the attempt, make the unchanged call, record the outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from base64 import b64decode
+from collections.abc import Mapping
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import Any, NoReturn
+
+from pydantic import JsonValue
+from pydantic_core import to_json
+from temporalio import client, exceptions, worker, workflow
+from temporalio.api.common.v1 import Payload
+from temporalio.common import RawValue, RetryPolicy
+from temporalio.exceptions import (
+    ActivityError,
+    ApplicationError,
+    NexusOperationError,
+    RetryState,
+    TimeoutType,
+)
+from temporalio.worker import StartActivityInput, StartNexusOperationInput, WorkflowOutboundInterceptor
+
+from rescind._core.adapters._remote import RemoteDeclaration
+from rescind._core.adapters._signature import decode_value, encode_value
+from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
+from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_text
+from rescind._core.protocol._keys import provider_key
+from rescind._core.protocol._payloads import (
+    MAX_PAYLOAD_BYTES,
+    FailedAttempt,
+    ForwardInput,
+    StepRef,
+    StepResult,
+)
+from rescind._core.protocol._remote_calls import (
+    FINISH_REMOTE_ACTIVITY,
+    REMOTE_CALL_WORKFLOW,
+    STEP_KEY_HEADER,
+    BeginRemoteInput,
+    BeginRemoteResult,
+    FinishRemoteInput,
+    RemoteCallInput,
+    RemoteCallResult,
+)
+from rescind._core.protocol._states import RecordState
+from rescind._core.saga._concurrency import await_shielded, raise_if_evicted
+from rescind._core.saga._saga import Saga
+from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
+from rescind.evidence._classification import AttemptOutcome
+from rescind.evidence._exception_utils import error_message, iter_causes
+
+NEXUS_HEADER_ENCODING = b"rescind/nexus-header"
+"""Marks a payload that holds the text of a Nexus header, so that it is stored like an activity's header."""
+
+forwarded_headers = ContextVar[Mapping[str, Payload] | None]("rescind_forwarded_headers", default=None)
+"""Headers for the current task's activity and Nexus calls."""
+
+
+class ForwardedHeadersInterceptor(client.Interceptor, worker.Interceptor):
+    """Must precede the application's interceptors, because the first is the last to see outbound calls."""
+
+    def workflow_interceptor_class(
+        self,
+        input: worker.WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter)
+    ) -> type[worker.WorkflowInboundInterceptor]:
+        """See base class."""
+        return _ForwardedHeadersInbound
+
+
+class _ForwardedHeadersInbound(worker.WorkflowInboundInterceptor):
+    def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
+        super().init(_ForwardedHeadersOutbound(outbound))
+
+
+class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
+    def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
+        if headers := forwarded_headers.get():
+            return super().start_activity(dataclasses.replace(input, headers={**input.headers, **headers}))
+        return super().start_activity(input)
+
+    async def start_nexus_operation(
+        self,
+        input: worker.StartNexusOperationInput[Any, Any],  # noqa: A002  (Temporal's own parameter name)
+    ) -> workflow.NexusOperationHandle[Any]:
+        if texts := {
+            name: value.data.decode()
+            for name, value in (forwarded_headers.get() or {}).items()
+            if value.metadata.get("encoding") == NEXUS_HEADER_ENCODING
+        }:
+            input.headers = {**(input.headers or {}), **texts}
+        return await super().start_nexus_operation(input)
+
+
+_SCHEDULING_MARGIN = timedelta(seconds=3)
+"""The call must be scheduled this soon after it is recorded, or it could outlast the ledger's in-flight deadline."""
+
+current_remote_step: ContextVar[RemoteStep | None] = ContextVar("rescind_remote_step", default=None)
+
+
+class RemoteStep:
+    """One call to a remote activity or Nexus operation. `outbound` sends calls without making them steps.
+
+    Attributes:
+        operation_token: The token of an asynchronous Nexus operation, once it has started.
+
+    Raises:
+        SagaRefused: The call does not fit its declaration or has no Schedule-To-Close timeout.
+    """
+
+    def __init__(
+        self,
+        declared: RemoteDeclaration,
+        call: StartActivityInput | StartNexusOperationInput[Any, Any],
+        target: str,
+        outbound: WorkflowOutboundInterceptor,
+    ) -> None:
+        if not call.schedule_to_close_timeout:
+            raise SagaRefused(
+                f"{declared.name} was not started: without a deadline, recovery could never tell that a remote call "
+                "has ended. Pass schedule_to_close_timeout to the call"
+            )
+        self._declared, self._call, self._outbound = declared, call, outbound
+        self._timeout = call.schedule_to_close_timeout
+        self._activity = call if isinstance(call, StartActivityInput) else None
+        args, call_id = (
+            (call.args, call.activity_id) if isinstance(call, StartActivityInput) else ([call.input], None)
+        )
+        self._request = declared.build_request(args, target, call_id, workflow.payload_converter())
+        self._error: BaseException | None = None
+        self.operation_token: str | None = None
+
+    async def run(self, saga: Saga) -> Any:
+        """Return the call's result, or raise the error that it would raise without a saga."""
+        current_remote_step.set(self)
+        declared, call = self._declared, self._call
+        try:
+            result = await saga.step(declared.tool, self._request, ask=declared.ask)
+        except (StepFailed, asyncio.CancelledError):
+            raise_if_evicted()
+            if self._error is None:
+                raise
+            raise self._error from self._error.__cause__
+        hint = call.ret_type if isinstance(call, StartActivityInput) else call.output_type
+        return decode_value(result.value, hint, workflow.payload_converter())
+
+    async def execute(self, forward: StartActivityInput) -> StepResult:
+        """Take the place of the step's forward activity. Like that activity, fail only with `ActivityError`."""
+        params: ForwardInput = forward.args[0]
+        began = await self._record_begin(forward)
+        if began.state is not RecordState.INTENDED:
+            return began
+        task = asyncio.current_task()
+        if task and task.cancelling():  # the SDK drops a cancellation if the activity succeeds
+            await self._fail(params, began, exceptions.CancelledError(), AttemptOutcome.REFUSED)
+        deadline = workflow.now() + self._timeout
+        try:
+            value = encode_value(await self._send(provider_key(params.key)), workflow.payload_converter())
+        except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
+            raise_if_evicted()
+            self._error = error
+            vars(error)["rescind_step"] = params.step  # names the failed step in the report
+            in_flight = self._bound_in_flight_time(error, deadline - workflow.now())
+            await self._fail(params, began, error, self._classify(error), in_flight)
+        if len(to_json(value)) > MAX_PAYLOAD_BYTES:
+            too_large = ApplicationError("the result is too large to record; return a reference instead")
+            await self._fail(params, began, too_large, AttemptOutcome.UNKNOWN)
+        return await self._record_outcome(params, began, AttemptOutcome.APPLIED, result=value)
+
+    async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
+        params, margin = forward.args[0], _SCHEDULING_MARGIN
+        headers = {**self._get_call_headers(), **forward.headers}
+        while True:
+            # The workflow task that schedules the call may itself take up to its timeout.
+            seconds = (margin + workflow.info().task_timeout + self._timeout).total_seconds()
+            args = [BeginRemoteInput(**dict(params), seconds=seconds)]
+            began: BeginRemoteResult = await self._outbound.start_activity(
+                dataclasses.replace(forward, args=args, ret_type=BeginRemoteResult, headers=headers)
+            )
+            if began.began_at is None or workflow.now() - began.began_at <= margin:
+                return began
+            await self._record_outcome(params, began, AttemptOutcome.UNMADE)
+            margin *= 2
+
+    def _get_call_headers(self) -> Mapping[str, Payload]:
+        if isinstance(self._call, StartActivityInput):
+            return self._call.headers
+        return {
+            name: Payload(metadata={"encoding": NEXUS_HEADER_ENCODING}, data=text.encode())
+            for name, text in (self._call.headers or {}).items()
+        }
+
+    async def _send(self, key: str) -> Any:
+        """Make the call. The result stays encoded, so that it is recorded even if the caller cannot decode it."""
+        call = self._call
+        if isinstance(call, StartActivityInput):
+            policy = self._limit_retries(call.retry_policy)
+            return await self._outbound.start_activity(
+                dataclasses.replace(
+                    call, activity_id=call.activity_id or key, retry_policy=policy, ret_type=RawValue
+                )
+            )
+        headers = {**(call.headers or {}), STEP_KEY_HEADER: key}
+        handle = await self._outbound.start_nexus_operation(
+            dataclasses.replace(call, operation=call.operation_name, output_type=RawValue, headers=headers)
+        )
+        self.operation_token = handle.operation_token
+        return await handle
+
+    def _limit_retries(self, policy: RetryPolicy | None) -> RetryPolicy | None:
+        if not self._declared.idempotent:
+            policy = dataclasses.replace(policy or RetryPolicy(), maximum_attempts=1)
+        if rejected := sorted(self._declared.rejected):
+            policy = policy or RetryPolicy()
+            types = [*(policy.non_retryable_error_types or ()), *rejected]
+            policy = dataclasses.replace(policy, non_retryable_error_types=types)
+        return policy
+
+    @property
+    def _rejected_event_id(self) -> int:
+        """The event that started the rejected attempt, or 0. Only that event has the attempt's number."""
+        error = self._error
+        if isinstance(error, ActivityError) and get_failure_type(error) in self._declared.rejected:
+            return error.started_event_id
+        return 0
+
+    @property
+    def _has_one_attempt(self) -> bool:
+        policy = self._activity and self._activity.retry_policy
+        return not self._declared.idempotent or bool(policy and policy.maximum_attempts == 1)
+
+    @property
+    def _has_failed_definitely(self) -> bool:
+        """Whether the service ruled out a retry. The call then fails even if a lookup finds an effect."""
+        error = self._error
+        is_final = (
+            not isinstance(error, ActivityError) or error.retry_state is RetryState.NON_RETRYABLE_FAILURE
+        )
+        return error is not None and is_final and _is_own_failure(error)
+
+    def _classify(self, error: BaseException) -> AttemptOutcome:
+        if timeout := _get_timeout_type(error):  # its cause is the failure of an earlier attempt
+            is_refused = timeout is TimeoutType.SCHEDULE_TO_START and self._has_one_attempt
+        else:
+            causes = iter_causes(error) if self._activity is None else [error.__cause__]
+            is_refused = any(
+                isinstance(cause, ApplicationError) and cause.type in self._declared.refused
+                for cause in causes
+            )
+        return AttemptOutcome.REFUSED if is_refused else AttemptOutcome.UNKNOWN
+
+    def _bound_in_flight_time(self, error: BaseException, remaining: timedelta) -> timedelta:
+        """Return how long an attempt may still run. Neither a cancellation nor a missed heartbeat stops one."""
+        call = self._activity
+        has_ended = _is_own_failure(error) or (
+            call and _get_timeout_type(error) is TimeoutType.START_TO_CLOSE
+        )
+        if has_ended and (call is None or call.heartbeat_timeout is None or self._has_one_attempt):
+            return timedelta()
+        return max(timedelta(), min(remaining, (call and call.start_to_close_timeout) or remaining))
+
+    async def _fail(
+        self,
+        params: ForwardInput,
+        began: BeginRemoteResult,
+        error: BaseException,
+        outcome: AttemptOutcome,
+        in_flight: timedelta = timedelta(),
+    ) -> NoReturn:
+        secrets = set(find_secrets(params.request, find_sensitive_names(self._declared.tool.request_type)))
+        message = truncate_and_escape(
+            mask_text(error_message(error.__cause__ or error) or "cancelled", secrets)
+        )
+        recorded = await self._record_outcome(params, began, outcome, error=message, in_flight=in_flight)
+        details = FailedAttempt(state=recorded.state, definite=self._has_failed_definitely).model_dump(
+            mode="json"
+        )
+        is_cancelled = exceptions.is_cancelled_exception(error)
+        cause = exceptions.CancelledError(message) if is_cancelled else ApplicationError(message, details)
+        raise make_activity_error(self._declared.name, message, RetryState.NON_RETRYABLE_FAILURE) from cause
+
+    async def _record_outcome(
+        self,
+        params: ForwardInput,
+        began: BeginRemoteResult,
+        outcome: AttemptOutcome,
+        *,
+        result: JsonValue = None,
+        error: str | None = None,
+        in_flight: timedelta = timedelta(),
+    ) -> StepResult:
+        step = {name: getattr(params, name) for name in StepRef.model_fields}
+        finish = FinishRemoteInput(
+            saga=params.saga,
+            epoch=params.epoch,
+            step=StepRef(**step),
+            contradicts_lookup=self._declared.needs_baseline and self._has_failed_definitely,
+            rejected_event_id=self._rejected_event_id,
+            attempt=began.attempt,
+            outcome=outcome,
+            result=result,
+            error=error,
+            seconds=(in_flight + self._declared.tool.late_for).total_seconds(),
+        )
+        handle = start_internal_activity(
+            FINISH_REMOTE_ACTIVITY, finish, f"{params.step}/finish", f"record the outcome of {params.step}"
+        )
+        return await await_shielded(handle, lambda: None)
+
+
+def _get_timeout_type(error: BaseException) -> TimeoutType | None:
+    cause = error.__cause__
+    return (
+        (cause.type or TimeoutType.SCHEDULE_TO_CLOSE) if isinstance(cause, exceptions.TimeoutError) else None
+    )
+
+
+def _is_own_failure(error: BaseException) -> bool:
+    """Return whether the other service reported the failure, as opposed to a timeout or cancellation."""
+    return not (_get_timeout_type(error) or exceptions.is_cancelled_exception(error))
+
+
+@workflow.defn(name=REMOTE_CALL_WORKFLOW)
+class RemoteCallWorkflow:
+    """Makes one call. The activity that starts it retries, so that the ledger counts the attempts."""
+
+    @workflow.run
+    async def run(self, params: RemoteCallInput) -> RemoteCallResult:
+        """Return the call's result."""
+        converter, timeout = workflow.payload_converter(), timedelta(seconds=params.seconds)
+        args = [decode_value(value, RawValue, converter) for value in params.args]
+        headers = {name: Payload.FromString(b64decode(value)) for name, value in params.headers.items()}
+        forwarded_headers.set(headers)
+        result: Any
+        if params.service is None:
+            result = await workflow.execute_activity(
+                params.name,
+                args=args,
+                result_type=RawValue,
+                task_queue=params.target,
+                activity_id=params.key,
+                schedule_to_close_timeout=timeout,
+                retry_policy=RetryPolicy(maximum_attempts=1),
+            )
+        else:
+            result = await workflow.create_nexus_client(
+                service=params.service, endpoint=params.target
+            ).execute_operation(
+                params.name,
+                args[0] if args else None,
+                output_type=RawValue,
+                schedule_to_close_timeout=timeout,
+                headers={STEP_KEY_HEADER: params.key},
+            )
+        return RemoteCallResult(value=encode_value(result, converter))

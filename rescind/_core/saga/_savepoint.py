@@ -1,0 +1,204 @@
+"""Partial rollbacks that keep the saga open: savepoints, marks and abandoned steps."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass
+from types import TracebackType
+from typing import Literal, Self
+
+from temporalio import workflow
+
+from rescind._core.contract._errors import RollbackIncomplete
+from rescind._core.protocol._payloads import ReadUndoOrderInput
+from rescind._core.protocol._report import Record, has_no_outstanding_effect, sort_newest_first
+from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
+from rescind._core.protocol._states import CLEARED_STATES
+from rescind._core.saga import _exit, _unwind
+from rescind._core.saga._concurrency import (
+    PARALLEL_UNDO_PATCH,
+    is_workflow_cancelled,
+    raise_if_evicted,
+    run_shielded,
+)
+from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.saga._state import SagaContext, SavepointScope, set_savepoint_scope
+from rescind._core.saga._step import raise_if_cancelled
+
+_UNDO_ORDER_PAGE = 200
+"""The dependencies of this many steps fit in one payload."""
+
+
+class Savepoint(AbstractAsyncContextManager["Savepoint"]):
+    """A block whose steps are undone in reverse order if it fails. The failure then propagates.
+
+    Catch the failure outside the block to try an alternative; later steps get new idempotency keys. Steps of concurrent
+    tasks outside the block are unaffected. An enclosing `asyncio.timeout` also rolls the block back. Workflow
+    cancellation undoes the whole saga instead.
+
+    An exception that is not a workflow failure propagates immediately. If it is caught, the steps are undone in the
+    background, and the saga's next step or commit waits for that. If not, the workflow pauses and nothing is undone.
+
+    Raises:
+        RollbackIncomplete: A step could not be undone or has an unknown outcome, so the saga cannot continue. The cause
+            is the original failure.
+        SagaTakenOver: This run lost ownership of the saga before the rollback finished.
+        asyncio.CancelledError: The workflow was cancelled during the rollback, which still completed.
+    """
+
+    def __init__(self, stack: SagaContext) -> None:
+        self._context = stack
+        self._scope: SavepointScope | None = None
+
+    async def __aenter__(self) -> Self:
+        """Open the savepoint. Nothing is scheduled or written."""
+        self._scope = SavepointScope(self._context.saga)
+        set_savepoint_scope(self._scope)
+        self._context.open_savepoints += 1
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Undo the block's steps if it failed."""
+        scope = self._scope
+        assert scope is not None  # noqa: S101  (set by __aenter__)
+        if isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
+            return
+        raise_if_evicted()
+        cause = None if error is None else _exit.classify_exit(error, committed=False)
+        self._context.open_savepoints -= 1
+        set_savepoint_scope(scope.previous)
+        if isinstance(cause, BaseException) and not _is_workflow_cancellation(cause):
+            scope.rolled_back = True
+            await self._roll_back(scope, cause)
+            raise_if_cancelled()
+        elif error is not None and cause is _exit.ExitAction.LEAVE and _exit.should_undo_if_caught(error):
+            scope.rolled_back = True
+            self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope)))
+        else:
+            scope.exited = True
+            if isinstance(cause, BaseException) and asyncio.current_task() is self._context.task:
+                asyncio.get_running_loop().call_soon(self._roll_back_if_cancellation_caught, scope, cause)
+
+    def _roll_back_if_cancellation_caught(self, scope: SavepointScope, cause: BaseException) -> None:
+        """Runs at the task's next `await`. If the cancellation has propagated, the whole saga is being undone."""
+        if not self._context.closed and _exit.should_undo_if_caught(cause):
+            self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope)))
+
+    async def _roll_back_quietly(self, scope: SavepointScope) -> None:
+        with suppress(RollbackIncomplete):  # it has stopped the saga, so the next step or commit reports it
+            await self._roll_back(scope, None)
+
+    async def _roll_back(self, scope: SavepointScope, cause: BaseException | None) -> None:
+        rollback = _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
+        unresolved = await run_shielded(rollback)
+        if unresolved:
+            states = {record.step: _format_unresolved_state(record) for record in unresolved}
+            failure = RollbackIncomplete(states)
+            self._context.stop_reason = failure.message
+            raise failure from cause
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """A position to which `Saga.undo_to` can roll back. `steps` is the number of steps started before it."""
+
+    steps: int
+
+
+async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
+    """Implement `Saga.undo_to`, and return the undone records, newest first."""
+    records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
+    unresolved = await run_shielded(_roll_back_steps(context, records))
+    if unresolved:
+        failure = RollbackIncomplete({record.step: _format_unresolved_state(record) for record in unresolved})
+        context.stop_reason = failure.message
+        raise failure
+    raise_if_cancelled()
+    return sort_newest_first(records)
+
+
+async def wait_for_rollbacks(context: SagaContext) -> None:
+    """Wait for the savepoints that are being rolled back in the background, and raise a takeover that they met."""
+    while not all(task.done() for task in context.rollbacks):
+        await workflow.wait_condition(lambda: all(task.done() for task in context.rollbacks))
+    while context.rollbacks:
+        context.rollbacks.pop().result()
+
+
+async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step", "a-commit"]) -> None:
+    """Undo steps that took effect although their caller saw a failure, timeout or cancellation.
+
+    This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
+    """
+    await wait_for_rollbacks(context)
+    if context.committed or not context.get_abandoned_steps() or is_workflow_cancelled():
+        return
+    if not workflow.patched(f"rescind-undoes-before-{before}"):  # older runs did not undo at this point
+        return
+    if unresolved := await run_shielded(_roll_back_steps(context, context.get_abandoned_steps())):
+        steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
+        context.stop_reason = (
+            f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it; "
+            "the other steps are undone when the saga block exits"
+        )
+    raise_if_cancelled()
+
+
+async def _roll_back_steps(
+    context: SagaContext, records: list[Record], *, unless: Callable[[], bool] = lambda: False
+) -> list[Record]:
+    """Undo some steps while the saga stays open, and return those that remain outstanding.
+
+    No-ops are also checked against the ledger, which alone has the result of every attempt. Does nothing if the whole
+    saga, or an outer savepoint (`unless`), is already being undone.
+    """
+    async with context.undo_lock:
+        if context.closed or context.stop_reason or unless():
+            return []
+        await _unwind.cancel_steps_and_wait(context, records)
+        context.local_activities.require_regular_activity()
+        for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
+            outstanding = await _unwind.begin_child_unwind(context, child.step, child.seq)
+            context.child_checkpoints.pop(child.step, None)
+            context.records += outstanding
+            records += outstanding
+        _unwind.mark_child_records_undone(records)
+        newest_first = sort_newest_first(records)
+        for start in range(0, len(newest_first), _UNDO_ORDER_PAGE):
+            page = newest_first[start : start + _UNDO_ORDER_PAGE]
+            await _read_undo_order(context, [record for record in page if not _is_cleared(record)])
+            await _unwind.undo_in_order(context, page, whole=False, skip=_is_cleared)
+    return [record for record in records if not has_no_outstanding_effect(record)]
+
+
+def _is_cleared(record: Record) -> bool:
+    return record.state in CLEARED_STATES
+
+
+async def _read_undo_order(context: SagaContext, records: list[Record]) -> None:
+    """Load the steps' dependencies. Only the ledger has the resources that a tool found out while it ran."""
+    if not (context.parallel_undo and len(records) > 1 and workflow.patched(PARALLEL_UNDO_PATCH)):
+        return
+    steps = tuple(record.step for record in records)
+    params = ReadUndoOrderInput(saga=context.saga, epoch=context.epoch, steps=steps)
+    result = await start_internal_activity(
+        READ_UNDO_ORDER_ACTIVITY,
+        params,
+        f"{steps[0]}/undo-order",
+        "find the steps that can be undone concurrently",
+    )
+    context.local_activities.reset_task_counters()
+    for record in records:
+        record.undo_order = result.orders.get(record.step)
+
+
+def _is_workflow_cancellation(cause: BaseException) -> bool:
+    return isinstance(cause, asyncio.CancelledError) and is_workflow_cancelled()
+
+
+def _format_unresolved_state(record: Record) -> str:
+    return f"is {record.state.value.replace('_', ' ')} ({record.error or 'no reason known'})"

@@ -1,0 +1,247 @@
+"""Runs one step, and settles it (determines whether it took effect) if its activity fails ambiguously."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import itertools
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, NoReturn
+
+from temporalio import workflow
+from temporalio.exceptions import ActivityError, ApplicationError, RetryState, is_cancelled_exception
+from temporalio.worker import StartActivityInput
+
+from rescind._core.contract._errors import (
+    StepFailed,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+)
+from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._locks import render_resources
+from rescind._core.protocol._payloads import (
+    GENERIC_SETTLE_ACTIVITY,
+    UNKNOWN_TOOL_UNDO_SPEC,
+    FailedAttempt,
+    ForwardInput,
+    SettleInput,
+    StepResult,
+)
+from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY, UNREGISTERED_FAILURE_TYPES
+from rescind._core.protocol._report import Record
+from rescind._core.protocol._states import CLEARED_STATES, RecordState
+from rescind._core.saga import _scheduling
+from rescind._core.saga._concurrency import await_shielded, is_workflow_cancelled, raise_if_evicted
+from rescind._core.saga._locks import run_when_admitted
+from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
+from rescind._core.saga._state import SagaContext
+
+_PROMPT_ATTEMPTS = 12
+"""Made a second apart. During a rolling deploy, one of them is likely to reach a worker that has the plugin."""
+
+_MAX_ATTEMPTS = _PROMPT_ATTEMPTS + 40
+_DEPLOY_INTERVAL = timedelta(seconds=15)
+"""A worker that has the plugin but lacks the declaration gets ten minutes to be replaced."""
+
+
+def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
+    """Make the server report an unregistered step, which its unlimited retry policy would hide forever."""
+    params, policy = call.args[0] if call.args else None, call.retry_policy
+    if not isinstance(params, ForwardInput) or params.tries is None or policy is None:
+        return call
+    types = [*(policy.non_retryable_error_types or ()), *UNREGISTERED_FAILURE_TYPES]
+    return dataclasses.replace(
+        call, retry_policy=dataclasses.replace(policy, non_retryable_error_types=types)
+    )
+
+
+async def run_when_registered(
+    context: SagaContext, record: Record, run_forward: Callable[[], Awaitable[StepResult]]
+) -> StepResult:
+    """Run a step's forward activity, retrying for a limited time while its workers do not know it."""
+    attempts = itertools.count(1)
+    while True:
+        try:
+            return await run_forward()
+        except ActivityError as error:
+            if not _is_unregistered(error):
+                raise
+            has_plugin = GENERIC_SETTLE_ACTIVITY in str(error.cause)  # the SDK lists the worker's activities
+            identity = error.identity
+        attempt = next(attempts)
+        if attempt == 1:
+            missing = "the `undoable` declaration" if has_plugin else "RescindPlugin"
+            workflow.logger.warning(
+                f"the worker {identity} lacks {missing}, so {record.tool} waits and was not called there. Add it to "
+                "that worker, or declare the call with `undoable_remote`"
+            )
+        if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
+            await _give_up(context, record, identity)
+        delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else _DEPLOY_INTERVAL
+        timer = asyncio.create_task(workflow.sleep(delay, summary=f"no worker has {record.tool}"))
+        try:
+            await context.in_flight.wait_for_step(record.step, timer)
+        except asyncio.CancelledError:
+            raise_if_evicted()
+            await _give_up(context, record, identity)
+
+
+def _is_unregistered(error: ActivityError) -> bool:
+    cause = error.cause
+    return (
+        error.retry_state is RetryState.NON_RETRYABLE_FAILURE
+        and isinstance(cause, ApplicationError)
+        and cause.type in UNREGISTERED_FAILURE_TYPES
+        and not cause.details
+    )
+
+
+async def _give_up(context: SagaContext, record: Record, identity: str) -> NoReturn:
+    """Fail the step. The ledger knows whether another worker started an attempt, in which case it is settled."""
+    step, summary = context.make_step_ref(record), f"give up: {record.summary}"
+    fenced = await await_shielded(
+        start_internal_activity(FENCE_STEP_ACTIVITY, step, f"{record.step}/fence", summary), lambda: None
+    )
+    message = (
+        f"the worker {identity} cannot run {record.tool} as a step, and did not call it. Give that worker the plugin "
+        "and the `undoable` declaration, or declare the call with `undoable_remote`"
+    )
+    details = FailedAttempt(state=fenced.state).model_dump(mode="json")
+    cause = ApplicationError(message, details, type="StepNotRegistered", non_retryable=True)
+    raise make_activity_error(
+        record.tool, "Activity task failed", RetryState.NON_RETRYABLE_FAILURE
+    ) from cause
+
+
+def raise_if_cancelled() -> None:
+    """Raise a cancellation that the SDK dropped because the activity succeeded anyway.
+
+    This covers cancellation of the workflow and of the calling task, for example by a timeout or a task group.
+    """
+    if is_workflow_cancelled():
+        raise asyncio.CancelledError(workflow.cancellation_reason())
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():
+        raise asyncio.CancelledError
+
+
+async def execute_step(
+    context: SagaContext, tool: AnyTool, record: Record, *, approval: str | None, asked: bool
+) -> None:
+    """Run a step's forward activity and record the outcome.
+
+    Raises:
+        StepFailed: The step is absent or in doubt, or its result is unusable.
+        SagaTakenOver: This run no longer owns the saga.
+        asyncio.CancelledError: The step was cancelled and has been settled.
+    """
+    params = ForwardInput(
+        **context.make_step_ref(record).model_dump(),
+        request=record.request,
+        approval=approval,
+        asked=asked,
+        resources=render_resources(tool, record.request),
+        lock=tool.lock,
+        concurrent_steps=context.list_concurrent_steps(record),
+    )
+
+    async def run_forward() -> StepResult:
+        local = context.local_activities.should_run_locally(tool)
+        handle = _scheduling.start_forward_activity(tool, record, params, local=local)
+        return await context.local_activities.await_activity(
+            context.in_flight.wait_for_step(record.step, handle), name=tool.name, local=local
+        )
+
+    try:
+        result = await run_when_admitted(
+            context, record, lambda: run_when_registered(context, record, run_forward)
+        )
+    except ActivityError as error:
+        await _handle_forward_failure(context, record, error)
+    else:
+        record.error = result.why
+        _mark_applied(context, record, result)
+
+
+async def settle_step(context: SagaContext, record: Record, *, failed: bool = False) -> StepResult:
+    """Determine whether an `intended` step took effect, and update its record. See `SettleInput` for `failed`."""
+    record.settlings += 1
+    reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
+    ref = SettleInput(**ref.model_dump(), failed=True) if failed else ref
+    handle = _scheduling.start_settle_activity(record, reversal, ref, record.settlings, context.task_queue)
+    result = await context.in_flight.wait_for_step(f"{record.step}/settle", handle)
+    context.local_activities.reset_task_counters()
+    if result.state is RecordState.APPLIED:
+        _mark_applied(context, record, result)
+    else:
+        context.set_state(record, result.state, error=result.why)
+    return result
+
+
+async def _handle_forward_failure(context: SagaContext, record: Record, error: ActivityError) -> None:
+    """Record the outcome of a failed activity. Return only if the step turns out to have succeeded."""
+    message = get_cause_message(error)
+    record.error = message
+    raise_if_taken_over(error)
+    if read_failed_attempt(error).state in CLEARED_STATES:
+        context.set_state(record, RecordState.ABSENT, error=message)
+        _raise_step_failure(record, error)
+    result = await _settle_after_failure(context, record, error)
+    record.error = message if result.why is None else f"{message}; {result.why}"
+    if result.state is not RecordState.APPLIED or result.result is None or _is_contract_violation(error):
+        context.set_headline("running")
+        unusable = result.state is RecordState.APPLIED and result.why is not None
+        _raise_step_failure(record, error, unusable=unusable)
+    record.error = None
+
+
+async def _settle_after_failure(context: SagaContext, record: Record, error: ActivityError) -> StepResult:
+    try:
+        return await settle_step(context, record, failed=read_failed_attempt(error).definite)
+    except ActivityError as settle_error:
+        raise_if_taken_over(settle_error)
+        _raise_step_failure(record, error)
+
+
+def _raise_step_failure(record: Record, error: ActivityError, *, unusable: bool = False) -> NoReturn:
+    """Raise the step's failure. An `unusable` result takes precedence over the last attempt's error as the cause."""
+    if is_cancelled_exception(error):
+        raise asyncio.CancelledError from error
+    # Do not reword: a workflow may quote the error in a request, whose approval digest is recomputed on replay.
+    outcome = {
+        RecordState.ABSENT: "it is proven to have done nothing",
+        RecordState.APPLIED: "it has taken effect, and is undone",
+        RecordState.IN_DOUBT: "nobody can tell whether it took effect",
+    }.get(record.state, "it is not known yet whether it took effect")
+    cause: BaseException = error
+    if unusable:
+        cause = ApplicationError(str(record.error), type=get_failure_type(error))
+        cause.__cause__ = error
+    message = f"{record.step} failed: {record.error} ({outcome})"
+    raise StepFailed(message, step=record.step, absent=record.state is RecordState.ABSENT) from cause
+
+
+def _mark_applied(context: SagaContext, record: Record, result: StepResult) -> None:
+    record.result, record.changed, record.recovered = result.result, result.changed, result.recovered
+    context.set_state(record, RecordState.APPLIED)
+
+
+def read_failed_attempt(error: ActivityError) -> FailedAttempt:
+    """Return the details of a step activity's failure. Other failures, such as timeouts, have no state."""
+    details: Any = error.cause.details if isinstance(error.cause, ApplicationError) else ()
+    with suppress(IndexError, ValueError):
+        return FailedAttempt.model_validate(details[0])
+    return FailedAttempt(state=None)
+
+
+def _is_contract_violation(error: ActivityError) -> bool:
+    """Return whether the workflow must not continue with this step, even if it is applied."""
+    return get_failure_type(error) in ("ContractBroken", "ResultTooLarge", "KeyReused")
+
+
+def get_default_step_name(tool: str) -> str:
+    """Return the last component of a dotted tool name."""
+    return tool.rpartition(".")[2]

@@ -1,0 +1,188 @@
+"""Starts `rescind.UndoSaga` for long unwinds and `rescind.Reconcile` for steps that need an operator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+
+from temporalio import workflow
+from temporalio.common import WorkflowIDReusePolicy
+from temporalio.exceptions import (
+    ApplicationError,
+    ChildWorkflowError,
+    FailureError,
+    WorkflowAlreadyStartedError,
+)
+from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
+
+from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_cause_message
+from rescind._core.protocol._formatting import escape_markdown
+from rescind._core.protocol._keys import MAX_ID_BYTES
+from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._report import Record, SagaReport, StepCounts, StepReport, count_by_status
+from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._system_workflows import (
+    RECONCILE_WORKFLOW,
+    REFRESH_SIGNAL,
+    UNDO_SAGA_WORKFLOW,
+    ReconcileInput,
+    UndoSagaInput,
+    choose_operations_queue,
+    format_reconciliation_summary,
+    format_static_reconciliation_details,
+    reconciliation_id,
+    undo_id,
+)
+from rescind._core.saga._child import wait_for_child
+from rescind._core.saga._scheduling import SHORT_IDS_PATCH
+from rescind._core.saga._state import SagaContext
+
+_MAX_START_ATTEMPTS = 3
+"""A terminated undo workflow is restarted and resumes where it stopped."""
+
+_RESTART_DELAY = timedelta(seconds=10)
+
+_UNDO_INTERRUPTED_MESSAGE = (
+    "the undo workflow was stopped externally; wait for the sweeper to restart it, or run `rescind undo`"
+)
+
+_LEGACY_MAX_ID_BYTES = 900
+"""The limit before IDs had to fit Temporal's SQL stores."""
+
+
+def _choose_workflow_id(make_id: Callable[[str, int], str], saga: str) -> str:
+    """Return a system workflow's ID, keeping the longer legacy ID when replaying a run that used it."""
+    legacy_id, short_id = make_id(saga, _LEGACY_MAX_ID_BYTES), make_id(saga, MAX_ID_BYTES)
+    return short_id if short_id == legacy_id or workflow.patched(SHORT_IDS_PATCH) else legacy_id
+
+
+async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -> None:
+    """Delegate the unwind to `rescind.UndoSaga`, which pages through the ledger in this workflow's epoch.
+
+    The child's report replaces the step records. Without a report, every applied step counts as outstanding.
+
+    Raises:
+        SagaTakenOver: This run no longer owns the saga.
+    """
+    context.set_headline(f"being undone by the workflow {_choose_workflow_id(undo_id, context.saga)}")
+    for attempt in range(1, _MAX_START_ATTEMPTS + 1):
+        report = await _run_undo_workflow(context, error)
+        if report is not None:
+            _apply_undo_report(context, report)
+            return
+        if attempt < _MAX_START_ATTEMPTS:
+            await workflow.sleep(_RESTART_DELAY)
+    _mark_undo_interrupted(context)
+
+
+async def _run_undo_workflow(context: SagaContext, error: BaseException) -> SagaReport | None:
+    """Run the undo workflow and return its report, or None if it ends without one."""
+    params = UndoSagaInput(
+        saga=context.saga,
+        who="the saga's own workflow",
+        why=get_cause_message(error)[:200],
+        task_queue=context.task_queue,
+        epoch=context.epoch,
+    )
+    try:
+        summary = truncate_summary(escape_markdown(f"undo the steps of {workflow.info().workflow_id}"))
+        child = await workflow.start_child_workflow(
+            UNDO_SAGA_WORKFLOW,
+            params,
+            id=_choose_workflow_id(undo_id, context.saga),
+            task_queue=choose_operations_queue(context.min_version),
+            result_type=SagaReport,
+            static_summary=summary,
+        )
+        report: SagaReport = await wait_for_child(child)
+    except WorkflowAlreadyStartedError:
+        return None
+    except ChildWorkflowError as failure:
+        return _get_report_from_failure(failure)
+    return report
+
+
+def _get_report_from_failure(failure: ChildWorkflowError) -> SagaReport | None:
+    cause = failure.cause
+    if isinstance(cause, ApplicationError) and cause.type == TAKEN_OVER_FAILURE_TYPE:
+        raise SagaTakenOver(get_cause_message(failure)) from failure
+    if isinstance(cause, ApplicationError) and cause.type == "UndoIncomplete":
+        return SagaReport.model_validate(cause.details[0])
+    workflow.logger.error(f"the undo workflow ended without a report: {get_cause_message(failure)}")
+    return None
+
+
+def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
+    """Replace the records with the report's steps, keeping the summaries that this run already has."""
+    by_step = {record.step: record for record in context.records}
+    listed = {step.step for step in report.steps}
+    workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
+    unlisted = [record for record in workflow_only if record.step not in listed]
+    context.records = [
+        _copy_report_to_record(by_step.get(step.step), step) for step in report.steps
+    ] + unlisted
+    context.unlisted_counts = report.tally - count_by_status(context.records)
+
+
+def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
+    if record is None:
+        record = Record(step=step.step, seq=(0,), tool=step.tool, summary=step.summary)
+    record.state, record.changed, record.restoration = step.state, step.changed, step.restoration
+    record.error = step.error or record.error
+    return record
+
+
+_WORKFLOW_ONLY_STATES = frozenset({RecordState.IN_DOUBT, RecordState.ABSENT})
+"""States of steps that the ledger may not have: lost rows, and steps rejected before they started."""
+
+
+def _mark_undo_interrupted(context: SagaContext) -> None:
+    expected = context.make_checkpoint().changes()
+    for record in context.records:
+        if record.step in expected:
+            record.error = _UNDO_INTERRUPTED_MESSAGE
+    own = count_by_status(context.records)
+    inherited = StepCounts(steps=context.inherited.steps, standing=len(expected))
+    context.unlisted_counts = inherited - StepCounts(standing=own.standing)
+
+
+async def open_reconciliation(
+    saga: str, *, task_queue: str | None, reference: str | None, min_version: int = 0
+) -> None:
+    """Start a saga's reconciliation from a workflow, or signal the running one to reload the ledger.
+
+    This neither waits for the reconciliation nor fails the caller. If the start fails, the sweeper starts it later.
+    `task_queue` has the saga's tools, or is None if unknown.
+    """
+    params = ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
+    for _ in range(_MAX_START_ATTEMPTS):
+        try:
+            await workflow.start_child_workflow(
+                RECONCILE_WORKFLOW,
+                params,
+                id=_choose_workflow_id(reconciliation_id, saga),
+                task_queue=choose_operations_queue(min_version),
+                parent_close_policy=ParentClosePolicy.ABANDON,
+                cancellation_type=ChildWorkflowCancellationType.ABANDON,
+                id_reuse_policy=WorkflowIDReusePolicy.ALLOW_DUPLICATE,
+                static_summary=format_reconciliation_summary(params),
+                static_details=format_static_reconciliation_details(saga),
+            )
+        except WorkflowAlreadyStartedError:
+            if await _signal_reconciliation(saga):
+                return
+        except FailureError as error:
+            workflow.logger.error(f"could not start the reconciliation of {saga}: {error}")
+            return
+        else:
+            return
+
+
+async def _signal_reconciliation(saga: str) -> bool:
+    """Signal the running reconciliation. Return False if it has just closed."""
+    try:
+        workflow_id = _choose_workflow_id(reconciliation_id, saga)
+        await workflow.get_external_workflow_handle(workflow_id).signal(REFRESH_SIGNAL)
+    except FailureError:
+        return False
+    return True

@@ -1,0 +1,143 @@
+"""The table of steps that the Temporal Web UI shows as the workflow's details, in Markdown."""
+
+from __future__ import annotations
+
+import contextvars
+from collections.abc import Callable, Sequence
+
+from pydantic_core import to_json
+from temporalio.api.sdk.v1 import WorkflowMetadata
+
+from rescind._core.contract._sensitive import mask_fields
+from rescind._core.protocol._formatting import (
+    escape_markdown,
+    fits_in_table_cell,
+    format_approver_count,
+    format_code_block,
+    table_row,
+)
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._report import (
+    PendingApproval,
+    Record,
+    SagaReport,
+    StepCounts,
+    has_no_outstanding_effect,
+)
+from rescind._core.protocol._states import RecordState
+
+MAX_TABLE_ROWS = 30
+
+_STATE_SYMBOLS = {
+    RecordState.INTENDED: "…",
+    RecordState.APPLIED: "✓",
+    RecordState.ABSENT: "·",
+    RecordState.IN_DOUBT: "?",
+    RecordState.UNDOING: "↶",
+    RecordState.UNDONE: "↶",
+    RecordState.STUCK: "✗",
+    RecordState.RESOLVED: "✓",
+}
+
+
+def render_step_table(
+    headline: str, records: Sequence[Record], unlisted: StepCounts, *, key: str = ""
+) -> list[str]:
+    """Render a headline and the newest steps as Markdown lines. Other steps are only counted."""
+    shown = records[-MAX_TABLE_ROWS:]
+    waiting = [record.step for record in shown if record.waits]
+    if waiting:
+        headline = f"waits for approval: {', '.join(waiting)}"
+    if key:
+        headline = f"saga {key}: {headline}"
+    lines = [f"**{escape_markdown(headline)}**", ""]
+    steps = unlisted.steps + len(records)
+    if steps > len(shown):
+        outstanding = unlisted.standing + sum(not has_no_outstanding_effect(record) for record in records)
+        lines += [f"{steps} steps, {outstanding} outstanding; the newest {len(shown)}:", ""]
+    lines += ["| step | state | details |", "|---|---|---|"]
+    lines += [_render_step_row(record) for record in shown]
+    for record in shown:
+        if record.waits:
+            lines += _render_approval_request(
+                record, record.waits, f"{key}~{record.step}" if key else record.step
+            )
+    return lines
+
+
+def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
+    """Render one row for each of a run's last keyed sagas, newest first."""
+    lines = [
+        f"**ended sagas: the last {len(reports)} of {total}**",
+        "",
+        "| saga | outcome | details |",
+        "|---|---|---|",
+    ]
+    for report in reversed(reports):
+        details = report.error or f"{report.tally.steps} steps"
+        lines.append(table_row((parse_saga_id(report.saga).key, report.outcome.value, details)))
+    return "\n".join(lines)
+
+
+def _render_approval_request(record: Record, pending: PendingApproval, step: str) -> list[str]:
+    request = mask_fields(record.request, record.reversal.sensitive if record.reversal else ())
+    fields = request.items() if isinstance(request, dict) else [("request", request)]
+    values = [
+        (name, value if isinstance(value, str) else to_json(value).decode())
+        for name, value in list(fields)[:MAX_TABLE_ROWS]
+    ]
+    undo = "can be undone" if record.reversal and record.reversal.compensate else "can't be undone"
+    approved_by = f"{'; '.join(pending.given) or 'none yet'}; needs {format_approver_count(pending.people)}"
+    facts = [
+        ("tool", f"{record.tool} (risk {pending.risk}, {undo})"),
+        *(fact for fact in values if fits_in_table_cell(fact[1])),
+        ("approved by", approved_by),
+        ("until", f"{pending.until:%Y-%m-%d %H:%M:%S} UTC"),
+        ("digest", pending.digest),
+    ]
+    example = to_json({"step": step, "who": "your name", "note": "why"}).decode()
+    lines = ["", f"**{escape_markdown(record.step)} waits for approval**", "", "| | |", "|---|---|"]
+    lines += [table_row(fact) for fact in facts]
+    for name, text in values:
+        if not fits_in_table_cell(text):  # approvers must see all of it
+            lines += ["", f"{escape_markdown(name)}:", *format_code_block(text)]
+    return [*lines, "", f"Send the Update `approve` or `reject` with `{example}`"]
+
+
+def _render_step_row(record: Record) -> str:
+    state = record.state.value.replace("_", " ")
+    if record.restoration:
+        state = f"{state}: {record.restoration.grade.value}"
+    note = _format_step_note(record)
+    details = f"{record.summary}; {note}" if note else record.summary
+    return table_row((f"{_STATE_SYMBOLS[record.state]} {record.step}", state, details))
+
+
+def _format_step_note(record: Record) -> str:
+    if record.waits:
+        return "waits for approval"
+    if record.error and record.state is not RecordState.APPLIED:
+        return record.error
+    if record.restoration and record.restoration.detail:
+        return record.restoration.detail
+    if not record.changed and not record.is_saga:
+        return "changed nothing"
+    return "recovered by lookup" if record.recovered else ""
+
+
+class LazyStepTable:
+    """Renders the step table on demand for the Web UI's query. `render` is None until there is a table."""
+
+    def __init__(self) -> None:
+        self.render: Callable[[], str] | None = None
+
+    def add_to(self, metadata: WorkflowMetadata, keyed_sagas: str) -> None:
+        """Append the table and the rendered keyed sagas to the details that the workflow has set itself."""
+        sections = (metadata.current_details, self.render() if self.render else "", keyed_sagas)
+        metadata.current_details = "\n\n".join(filter(None, sections))
+
+
+current_live_details: contextvars.ContextVar[LazyStepTable | None] = contextvars.ContextVar(
+    "rescind_live_details", default=None
+)
+"""Set by the interceptor for the run method and for signal and Update handlers."""

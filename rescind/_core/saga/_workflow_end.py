@@ -1,0 +1,392 @@
+"""Ends a run's sagas before the workflow closes, and a handler's unwinds before the handler returns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, NoReturn
+
+from pydantic import JsonValue
+from pydantic_core import to_jsonable_python
+from temporalio import workflow
+from temporalio.exceptions import ApplicationError, is_cancelled_exception
+from temporalio.worker import ContinueAsNewInput, StartChildWorkflowInput, WorkflowOutboundInterceptor
+from temporalio.workflow import ChildWorkflowHandle
+
+from rescind._core.adapters._signature import encode_value
+from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
+from rescind._core.contract._errors import SagaRefused, SagaUndone, UndoIncomplete
+from rescind._core.protocol._checkpoint import (
+    KEYED_SAGAS_HEADER,
+    SAGA_HEADER,
+    InterruptedSaga,
+    KeyedSagasHeader,
+    SagaCheckpoint,
+    encode_header,
+)
+from rescind._core.saga._block import SagaBlock, find_dropped_steps, raise_if_incomplete, wait_for_blocks
+from rescind._core.saga._child import ChildSagaResult, pending_child_header
+from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
+from rescind._core.saga._preconditions import log_paused_saga, measure_json_bytes
+from rescind._core.saga._registry import (
+    SagaRegistry,
+    current_handler,
+    enclosing_blocks,
+    ensure_registry,
+    find_registry,
+    find_unkeyed_block,
+)
+from rescind._core.saga._saga import Saga, saga_of_this_workflow
+from rescind._core.saga._savepoint import wait_for_rollbacks
+from rescind._core.saga._state import (
+    SagaContext,
+    get_inherited_checkpoint,
+    get_inherited_header,
+    set_savepoint_scope,
+)
+from rescind._temporal_compat import get_activity_name
+
+
+def undo_interrupted_sagas() -> None:
+    """Start undoing the keyed sagas that the previous run left when it continued as new."""
+    if KEYED_SAGAS_HEADER not in workflow.info().headers:
+        return
+    registry = ensure_registry()
+    inherited = registry.inherited
+    for key, saga in inherited.interrupted.items():
+        context = SagaContext(earlier=saga.checkpoint, key=key, execution=inherited.execution)
+        registry.add(block := SagaBlock(context, saga.on_failure))
+        block.has_exited = True
+        block.undo_in_background(_make_unfinished_error("continued as new"))
+    inherited.interrupted.clear()
+
+
+async def run_and_end_sagas(run: Callable[[], Awaitable[Any]]) -> Any:
+    """Run the workflow's run method, and then end the sagas that are left. A bug propagates immediately."""
+    try:
+        return await _run_and_close(run)
+    except (Exception, asyncio.CancelledError):
+        block = find_unkeyed_block()
+        if block and block.is_sealed and not (block.context.final or block.context.parent):
+            block.hand_over("left to the sweeper to undo, because the workflow did not complete")
+        raise
+
+
+async def _run_and_close(run: Callable[[], Awaitable[Any]]) -> Any:
+    try:
+        result = await run()
+    except workflow.ContinueAsNewError:
+        await _prepare_continue_as_new()
+        raise
+    except (Exception, asyncio.CancelledError) as error:
+        if (registry := find_registry()) and _is_failure(error):
+            await _close_workflow(registry, error)
+        else:
+            _explain_pause(error)
+        raise
+    if registry := find_registry():
+        not_resumed = ", ".join(registry.inherited.resumable)
+        await _close_workflow(registry, _make_unfinished_error("returned"))
+        if not_resumed:
+            raise SagaRefused(
+                f"this run inherited the saga {not_resumed} but never entered it, so the saga is undone. Enter `async "
+                "with Saga(key=...)` with the same key in the next run"
+            )
+    return result
+
+
+async def run_update_handler(run: Callable[[], Awaitable[Any]]) -> Any:
+    """Run an Update handler outside every open saga, and respond only once the sagas that it left are undone."""
+    _enter_handler()
+    try:
+        result = await run()
+    except Exception as error:
+        if find_registry() and _is_failure(error):
+            raise_if_incomplete(await _wait_for_background_undos())
+        else:
+            _explain_pause(error)
+        raise
+    raise_if_incomplete(await _wait_for_background_undos())
+    return result
+
+
+async def run_signal_handler(
+    run: Callable[[], Awaitable[None]], cancel_run_method: Callable[[], object]
+) -> None:
+    """Run a signal handler outside every open saga. Its failure closes the workflow, so undo the sagas first."""
+    _enter_handler()
+    try:
+        await run()
+    except workflow.ContinueAsNewError:
+        await _prepare_continue_as_new()
+        raise
+    except (Exception, asyncio.CancelledError) as error:
+        if not _has_saga() or not _is_failure(error):
+            _explain_pause(error)
+            raise
+        registry = ensure_registry()
+        if registry.has_handler_failed or (registry.is_closing and _is_caused_by_closing(error)):
+            workflow.logger.error(f"a signal handler failed while the workflow was closing: {error}")
+        elif workflow.patched("rescind-signal-failure-fails-workflow"):
+            registry.has_handler_failed = True
+            cancel_run_method()
+            await _undo_after_handler_failure(registry, error)
+            raise
+        elif isinstance(error, asyncio.CancelledError):  # earlier releases dropped every other failure
+            raise
+        else:
+            workflow.logger.error(f"a signal handler failed, and the signal is dropped: {error}")
+    else:
+        await _wait_for_background_undos()
+
+
+def _explain_pause(error: BaseException) -> None:
+    """Log the state of the sagas if an error that is not a workflow failure leaves any of them open."""
+    if (registry := find_registry()) and registry.get_unfinished():
+        log_paused_saga(error)
+
+
+def _enter_handler() -> None:
+    # A buffered signal inherits the context of the task that registers its handler.
+    current_handler.set(object())
+    enclosing_blocks.set(())
+    is_cancellation_handled.set(False)
+    set_savepoint_scope(None)
+
+
+async def _wait_for_background_undos() -> list[SagaBlock]:
+    registry = find_registry()
+    if registry is None:
+        return []
+    blocks = registry.get_background_undos()
+    await wait_for_blocks(blocks)
+    return [*registry.unreported_undos.pop(current_handler.get(), ()), *blocks]
+
+
+async def _close_workflow(registry: SagaRegistry, cause: BaseException) -> None:
+    blocks = await _abort_sagas(registry, cause)
+    await _yield_to_failed_handler(registry)
+    raise_if_incomplete([*registry.unreported_undos.pop(None, ()), *blocks])
+
+
+async def _yield_to_failed_handler(registry: SagaRegistry) -> None:
+    """Never return after a signal handler has failed, because that handler closes the workflow."""
+    await wait_shielded(lambda: not registry.has_handler_failed)
+
+
+async def _abort_sagas(registry: SagaRegistry, cause: BaseException) -> list[SagaBlock]:
+    """Undo the open sagas, wait for those that are already ending, and return both."""
+    undo_interrupted_sagas()
+    for key in list(registry.inherited.resumable):
+        registry.add(SagaBlock(registry.make_keyed_context(key)))
+    blocks = registry.get_unfinished()
+    if not blocks or not workflow.patched("rescind-ends-sagas-with-workflow"):
+        return []
+    registry.is_closing = True
+    for block in blocks:
+        block.abort(cause)
+    await wait_for_blocks(blocks)
+    return blocks
+
+
+async def _undo_after_handler_failure(registry: SagaRegistry, error: BaseException) -> None:
+    """Undo every saga that is not finally committed. Raise the outcome, or return to let `error` propagate."""
+    registry.is_closing = True
+    if registry.unkeyed is None and (checkpoint := get_inherited_checkpoint()):
+        registry.add(SagaBlock(SagaContext(earlier=checkpoint)))
+    blocks = await _abort_sagas(registry, error)
+    unkeyed = registry.unkeyed
+    if unkeyed and unkeyed.is_sealed and (unkeyed.context.parent or not unkeyed.context.final):
+        unkeyed.undo_in_background(error)
+        blocks.append(unkeyed)
+        await wait_for_blocks(blocks)
+    raise_if_incomplete(blocks)
+    if unkeyed and unkeyed in blocks:
+        unkeyed.raise_outcome(error)
+
+
+async def _prepare_continue_as_new() -> None:
+    """Finish the rollbacks that the next run cannot take over."""
+    registry = find_registry()
+    if registry is None:
+        return
+    if registry.unkeyed and registry.unkeyed.is_undoing_in_background:
+        await wait_for_blocks([registry.unkeyed])
+    try:
+        if registry.add_delayed_headers:
+            for block in registry.get_unfinished():
+                await wait_for_rollbacks(block.context)
+            registry.add_delayed_headers()
+        for block in registry.get_unfinished():
+            await _require_no_dropped_steps(block.context)
+    except (ApplicationError, asyncio.CancelledError) as error:
+        raise_if_evicted()
+        await _close_workflow(registry, error)
+        raise
+    await _yield_to_failed_handler(registry)
+
+
+async def _require_no_dropped_steps(context: SagaContext) -> None:
+    if context.starting_steps.has_continued and (dropped := await find_dropped_steps(context)):
+        raise SagaRefused(
+            f"the workflow can't continue as new: {', '.join(dropped)} was started but not awaited, and has not run. "
+            "The saga is undone. Await every step first"
+        )
+
+
+def _has_saga() -> bool:
+    has_header = get_inherited_header() is not None or KEYED_SAGAS_HEADER in workflow.info().headers
+    return has_header or find_registry() is not None
+
+
+def _is_failure(error: BaseException) -> bool:
+    """Return whether Temporal treats the error as a failure or cancellation rather than a bug. Raise on eviction."""
+    raise_if_evicted()
+    return isinstance(error, asyncio.CancelledError) or workflow.is_failure_exception(error)
+
+
+def _is_caused_by_closing(error: BaseException) -> bool:
+    return isinstance(error, SagaUndone | UndoIncomplete | SagaRefused) or is_cancelled_exception(error)
+
+
+def _make_unfinished_error(event: str) -> ApplicationError:
+    message = f"the workflow {event} before the saga had ended"
+    return ApplicationError(message, type="NotCommitted", non_retryable=True)
+
+
+class SagaHeaderInterceptor(WorkflowOutboundInterceptor):
+    """Adds the saga header to continue-as-new commands and child saga starts."""
+
+    def continue_as_new(self, input: ContinueAsNewInput) -> NoReturn:  # noqa: A002  (Temporal's own parameter name)
+        """See base class."""
+        if header := get_inherited_header() if find_unkeyed_block() is None else None:
+            input.headers = {**input.headers, SAGA_HEADER: header}
+        undo_interrupted_sagas()  # a signal handler can get here before the run method starts
+        if registry := find_registry():
+            candidates = dict.fromkeys((registry.unkeyed, *enclosing_blocks.get()))
+            blocks = [block for block in candidates if block and block.can_continue]
+            if all(task.done() for block in blocks for task in block.context.rollbacks):
+                _add_saga_headers(input, registry, blocks)
+            else:  # the SDK reads the input only when the exception has left the interceptors
+                registry.add_delayed_headers = lambda: _add_saga_headers(input, registry, blocks)
+        super().continue_as_new(input)
+
+    async def start_child_workflow(self, input: StartChildWorkflowInput) -> ChildWorkflowHandle[Any, Any]:  # noqa: A002  (Temporal's own parameter name)
+        """See base class."""
+        if header := pending_child_header.get():
+            input.headers = {**input.headers, SAGA_HEADER: header}
+        return await super().start_child_workflow(input)
+
+
+def _add_saga_headers(command: ContinueAsNewInput, registry: SagaRegistry, blocks: list[SagaBlock]) -> None:
+    """Pass `blocks` to the next run to resume, and the other unfinished keyed sagas to undo.
+
+    Undoing those in this run would delay continue-as-new, and lose the signals that arrive meanwhile.
+    """
+    checkpoints = {block.context.key: block.make_next_checkpoint() for block in blocks}
+    headers = dict(command.headers)
+    if unkeyed := checkpoints.pop("", None):
+        headers[SAGA_HEADER] = unkeyed.payload()
+    if registry.has_keyed_sagas:
+        interrupted = {
+            key: _describe_interrupted(block) for key, block in registry.keyed.items() if block not in blocks
+        }
+        header = KeyedSagasHeader(
+            run_id=workflow.info().run_id,
+            execution=registry.inherited.execution,
+            resumable=registry.inherited.resumable | checkpoints,
+            interrupted=interrupted,
+        )
+        headers[KEYED_SAGAS_HEADER] = encode_header(header)
+    command.headers = headers
+    for block in blocks:
+        block.mark_continued()
+
+
+def _describe_interrupted(block: SagaBlock) -> InterruptedSaga:
+    names = tuple(get_activity_name(notifier) or str(notifier) for notifier in block.on_failure)
+    return InterruptedSaga(checkpoint=block.context.make_checkpoint(), on_failure=names)
+
+
+async def run_with_inherited_saga(run: Callable[[], Awaitable[Any]]) -> Any:
+    """Run a workflow, and unwind an inherited saga if the workflow ends without entering it.
+
+    A child saga returns its result together with its applied steps, and undoes those steps if it fails.
+    """
+    undo_interrupted_sagas()
+    checkpoint = get_inherited_checkpoint()
+    if checkpoint is None:
+        return await run_and_end_sagas(run)
+    if checkpoint.under is not None:
+        return await _run_as_child_saga(run, checkpoint)
+    return await _run_continued_workflow(run)
+
+
+async def _run_as_child_saga(
+    run: Callable[[], Awaitable[Any]], checkpoint: SagaCheckpoint
+) -> ChildSagaResult:
+    try:
+        is_implicit = workflow.info().workflow_type in CHILD_SAGA_WORKFLOWS
+        result = await run_and_end_sagas(lambda: _run_in_implicit_saga(run) if is_implicit else run())
+        child_result = _wrap_child_result(result)
+    except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
+        raise
+    except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
+        if saga := saga_of_this_workflow():
+            await saga.undo_after(error)
+        await _undo_saga_if_not_entered(error)
+        raise
+    if checkpoint.steps:
+        await _undo_saga_if_not_entered(_saga_not_entered_error())
+    saga = saga_of_this_workflow()
+    return child_result.model_copy(update={"part": saga.part()}) if saga else child_result
+
+
+def _wrap_child_result(result: Any) -> ChildSagaResult:
+    """Wrap the result for the parent. Fail if it is not serializable, which would block both workflows."""
+    _require_serializable(result)
+    child_result = ChildSagaResult(result=to_jsonable_python(result), part=SagaCheckpoint())
+    _require_serializable(child_result)
+    return child_result
+
+
+def _require_serializable(value: object) -> None:
+    try:
+        measure_json_bytes(value)
+    except ValueError as error:
+        raise ApplicationError(
+            f"the workflow's result {error}; its steps are undone", type="ContractBroken", non_retryable=True
+        ) from None
+
+
+async def _run_in_implicit_saga(run: Callable[[], Awaitable[Any]]) -> JsonValue:
+    """Run a `saga_part` workflow, which has no saga block of its own."""
+    async with Saga() as saga:
+        result = encode_value(await run(), workflow.payload_converter())
+        await saga.commit()
+    return result
+
+
+async def _run_continued_workflow(run: Callable[[], Awaitable[Any]]) -> Any:
+    try:
+        result = await run_and_end_sagas(run)
+    except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
+        raise
+    except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions
+        await _undo_saga_if_not_entered(error)
+        raise
+    await _undo_saga_if_not_entered(_saga_not_entered_error())
+    return result
+
+
+def _saga_not_entered_error() -> SagaRefused:
+    return SagaRefused(
+        "this run inherited a saga from the previous run but never entered it, so the saga is undone. Enter `async "
+        "with Saga()` in every run"
+    )
+
+
+async def _undo_saga_if_not_entered(error: BaseException) -> None:
+    if find_unkeyed_block() is None and not isinstance(error, workflow.ContinueAsNewError):
+        async with Saga():
+            raise error

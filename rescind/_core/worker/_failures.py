@@ -1,0 +1,215 @@
+"""Failures raised by the activity wrappers. Each carries the step's ledger state in its details."""
+
+import asyncio
+import random
+from collections.abc import Generator
+from contextlib import contextmanager
+from datetime import timedelta
+
+from temporalio import activity
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
+
+from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
+from rescind._core.ledger._errors import IllegalTransition, TakenOver
+from rescind._core.ledger._results import LedgerRefusal as Refused
+from rescind._core.ledger._results import Refusal
+from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
+from rescind._core.protocol._payloads import FailedAttempt
+from rescind._core.protocol._states import RecordState
+from rescind.evidence import Evidence, NothingHappened
+from rescind.evidence._classification import StatedEvidence
+from rescind.evidence._exception_utils import error_message, iter_causes
+
+_RETRY_MARGIN_SECONDS = 0.05
+"""Added to a retry delay so that the next attempt does not start just before the deadline."""
+
+_IN_FLIGHT_POLL_SECONDS = 5.0
+"""Polling interval for an attempt in flight. A long wait backs off to a sixtieth of its length."""
+
+_RESERVED_FAILURE_TYPES = frozenset(
+    {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused", BLOCKED_FAILURE_TYPE}
+)
+"""The workflow infers a step's outcome from these failure types, so tool errors must not use them."""
+
+_FAILURE_TYPE_BY_REFUSAL = {
+    Refusal.SAGA_NOT_OPEN: TAKEN_OVER_FAILURE_TYPE,
+    Refusal.SAGA_COMMITTED: TAKEN_OVER_FAILURE_TYPE,
+    Refusal.SAGA_CLOSED: TAKEN_OVER_FAILURE_TYPE,
+    Refusal.KEY_REUSED: "KeyReused",
+}
+"""Ledger rejections that have their own failure type."""
+
+
+@contextmanager
+def convert_base_exceptions() -> Generator[None]:
+    """Convert a tool's `BaseException` to RuntimeError, so that the attempt is recorded and the worker survives.
+
+    `sys.exit()` would otherwise stop every worker that retries the call, and a task cancelled inside a tool does not
+    cancel the step. Exceptions that shut down the worker itself propagate.
+    """
+    try:
+        yield
+    except (Exception, GeneratorExit, KeyboardInterrupt):
+        raise
+    except asyncio.CancelledError as error:
+        task = asyncio.current_task()
+        if task is not None and task.cancelling():
+            raise
+        raise _to_runtime_error(error) from None
+    except BaseException as error:  # noqa: BLE001  (not an `Exception`, so nothing else would classify it)
+        raise _to_runtime_error(error) from None
+
+
+def _to_runtime_error(error: BaseException) -> RuntimeError:
+    message = error_message(error)
+    return RuntimeError(f"the tool was interrupted by {type(error).__name__}{message and f': {message}'}")
+
+
+@contextmanager
+def truncate_error_messages() -> Generator[None]:
+    """Sanitize the message of any exception raised in the block, in place because it is classified by its type.
+
+    Temporal cannot receive a 4 MB failure (some clients include the whole response) or a lone surrogate (left by
+    providers that truncate text). An empty message, common for timeouts, becomes the type name; Temporal would show
+    "Application error".
+    """
+    try:
+        yield
+    except Exception as error:
+        _truncate_cause_messages(error)
+        raise
+
+
+def _truncate_cause_messages(error: BaseException) -> None:
+    seen: list[BaseException] = []
+    current: BaseException | None = error
+    while current is not None and current not in seen:
+        seen.append(current)
+        current.args = tuple(
+            truncate_and_escape(arg) if isinstance(arg, str) else arg for arg in current.args
+        )
+        if not error_message(current):
+            current.args = (_describe_blank_error(current),)
+        current = current.__cause__ or current.__context__
+
+
+def truncated_message(error: BaseException) -> str:
+    """Return the error's sanitized message, or its type name if the message is empty."""
+    return truncate_and_escape(error_message(error)) or _describe_blank_error(error)
+
+
+def _describe_blank_error(error: BaseException) -> str:
+    """Describe an error without a message by its type, or by its cause if it only wraps one to classify it."""
+    current = error
+    for current in iter_causes(error):
+        if error_message(current):
+            return truncate_and_escape(error_message(current))
+        if not isinstance(current, StatedEvidence):
+            break
+    return type(current).__name__
+
+
+def to_application_error(
+    error: BaseException,
+    evidence: Evidence,
+    state: RecordState,
+    *,
+    definite: bool = False,
+    retry_state: int | None = None,
+) -> ApplicationError:
+    """Build the activity failure for a classified error, keeping the provider's message."""
+    return ApplicationError(
+        truncated_message(error),
+        FailedAttempt(state=state, definite=definite, retry_state=retry_state),
+        category=error.category
+        if isinstance(error, ApplicationError)
+        else ApplicationErrorCategory.UNSPECIFIED,
+        type=get_tool_error_type(error),
+        non_retryable=not evidence.try_again,
+        next_retry_delay=None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after),
+    )
+
+
+def get_tool_error_type(error: BaseException) -> str:
+    """Return the failure type that callers and retry policies see: `ApplicationError.type` or the class name."""
+    declared_type = error.type if isinstance(error, ApplicationError) else None
+    if declared_type and declared_type not in _RESERVED_FAILURE_TYPES:
+        return declared_type
+    return type(error).__name__
+
+
+def attempt_in_flight_error(wait: float) -> ApplicationError:
+    """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
+    backoff = min(wait / 60, activity.info().attempt if activity.in_activity() else wait)
+    delay = min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, backoff))
+    return ApplicationError(
+        f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
+        FailedAttempt(state=None),
+        type="InFlight",
+        next_retry_delay=timedelta(seconds=delay),
+    )
+
+
+def thread_pool_full_error(threads: int) -> ApplicationError:
+    """Build the failure for a full thread pool. It does not count against the tool's attempt limit."""
+    return ApplicationError(
+        f"all {threads} threads of this worker are busy; the tool was not called and will be retried. Increase "
+        "RescindPlugin(threads=...) or start another worker",
+        FailedAttempt(state=None),
+        type="Overloaded",
+        next_retry_delay=timedelta(seconds=random.uniform(0.5, 1.5)),  # noqa: S311  (jitter)
+    )
+
+
+class TooLate(NothingHappened):
+    """The worker started an attempt too late to meet its deadline. No call was made; the attempt is not counted."""
+
+
+def lookup_failed_error(error: BaseException) -> ApplicationError:
+    """Build the retryable failure for a lookup error. The step stays unsettled."""
+    message = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}"
+    return ApplicationError(message, FailedAttempt(state=None), type="LookupFailed")
+
+
+def permanent_error(message: str, state: RecordState | None = None, *, type: str) -> ApplicationError:  # noqa: A002
+    """Build a non-retryable failure. `type` is the failure type, as in `ApplicationError`."""
+    return ApplicationError(message, FailedAttempt(state=state), type=type, non_retryable=True)
+
+
+def ledger_rejection_error(refused: Refused, step: str) -> ApplicationError:
+    """Build the failure for an attempt that the ledger rejected. Nothing was sent to the provider."""
+    state = refused.state if isinstance(refused.state, RecordState) else None
+    state_name = refused.state.value.replace("_", " ")
+    message = f"{step} was not started: {refused.why.sentence} (state: {state_name})"
+    return permanent_error(message, state, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "RefusedByLedger"))
+
+
+def seal_rejected_error(refused: Refused) -> ApplicationError:
+    """Build the failure for a seal that the ledger rejected."""
+    message = f"the saga was not sealed: {refused.why.sentence}"
+    return permanent_error(message, type=_FAILURE_TYPE_BY_REFUSAL.get(refused.why, "SealRefused"))
+
+
+def taken_over_error(error: TakenOver | IllegalTransition) -> ApplicationError:
+    """Build the failure for a saga that another workflow has claimed or finished."""
+    return permanent_error(str(error), type=TAKEN_OVER_FAILURE_TYPE)
+
+
+def contract_broken_error(message: str, *, state: RecordState | None) -> ApplicationError:
+    """Build the failure for a request or result that does not match the tool's models."""
+    return permanent_error(message, state, type="ContractBroken")
+
+
+def result_too_large_error(tool: str) -> ApplicationError:
+    """Build the failure for an applied step whose result exceeds Temporal's payload limit."""
+    message = f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone"
+    return permanent_error(message, RecordState.APPLIED, type="ResultTooLarge")
+
+
+def read_only_result_too_large_error(tool: str) -> ApplicationError:
+    """Build the failure for a read-only result that exceeds Temporal's payload limit."""
+    return permanent_error(
+        f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",
+        RecordState.ABSENT,
+        type="ResultTooLarge",
+    )

@@ -1,0 +1,263 @@
+"""Settles a step: uses the tool's lookup to determine the outcome of a call whose response was lost."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any
+
+import stamina
+from temporalio import activity
+
+from rescind._core.adapters._lookup import Ambiguous
+from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
+from rescind._core.contract._models import Absent, Applied, Call, Unknown
+from rescind._core.contract._sensitive import find_sensitive_names
+from rescind._core.contract._tool import AnyTool, get_activity_names
+from rescind._core.ledger._results import Fenced, Wait
+from rescind._core.protocol._keys import provider_key
+from rescind._core.protocol._payloads import (
+    GENERIC_SETTLE_ACTIVITY,
+    MAX_PAYLOAD_BYTES,
+    SettleInput,
+    StepRef,
+    StepResult,
+    get_changed_flag,
+)
+from rescind._core.protocol._states import RecordState
+from rescind._core.worker._attempt import AttemptContext, forbid_before_image
+from rescind._core.worker._failures import attempt_in_flight_error, lookup_failed_error, truncated_message
+from rescind._core.worker._runtime import (
+    LookupResult,
+    WorkerRuntime,
+    compute_attempt_deadline,
+    shield_attempt,
+)
+from rescind._core.worker._tool_values import (
+    SerializedResult,
+    UnreadableStepError,
+    read_call,
+    serialize_result,
+    tag_result_version,
+    to_stored_step,
+    upgrade_step,
+)
+
+MAX_LOOKUPS_PER_ATTEMPT = 4
+
+_LOOKUP_RETRY_SECONDS = 8.0
+"""How long a failing lookup is retried. Long enough to outlast a brief outage."""
+
+_HUNG_LOOKUP_TIMEOUT_FACTOR = 5
+"""A lookup that hangs is retried for this multiple of its timeout."""
+
+MAX_IN_FLIGHT_WAIT_SECONDS = 60
+"""Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
+
+_PARTIAL_EFFECT_MESSAGE = "the step was only partially applied"
+
+_NO_RESULT = SerializedResult(None)
+
+_MAX_HINT_FIELD_CHARS = 60
+
+
+def create_settle_activity(tool: AnyTool, runtime: WorkerRuntime) -> Any:
+    """Return the wrapper that is registered under the name of the tool's lookup activity."""
+
+    @activity.defn(name=get_activity_names(tool)["lookup"])
+    async def settle(params: SettleInput) -> StepResult:
+        return _keep_failure(
+            params, await shield_attempt(_settle_with_reserved_thread(tool, runtime, params))
+        )
+
+    return settle
+
+
+async def _settle_with_reserved_thread(tool: AnyTool, runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    async with runtime.reserve_thread(tool):
+        return await _fence_and_settle(tool, runtime, params)
+
+
+def create_generic_settle_activity(runtime: WorkerRuntime) -> Any:
+    """Return the settle activity for tools that have no lookup or are not registered."""
+
+    @activity.defn(name=GENERIC_SETTLE_ACTIVITY)
+    async def settle(params: SettleInput) -> StepResult:
+        if params.tool not in runtime.catalogue:
+            return await shield_attempt(_settle_unregistered_tool(runtime, params))
+        tool = runtime.catalogue[params.tool]
+        return _keep_failure(params, await shield_attempt(_fence_and_settle(tool, runtime, params)))
+
+    return settle
+
+
+def _keep_failure(params: StepRef, settled: StepResult) -> StepResult:
+    """Withhold the result of a step that failed definitely, so that the workflow fails the step and undoes it."""
+    has_failed = isinstance(params, SettleInput) and params.failed
+    return settled.model_copy(update={"result": None}) if has_failed else settled
+
+
+async def _settle_unregistered_tool(runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    fenced = await runtime.ledger.fence(runtime.effect_address(params))
+    if fenced.state is not RecordState.INTENDED:
+        return _recorded_step_result(fenced, serialize_result(None, fenced.result))
+    if fenced.wait > 0:
+        raise attempt_in_flight_error(fenced.wait)
+    reason = f"the tool {params.tool!r} is not registered on this worker; look for the key {provider_key(params.key)}"
+    settled = await runtime.ledger.settle(runtime.effect_address(params), RecordState.IN_DOUBT, note=reason)
+    if isinstance(settled, Wait):
+        raise attempt_in_flight_error(settled.wait)
+    return StepResult(state=settled, why=reason)
+
+
+async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepRef) -> StepResult:
+    ends_at = compute_attempt_deadline(tool.undo_timeout)
+    fenced = await runtime.ledger.fence(runtime.effect_address(params))
+    if fenced.state not in (RecordState.INTENDED, RecordState.IN_DOUBT):
+        return await _already_settled_result(tool, runtime, params, fenced, ends_at)
+    if fenced.wait > 0 and (tool.lookup or tool.undo_if_unsure or fenced.wait <= MAX_IN_FLIGHT_WAIT_SECONDS):
+        raise attempt_in_flight_error(fenced.wait)
+    lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
+    serialized = (
+        serialize_result(tool, lookup_result.result) if isinstance(lookup_result, Applied) else _NO_RESULT
+    )
+    verdict, reason = _state_from_lookup(lookup_result)
+    address = runtime.effect_address(params)
+    result = tag_result_version(tool, serialized.value, fenced.version)
+    settled = await runtime.ledger.settle(address, verdict, result=result, note=reason)
+    if isinstance(settled, Wait):
+        raise attempt_in_flight_error(settled.wait)
+    if settled is not RecordState.APPLIED or (isinstance(lookup_result, Applied) and lookup_result.partial):
+        return StepResult(state=settled, recovered=settled is RecordState.APPLIED, why=reason)
+    return _applied_step_result(serialized, recovered=True)
+
+
+async def _already_settled_result(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> StepResult:
+    """Return the result of a step whose outcome is already recorded.
+
+    An earlier attempt of this activity may have recorded it and crashed, so a retry checks again for a partial effect.
+    """
+    can_settle = tool.lookup is not None or tool.undo_if_unsure
+    if fenced.state is RecordState.APPLIED and can_settle and activity.info().attempt > 1:
+        lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
+        if isinstance(lookup_result, Applied) and lookup_result.partial:
+            reason = truncate_and_escape(lookup_result.why or _PARTIAL_EFFECT_MESSAGE)
+            return StepResult(state=fenced.state, recovered=True, why=reason)
+    serialized = _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result, stored=True)
+    return _recorded_step_result(fenced, serialized)
+
+
+def _recorded_step_result(fenced: Fenced, serialized: SerializedResult) -> StepResult:
+    if fenced.state is not RecordState.APPLIED:
+        return StepResult(state=fenced.state)
+    return _applied_step_result(serialized, recovered=False)
+
+
+def _applied_step_result(serialized: SerializedResult, *, recovered: bool) -> StepResult:
+    """Return the result of an applied step. Without a usable tool result the step counts as failed."""
+    reason = serialized.error or (
+        None if serialized.size <= MAX_PAYLOAD_BYTES else "its result is too large for Temporal"
+    )
+    result = None if reason else serialized.value
+    changed = get_changed_flag(result)
+    return StepResult(
+        state=RecordState.APPLIED, result=result, changed=changed, recovered=recovered, why=reason
+    )
+
+
+async def _lookup_or_assume_applied(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> LookupResult:
+    """Run the lookup. With `undo_if_unsure`, treat an unknown outcome as partially applied so that it is undone."""
+    lookup_result = await _lookup_with_retries(tool, runtime, params, fenced, ends_at)
+    is_unsure = isinstance(lookup_result, Unknown) and not isinstance(lookup_result, Ambiguous)
+    if not is_unsure or not tool.undo_if_unsure or fenced.request is None:
+        return lookup_result
+    reason = f"the outcome of {params.step} is unknown; it will be undone because undo_if_unsure is set"
+    return Applied[tool.result_type](result=tool.result_type(), partial=True, why=reason)  # type: ignore[name-defined]
+
+
+async def _lookup_with_retries(
+    tool: AnyTool, runtime: WorkerRuntime, params: StepRef, fenced: Fenced, ends_at: float
+) -> LookupResult:
+    if fenced.request is None:
+        problem = "the ledger was restored from an older backup and lacks the data for a lookup"
+        return Unknown(why=f"{problem}; look for the key {provider_key(params.key)}")
+    try:
+        stored = upgrade_step(tool, to_stored_step(params.key, fenced))
+        call = read_call(tool, stored)
+    except UnreadableStepError as error:
+        return Unknown(why=f"{error}. The idempotency key is {provider_key(params.key)}")
+    if tool.lookup is None:
+        return Unknown(why=f"{tool.name} has no lookup; {_format_operator_hint(tool, params, call)}")
+    attempt = AttemptContext(stored.before, forbid_before_image, ends_at, asyncio.get_running_loop())
+    limit, lookup_count = tool.undo_timeout, 0
+
+    def has_time() -> bool:
+        return time.monotonic() + limit.total_seconds() <= ends_at
+
+    try:
+        async for retry in stamina.retry_context(
+            on=lambda _: has_time(), attempts=MAX_LOOKUPS_PER_ATTEMPT, timeout=limit, wait_initial=0.2
+        ):
+            with retry:
+                lookup_count += has_time()
+                lookup_result = await runtime.run_lookup(tool, call, attempt, limit=limit)
+                return _add_operator_hint(lookup_result, tool, params, call)
+    except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
+        hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
+        retry_seconds = _LOOKUP_RETRY_SECONDS if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
+        if not lookup_count or _lookup_elapsed_seconds(fenced) < retry_seconds:
+            raise lookup_failed_error(error) from error_if_serializable(error)
+        hint = _format_operator_hint(tool, params, call)
+        reason = f"the lookup failed: {type(error).__name__}: {truncated_message(error)}; {hint}"
+        return Unknown(why=reason)
+    raise AssertionError("stamina either returns or raises")
+
+
+def _lookup_elapsed_seconds(fenced: Fenced) -> float:
+    """Return the seconds since this activity was scheduled or the in-flight deadline passed, whichever is less."""
+    info = activity.info()
+    elapsed = (info.started_time - info.scheduled_time).total_seconds()  # both by the server's clock
+    return elapsed if fenced.quiet is None else min(elapsed, fenced.quiet)
+
+
+def _add_operator_hint(
+    lookup_result: LookupResult, tool: AnyTool, params: StepRef, call: Call[Any]
+) -> LookupResult:
+    if not isinstance(lookup_result, Unknown):
+        return lookup_result
+    reason = f"{truncate_and_escape(lookup_result.why)}; {_format_operator_hint(tool, params, call)}"
+    return lookup_result.model_copy(update={"why": reason})
+
+
+def _format_operator_hint(tool: AnyTool, params: StepRef, call: Call[Any]) -> str:
+    """Describe where and by which key an operator can find the effect."""
+    fields = ", ".join(
+        f"{name}={value}"
+        for name, value in call.request
+        if isinstance(value, str | int)
+        and len(str(value)) <= _MAX_HINT_FIELD_CHARS
+        and name not in find_sensitive_names(tool.request_type)
+    )
+    system = tool.name.partition(".")[0]
+    if system == "activity":  # an existing activity may never have sent the key to its provider
+        return f"check with the provider whether {params.step} took effect{f': look for {fields}' if fields else ''}"
+    return (
+        f"check with the provider whether {params.step} took effect: look in {system} for the key {call.key}"
+        f"{f', or for {fields}' if fields else ''}"
+    )
+
+
+def _state_from_lookup(lookup_result: LookupResult) -> tuple[RecordState, str | None]:
+    match lookup_result:
+        case Applied(partial=partial, why=reason):
+            return RecordState.APPLIED, truncate_and_escape(
+                reason or _PARTIAL_EFFECT_MESSAGE
+            ) if partial else None
+        case Absent():
+            return RecordState.ABSENT, None
+        case Unknown(why=reason):
+            return RecordState.IN_DOUBT, reason

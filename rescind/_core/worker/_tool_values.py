@@ -1,0 +1,399 @@
+"""Builds the `Call` passed to a tool and runs the checks that precede the call."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import dataclasses
+import json
+import time
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, fields, is_dataclass
+from datetime import timedelta
+from typing import Any, cast
+
+from pydantic import BaseModel, JsonValue
+from pydantic_core import to_json, to_jsonable_python
+
+from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._lookup import Baseline, dump_baseline
+from rescind._core.adapters._signature import get_payload_converter, get_set_fields
+from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._models import Call, Receipt
+from rescind._core.contract._sensitive import track_secrets
+from rescind._core.contract._serialization import (
+    ModelT,
+    dump_request,
+    parse_stored_model,
+    strip_computed_fields,
+)
+from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._results import Fenced, RecordedStep, UndoGo
+from rescind._core.protocol._keys import provider_key, provider_undo_key
+from rescind._core.protocol._payloads import ForwardInput, StepOrigin, parse_origin
+from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE, AttemptContext
+from rescind._core.worker._failures import TooLate, contract_broken_error, truncated_message
+from rescind._core.worker._origin import explain_missing_context
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind.evidence import NothingHappened, Refused, classify_error
+
+
+def parse_json_as_model(model: type[ModelT], value: JsonValue) -> ModelT:
+    """Validate a JSON value against a model.
+
+    Raises:
+        ValueError: The value is invalid, or a validator crashed, for example on a string where it expects a date.
+    """
+    track_secrets(model, value)
+    try:
+        return model.model_validate_json(to_json(value))
+    except ValueError:
+        raise
+    except Exception as error:
+        raise ValueError(f"{model.__name__}: {type(error).__name__}: {truncated_message(error)}") from error
+
+
+def build_tool_call(tool: AnyTool, key: str, request: JsonValue) -> Call[Any]:
+    """Build the `Call` for a tool. Raise ValueError if the request does not match the tool's model."""
+    return make_call(tool, key, parse_json_as_model(tool.request_type, request))
+
+
+def make_call(tool: AnyTool, key: str, model: BaseModel) -> Call[Any]:
+    """Build the `Call` for a validated request and its effect key."""
+    call: Call[Any] = Call[tool.request_type].model_construct(  # type: ignore[name-defined]
+        request=model, key=provider_key(key), undo_key=provider_undo_key(key)
+    )
+    return call
+
+
+def build_call_from_input(tool: AnyTool, params: ForwardInput) -> Call[Any]:
+    """Build the `Call` from activity input, which may use another version of the request model.
+
+    Raises:
+        ApplicationError: Type `ContractBroken` if the request is invalid. The tool was not called.
+    """
+    try:
+        return build_tool_call(tool, params.key, rename_parameters(tool, params.request, params.parameters))
+    except ValueError as error:
+        message = f"{tool.name}: invalid request; the tool was not called: {truncated_message(error)}"
+        raise contract_broken_error(message, state=None) from None
+
+
+def rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[str]) -> JsonValue:
+    """Match renamed required parameters by position, as Temporal does."""
+    fields = tool.request_type.model_fields
+    if not isinstance(request, dict) or len(stored_names) > len(fields):
+        return request
+    renamed = {
+        old: new
+        for old, new in zip(stored_names, fields, strict=False)
+        if old not in fields and new not in request and fields[new].is_required()
+    }
+    return {renamed.get(name, name): value for name, value in request.items()}
+
+
+def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonValue:
+    """Return the request with the defaults that this worker applies, so that a later release undoes the same call."""
+    adapter, request = get_adapter(tool), rename_parameters(tool, params.request, params.parameters)
+    defaults = (
+        adapter.signature.encode_defaults(get_payload_converter()) if adapter else dump_request(call.request)
+    )
+    if adapter and isinstance(request, dict) and isinstance(defaults, dict):
+        return defaults | request
+    return _add_missing_fields(request, defaults, call.request)
+
+
+def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:
+    """Keep the values that were sent, because validators may already have changed those in `complete`."""
+    if isinstance(sent, list) and isinstance(complete, list) and isinstance(parsed, list | tuple):
+        items = cast("Sequence[object]", parsed)
+        is_aligned = len(sent) == len(complete) == len(items)
+        return list(map(_add_missing_fields, sent, complete, items)) if is_aligned else sent
+    if isinstance(sent, dict) and isinstance(complete, dict) and isinstance(parsed, BaseModel):
+        unset = type(parsed).model_fields.keys() - parsed.model_fields_set
+        return {name: value for name, value in complete.items() if name in unset} | {
+            name: _add_missing_fields(value, complete.get(name), getattr(parsed, name, None))
+            for name, value in sent.items()
+        }
+    return sent
+
+
+async def record_baseline(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> None:
+    """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
+    adapter = get_adapter(tool)
+    lookup = adapter.lookup if adapter else None
+    if lookup is None or lookup.is_keyed:
+        return
+    observe = lookup.observe if lookup.is_async else lookup.observe_blocking
+    limit = min(limit / 2, tool.undo_timeout)
+    try:
+        async with asyncio.timeout(limit.total_seconds()):
+            baseline = (await runtime.run_tool_function(observe, call, attempt, limit=limit)).to_baseline()
+    except Exception:  # noqa: BLE001  (a failing lookup must not prevent the call)
+        baseline = Baseline(lookup="unavailable")
+    attempt.before = await attempt.store_before_image(dump_baseline(baseline))
+
+
+async def run_precondition_check(
+    tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
+) -> timedelta:
+    """Run the tool's `check` with half of the attempt's timeout and return the elapsed time.
+
+    Raises:
+        Refused: The call can no longer succeed.
+        NothingHappened: The check failed with a retryable error. The next attempt repeats it.
+    """
+    assert tool.check is not None  # noqa: S101  (checked by the caller)
+    half, started = limit / 2, time.monotonic()
+    check_attempt = dataclasses.replace(attempt, deadline=attempt.deadline - half.total_seconds())
+    try:
+        await runtime.run_tool_function(tool.check, call, check_attempt, limit=half)
+    except TooLate:
+        raise
+    except Exception as error:  # noqa: BLE001  (any error prevents the call)
+        evidence = classify_error(error, tool.proves)
+        message = f"{truncated_message(error)} (from the precondition check; the call was not made)"
+        if evidence.try_again:
+            raise NothingHappened(message, retry_after=evidence.retry_after) from None
+        raise Refused(message) from None
+    return timedelta(seconds=time.monotonic() - started)
+
+
+_MAX_REPR_CHARS = 500
+
+_VERSION_KEY = "rescind.version"
+
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+@dataclass(frozen=True, slots=True)
+class SerializedResult:
+    """A tool's result after serialization.
+
+    Attributes:
+        value: The JSON value, or None if the result is not JSON-serializable.
+        error: Why the result cannot be returned to the workflow, or None if it is valid.
+        size: The encoded size in bytes.
+    """
+
+    value: JsonValue
+    error: str | None = None
+    size: int = 0
+
+
+def serialize_result(tool: AnyTool | None, result: object, *, stored: bool = False) -> SerializedResult:
+    """Serialize and validate a result. Never raises, because the effect has already been applied.
+
+    Lone surrogates, bytes that are not UTF-8, NaN and infinities are not JSON-serializable.
+    `result` is the tool's return value or its `stored` JSON form, which may have fields that were removed since. It is
+    not validated if the tool is unknown (None).
+    """
+    try:
+        value = to_jsonable_python(result, round_trip=True, fallback=repr)
+        value = split_result_version(value)[0]
+        value = value if tool is None else strip_computed_fields(tool.result_type, value)
+        if tool is not None:
+            track_secrets(tool.result_type, value)
+        text = _encode_strict_json(value).encode()
+    except Exception as error:  # noqa: BLE001  (a tool's own serializer may raise anything)
+        return SerializedResult(
+            None,
+            f"returned a value that is not JSON-serializable ({truncated_message(error)}): {_safe_repr(result)}",
+        )
+    try:
+        if tool is not None and stored:
+            parse_stored_model(tool.result_type, value)
+        elif tool is not None:
+            tool.result_type.model_validate_json(text)
+    except Exception as error:  # noqa: BLE001  (a tool's own validator may raise anything)
+        return SerializedResult(value, f"returned an invalid result: {truncated_message(error)}", len(text))
+    return SerializedResult(value, size=len(text))
+
+
+def tag_result_version(tool: AnyTool, result: JsonValue, step_version: int | None) -> JsonValue:
+    """Mark a result for a step that another version of the tool began, so that the result is not upgraded."""
+    if isinstance(result, dict) and step_version not in (None, tool.version):
+        return {**result, _VERSION_KEY: tool.version}
+    return result
+
+
+def split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
+    """Return a stored result without the mark of `tag_result_version`, and the marked version or None."""
+    if not isinstance(result, dict) or _VERSION_KEY not in result:
+        return result, None
+    return {name: value for name, value in result.items() if name != _VERSION_KEY}, result[_VERSION_KEY]
+
+
+def _safe_repr(result: object) -> str:
+    try:
+        return truncate_and_escape(repr(result)[:_MAX_REPR_CHARS])
+    except Exception:  # noqa: BLE001  (a custom `repr` may raise anything)
+        return f"a {type(result).__name__}"
+
+
+class UnreadableStepError(ValueError):
+    """The tool's current release cannot interpret a stored step. The message is meant for operators."""
+
+
+class UnreadableResultError(UnreadableStepError):
+    """Only the result is unreadable, so the tool's lookup may recover it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredStep:
+    """A step as the ledger returns it. `key` is the effect key and `version` the tool's version at that time."""
+
+    key: str
+    version: int
+    request: JsonValue
+    result: JsonValue = None
+    before: JsonValue = None
+    origin: StepOrigin | None = None
+
+
+def to_stored_step(key: str, row: UndoGo | Fenced | RecordedStep) -> StoredStep:
+    """Convert the result of a ledger call."""
+    return StoredStep(
+        key=key,
+        version=row.version or 1,
+        request=row.request,
+        result=row.result,
+        before=row.before,
+        origin=parse_origin(row.origin),
+    )
+
+
+def read_receipt(tool: AnyTool, stored: StoredStep) -> Receipt[Any, Any]:
+    """Build the compensation's input, or raise `UnreadableStepError`. Calls neither the provider nor the ledger."""
+    stored = upgrade_step(tool, stored)
+    call = read_call(tool, stored)
+    with _explain_failure(tool, "result", UnreadableResultError):
+        result = _parse(tool.result_type, strip_computed_fields(tool.result_type, stored.result))
+        if (adapter := get_adapter(tool)) and adapter.declared.undo_args:
+            _reject_renames(stored.result, {"value": adapter.signature.decode_result(result.value)})
+    return make_receipt(tool, call, stored.before, result)
+
+
+class _ReceiptWithoutBeforeImage(Receipt[Any, Any]):
+    """Stops a compensation only if it reads the lost before-image."""
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "before":
+            raise Refused(LOST_BEFORE_IMAGE_MESSAGE)
+        return super().__getattribute__(name)
+
+
+def make_receipt(tool: AnyTool, call: Call[Any], before: JsonValue, result: object) -> Receipt[Any, Any]:
+    """Build a receipt from parts that are already validated."""
+    if before == LOST_BEFORE_IMAGE:
+        return _ReceiptWithoutBeforeImage.model_construct(call=call, result=result)
+    return Receipt[tool.request_type, tool.result_type].model_construct(  # type: ignore[name-defined]
+        call=call, before=before, result=result
+    )
+
+
+def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
+    """Build the lookup's input. Raise `UnreadableStepError` if it is unreadable or the step's headers are lost."""
+    if problem := explain_missing_context():
+        raise UnreadableStepError(problem)
+    stored = upgrade_step(tool, stored)
+    request = rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
+    with _explain_failure(tool, "request"):
+        parsed = _parse(tool.request_type, request)
+        if adapter := get_adapter(tool):  # its model keeps the arguments as JSON
+            _reject_renames(request, adapter.signature.decode_arguments(get_set_fields(parsed)))
+        return make_call(tool, stored.key, parsed)
+
+
+def upgrade_step(tool: AnyTool, stored: StoredStep) -> StoredStep:
+    """Convert a step to the tool's current version, or raise `UnreadableStepError`."""
+    if stored.version == tool.version:
+        return stored
+    with _explain_failure(tool, "request or result"):
+        if stored.version > tool.version or tool.upgrade is None:
+            raise ValueError(
+                f"it was written by version {stored.version}, and this worker has {tool.version}"
+            )
+        result, result_version = split_result_version(stored.result)
+        values = {
+            "request": stored.request,
+            "result": None if result_version else result,
+            "before": stored.before,
+        }
+        upgraded = values | tool.upgrade(stored.version, copy.deepcopy(values))
+        if stored.before == LOST_BEFORE_IMAGE:
+            upgraded["before"] = LOST_BEFORE_IMAGE
+        if result_version == tool.version:
+            upgraded["result"] = result
+        return StoredStep(key=stored.key, version=tool.version, origin=None, **upgraded)
+
+
+@contextmanager
+def _explain_failure(
+    tool: AnyTool, subject: str, error_type: type[UnreadableStepError] = UnreadableStepError
+) -> Generator[None]:
+    try:
+        yield
+    except Exception as error:  # validators and upgrade hooks may raise anything
+        kind = "" if isinstance(error, ValueError) else f"{type(error).__name__}: "
+        raise error_type(
+            f"the current version of {tool.name} cannot read the stored {subject}: {kind}{truncated_message(error)}. "
+            "Deploy the release that wrote it, or a higher `version` with an `upgrade` function"
+        ) from error
+
+
+def _parse(model: type[ModelT], stored: JsonValue) -> ModelT:
+    parsed = parse_stored_model(model, stored)
+    _reject_renames(stored, parsed)
+    return parsed
+
+
+def _reject_renames(stored: JsonValue, parsed: object) -> None:
+    for old, new in _find_possible_renames(stored, parsed):
+        raise ValueError(
+            f"{old!r} was removed and {new!r} was added, so a default may replace a stored value"
+        )
+
+
+def _find_possible_renames(stored: JsonValue, parsed: object) -> Iterator[tuple[str, str]]:
+    """Yield each removed field together with a new field whose default may have taken its place."""
+    if isinstance(stored, list) and isinstance(parsed, list | tuple):
+        for pair in zip(stored, cast("Sequence[object]", parsed), strict=False):
+            yield from _find_possible_renames(*pair)
+        return
+    if not isinstance(stored, dict):
+        return
+    members, added, aliases = _list_members(parsed, stored)
+    for name in stored.keys() & members.keys():
+        yield from _find_possible_renames(stored[name], members[name])
+    for old in sorted(stored.keys() - members.keys() - aliases):
+        yield from ((old, new) for new in sorted(added) if _can_replace(members[new], stored[old]))
+
+
+def _list_members(
+    parsed: object, stored: dict[str, JsonValue]
+) -> tuple[dict[str, object], set[str], set[str | None]]:
+    """Return a value's members, the names of those that got a default, and its fields' aliases."""
+    if isinstance(parsed, BaseModel):
+        aliases = {field.alias for field in type(parsed).model_fields.values()}
+        return dict(parsed), dict(parsed).keys() - parsed.model_fields_set, aliases
+    if is_dataclass(parsed):
+        members: dict[str, object] = {
+            field.name: getattr(parsed, field.name, None) for field in fields(parsed)
+        }
+        defaulted = {field.name for field in fields(parsed) if members[field.name] is field.default}
+        # A custom converter may store a field under another name.
+        return (
+            members,
+            {name for name in defaulted - stored.keys() if members[name] not in stored.values()},
+            set(),
+        )
+    return cast("dict[str, object]", parsed) if isinstance(parsed, dict) else {}, set(), set()
+
+
+def _can_replace(default: object, stored: JsonValue) -> bool:
+    value = to_jsonable_python(default, fallback=repr)
+    return stored not in (None, "", value) and (value is None or type(value) is type(stored))

@@ -1,6 +1,0 @@
-"""Encryption of payloads in Temporal and in the ledger."""
-
-from rescind.encryption._config import EncryptionConfig
-from rescind.encryption._keys import EncryptionError, KeyRing, StrictKeyRing
-
-__all__ = ["EncryptionConfig", "EncryptionError", "KeyRing", "StrictKeyRing"]

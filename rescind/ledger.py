@@ -1,0 +1,113 @@
+"""The effect ledger: a PostgreSQL record, independent of Temporal, of what every step did and its current state."""
+
+from rescind._core.ledger._client import Ledger
+from rescind._core.ledger._errors import (
+    EffectFenced,
+    IllegalTransition,
+    LedgerBehind,
+    LedgerError,
+    LedgerKeyUnavailable,
+    LedgerNotInstalled,
+    LedgerUnavailable,
+    SagaPurged,
+    TakenOver,
+)
+from rescind._core.ledger._install import install
+from rescind._core.ledger._operator_calls import LookupFinding, OpenEffect, OpenSaga, UnresolvedReason
+from rescind._core.ledger._recovery import Claimed, EffectOutline, Extent, SagaOutline, Unfinished
+from rescind._core.ledger._results import (
+    ApproverVote,
+    Blocked,
+    Busy,
+    EffectAddress,
+    Fenced,
+    Finished,
+    GateAnswer,
+    Go,
+    OpenGate,
+    OutstandingEffectRow,
+    Refusal,
+    Replay,
+    Sealed,
+    UndoDone,
+    UndoGo,
+    Wait,
+)
+from rescind._core.ledger._results import LedgerRefusal as Refused
+from rescind._core.ledger._retention import ExportResult, PurgedSaga, PurgeResult, verify_export
+from rescind._core.ledger._verify import Difference, Verified
+from rescind._core.ledger._views import EffectView, JournalLine, OpenTool, SagaSummary, SagaView
+from rescind._core.protocol._keys import seal_digest
+from rescind._core.protocol._states import GateState, UndoOutcome
+from rescind.evidence._classification import AttemptOutcome
+
+# Names of earlier releases.
+Standing = OutstandingEffectRow
+Seen = LookupFinding
+Said = ApproverVote
+HowOpen = UnresolvedReason
+
+__all__ = [
+    "ApproverVote",
+    "AttemptOutcome",
+    "Blocked",
+    "Busy",
+    "Claimed",
+    "Difference",
+    "EffectAddress",
+    "EffectFenced",
+    "EffectOutline",
+    "EffectView",
+    "ExportResult",
+    "Extent",
+    "Fenced",
+    "Finished",
+    "GateAnswer",
+    "GateState",
+    "Go",
+    "HowOpen",
+    "IllegalTransition",
+    "JournalLine",
+    "Ledger",
+    "LedgerBehind",
+    "LedgerError",
+    "LedgerKeyUnavailable",
+    "LedgerNotInstalled",
+    "LedgerUnavailable",
+    "LookupFinding",
+    "OpenEffect",
+    "OpenGate",
+    "OpenSaga",
+    "OpenTool",
+    "OutstandingEffectRow",
+    "PurgeResult",
+    "PurgedSaga",
+    "Refusal",
+    "Refused",
+    "Replay",
+    "SagaOutline",
+    "SagaPurged",
+    "SagaSummary",
+    "SagaView",
+    "Said",
+    "Sealed",
+    "Seen",
+    "Standing",
+    "TakenOver",
+    "UndoDone",
+    "UndoGo",
+    "UndoOutcome",
+    "Unfinished",
+    "UnresolvedReason",
+    "Verified",
+    "Wait",
+    "install",
+    "seal_digest",
+    "verify_export",
+]
+
+if __name__ == "__main__":  # `python -m rescind.ledger` is equivalent to `rescind ledger`
+    from rescind.cli._exit import run
+    from rescind.cli._ledger_admin import ledger_app
+
+    run(ledger_app)

@@ -1,0 +1,1 @@
+"""An import path of earlier releases, without names. Import `RescindPlugin` from `rescind`."""

@@ -1,0 +1,1 @@
+"""An import path of earlier releases, without names. Import the reports and states from `rescind`."""

@@ -1,0 +1,1 @@
+"""An import path of earlier releases, without names. Import `remember` and `time_left` from `rescind`."""
