@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from temporalio import workflow
 
 from rescind._core.saga._interceptor import find_unregistered_tools
+from rescind._core.saga._patches import Marker
 from rescind.agents._errors import agent_config_error
 
 
@@ -17,6 +18,6 @@ def require_registered_tools(tools: Iterable[str], check_id: str) -> None:
     """
     unregistered = find_unregistered_tools(workflow.info().task_queue, list(tools))
     missing = [tool for tool, is_certain in unregistered.items() if is_certain]
-    if (missing or workflow.unsafe.is_replaying()) and workflow.patched(f"rescind-unregistered-{check_id}"):
+    if (missing or workflow.unsafe.is_replaying()) and Marker.UNREGISTERED_TOOLS.is_active(check_id):
         problem = f"the workers of this task queue do not have {', '.join(missing) or 'one of the tools'}"
         raise agent_config_error(problem, "Add the agent's tools to RescindPlugin([...])")

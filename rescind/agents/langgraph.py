@@ -16,13 +16,13 @@ from langchain_core.tools import BaseTool, StructuredTool
 from langgraph.graph import END, StateGraph
 from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
-from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.langgraph import graph as registered
 
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool
-from rescind._core.saga._outbound import AGENT_STATE_PATCH, ActivityKind, activity_classifier, mark_agent_run
+from rescind._core.saga._outbound import ActivityKind, activity_classifier, mark_agent_run
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
 from rescind.agents._functions import build_function_definitions, index_tools
@@ -140,7 +140,7 @@ async def run_graph(
     """
     compiled = _compile_graph(graph) if isinstance(graph, str) else graph
     tracker, outer_classifier = _CallTracker(), activity_classifier.get()
-    if get_current_saga() and workflow.patched(AGENT_STATE_PATCH):
+    if get_current_saga() and Patch.AGENT_STATE.is_active():
         config = merge_configs(config, {"callbacks": [tracker]})
     activity_classifier.set(tracker.classify_activity)
     try:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import rescind
+from rescind._core.saga._patches import Marker, Patch
 
 ROOT = Path(rescind.__file__).parents[1]
 PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "embedded")
@@ -46,37 +47,19 @@ def find_strings(*nodes: ast.AST) -> set[str]:
     }
 
 
-def find_patch_ids(tree: ast.Module, namespace: dict[str, Any]) -> set[str]:
-    """Return the IDs that a module passes to `workflow.patched`.
-
-    An ID may use the module's globals and one parameter with a `Literal` annotation. Any other variable raises
-    NameError, so that no patch is overlooked.
-    """
-    ids = set()
-    for call in ast.walk(tree):
-        if (
-            isinstance(call, ast.Call)
-            and getattr(call.func, "attr", getattr(call.func, "id", "")) == "patched"
-        ):
-            (argument,) = [*call.args, *(keyword.value for keyword in call.keywords)]
-            variables = {node.id for node in ast.walk(argument) if isinstance(node, ast.Name)}
-            bindings = [
-                {node.arg: choice}
-                for node in ast.walk(tree)
-                if isinstance(node, ast.arg) and node.arg in variables and node.annotation
-                for choice in find_strings(node.annotation)
-            ]
-            ids |= {eval(ast.unparse(argument), namespace | binding) for binding in bindings or [{}]}
-    return ids
+def find_patch_calls(tree: ast.Module) -> list[ast.Call]:
+    """Return a module's calls to `workflow.patched`."""
+    return [
+        call
+        for call in ast.walk(tree)
+        if isinstance(call, ast.Call)
+        and getattr(call.func, "attr", getattr(call.func, "id", "")) == "patched"
+    ]
 
 
 def find_product_patch_ids() -> set[str]:
-    """Return every patch ID in the SDK and the example workflows."""
-    return {
-        patch
-        for name, tree in parse_modules("rescind", "workflows").items()
-        if not name.endswith(
-            ("__main__", "._declaration_changes", "._registration")
-        )  # their IDs contain activity names and saga keys; tested separately
-        for patch in find_patch_ids(tree, vars(importlib.import_module(name)))
+    """Return every patch ID in the SDK and the example workflows. The prefixes of computed IDs have their own tests."""
+    calls = (call for tree in parse_modules("workflows").values() for call in find_patch_calls(tree))
+    return find_strings(*calls) | {
+        patch.value for patch in (*Patch, *Marker) if not patch.value.endswith("-")
     }

@@ -92,9 +92,6 @@ OPEN_SAGA_HEADER_PREFIX = "rescind-owns-saga:"
 STATE_ATTRIBUTE = SearchAttributeKey.for_keyword("RescindState")
 """Set only if registered in the namespace: an unknown search attribute fails the workflow task indefinitely."""
 
-STATE_ATTRIBUTE_PATCH = "rescind-lists-state"
-"""During an upgrade, an older worker may have advanced a run without setting the attribute."""
-
 
 class StateAttributeValue(StrEnum):
     """The stored values of `RescindState`. It is unset while a saga runs normally and after it succeeds."""

@@ -16,8 +16,8 @@ from rescind._core.contract._tool import Risk
 from rescind._core.protocol._payloads import ActivitySpec, StepRef
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import (
-    STEP_ORIGINS_PATCH,
     is_schedule_to_start_timeout,
     start_internal_activity,
 )
@@ -158,7 +158,7 @@ async def preview_undo(params: PreviewUndoInput, *, activity_id: str | None) -> 
         queue=params.task_queue,
         schedule_to_close_timeout=_PREVIEW_TIMEOUT,
     )
-    if not preview.checks or not workflow.patched(STEP_ORIGINS_PATCH):
+    if not preview.checks or not Patch.STEP_ORIGINS.is_active():
         return preview
     checker = _StepChecker(params.saga, list(preview.steps))
     await asyncio.gather(*map(checker.check, preview.checks))

@@ -43,6 +43,7 @@ from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResul
 from rescind._core.saga._approvals import ApprovalCoordinator
 from rescind._core.saga._block import raise_unwind_outcome
 from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import QUERY
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.saga._state import SagaContext
@@ -197,7 +198,7 @@ class UndoSagaWorkflow:
         to_undo = [record for record in context.newest_first() if record.step in claim.take_back]
         applied = (record for record in to_undo if record.state is RecordState.APPLIED)
         to_waive = [record for record in applied if record.step in params.let_stand]
-        if to_waive and not workflow.patched("rescind-lets-stand"):  # older histories did not waive
+        if to_waive and not Patch.WAIVE_IN_UNDO.is_active():  # older histories did not waive
             to_waive = []
         await undo_steps(context, [candidate for candidate in to_undo if candidate not in to_waive])
         for record in to_waive:

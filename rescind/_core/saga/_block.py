@@ -37,6 +37,7 @@ from rescind._core.saga._concurrency import (
     run_shielded,
     wait_shielded,
 )
+from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import are_quick_steps_enabled, start_internal_activity
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
@@ -162,7 +163,7 @@ def must_record_before_seal(context: SagaContext) -> bool:
         return True
     is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
     # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
-    return (is_needed or workflow.unsafe.is_replaying()) and workflow.patched("rescind-records-before-seal")
+    return (is_needed or workflow.unsafe.is_replaying()) and Marker.RECORD_BEFORE_SEAL.is_active()
 
 
 async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
@@ -194,7 +195,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
 async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
     """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
     is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
-    if not is_possible or not workflow.patched("rescind-undoes-unclaimed-quick-steps"):
+    if not is_possible or not Patch.UNDO_UNCLAIMED_QUICK_STEPS.is_active():
         return False
     summary = "find the steps of a discarded workflow task"
     unclaimed = await start_internal_activity(
@@ -219,7 +220,7 @@ async def find_dropped_steps(context: SagaContext) -> list[str]:
     is_possible = (
         workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
     )
-    if not context.key and not (is_possible and workflow.patched("rescind-rejects-unawaited-steps")):
+    if not context.key and not (is_possible and Patch.REJECT_UNAWAITED_STEPS.is_active()):
         return []
     await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
     return context.starting_steps.get_dropped()
@@ -280,7 +281,7 @@ class SagaBlock:
             error is None
             and sys.exception()
             and not context.key
-            and not workflow.patched(_exit.CAUGHT_EXCEPTION_PATCH)
+            and not Patch.UNDO_AFTER_CAUGHT_EXCEPTION.is_active()
         ):
             # Earlier releases mistook an exception being handled around the block for its own.
             error = sys.exception()
@@ -471,7 +472,7 @@ def _had_undoable_activities() -> bool:
     """Return whether any activity is declared. A marker records "no", so that a first declaration still replays."""
     may_have_had_none = not UNDOABLE_ACTIVITIES or workflow.unsafe.is_replaying()
     run = asyncio.get_running_loop()
-    if may_have_had_none and workflow.patched("rescind-no-declarations"):
+    if may_have_had_none and Marker.NO_DECLARATIONS.is_active():
         _runs_without_declarations.add(run)
     return bool(UNDOABLE_ACTIVITIES) and run not in _runs_without_declarations
 

@@ -36,7 +36,8 @@ from rescind._core.protocol._report import Record, SagaReport
 from rescind._core.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded
-from rescind._core.saga._scheduling import SHORT_IDS_PATCH, start_internal_activity
+from rescind._core.saga._patches import Patch
+from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
 from rescind._temporal_compat import get_workflow_name
@@ -87,7 +88,7 @@ async def run_child_saga(
 
 def _shorten_child_id(full_id: str) -> str:
     short_id = shorten_id(full_id)
-    return short_id if short_id == full_id or workflow.patched(SHORT_IDS_PATCH) else full_id
+    return short_id if short_id == full_id or Patch.SHORT_IDS.is_active() else full_id
 
 
 async def _execute_child_step(

@@ -14,6 +14,7 @@ from temporalio import workflow
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._core.protocol._report import Record
+from rescind._core.saga._patches import Patch
 
 T = TypeVar("T")
 
@@ -95,10 +96,8 @@ class StepThrottle:
     async def admit(self, step: str, size: int) -> None:
         """Wait until a request of `size` bytes can be scheduled."""
         is_full = self._running_count >= _MAX_CONCURRENT_STEPS
-        at_capacity = is_full and workflow.patched("rescind-runs-so-many-at-a-time")
-        if not at_capacity and (
-            self._try_reserve_bytes(size) or not workflow.patched("rescind-asks-in-turns")
-        ):
+        at_capacity = is_full and Patch.LIMIT_CONCURRENT_STEPS.is_active()
+        if not at_capacity and (self._try_reserve_bytes(size) or not Patch.LIMIT_PENDING_BYTES.is_active()):
             return
         self.waiting.append(step)
         try:
@@ -208,9 +207,6 @@ async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object])
             on_cancel()
 
 
-PARALLEL_UNDO_PATCH = "rescind-parallel-undo"
-"""Workflow code of earlier releases ignored the order that a current worker's activity returned."""
-
 MAX_CONCURRENT_UNDOS = 32
 
 _MAX_PENDING_UNDOS = 4 * MAX_CONCURRENT_UNDOS
@@ -234,7 +230,7 @@ def limit_concurrent_steps(newest_first: Iterable[str]) -> tuple[str, ...]:
 def can_undo_concurrently(records: Sequence[Record]) -> bool:
     """Return whether the ledger has reported concurrent steps among the records."""
     has_concurrent = any(record.undo_order and record.undo_order.concurrent_steps for record in records)
-    return has_concurrent and workflow.patched(PARALLEL_UNDO_PATCH)
+    return has_concurrent and Patch.PARALLEL_UNDO.is_active()
 
 
 async def undo_concurrently(

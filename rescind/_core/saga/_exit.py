@@ -19,9 +19,8 @@ from rescind._core.contract._sensitive import mask_text
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, provider_key
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.saga._patches import Patch
 from rescind.evidence._exception_utils import iter_leaf_errors
-
-CAUGHT_EXCEPTION_PATCH = "rescind-undoes-after-caught-exception"
 
 
 class ExitAction(Enum):
@@ -57,7 +56,7 @@ def should_undo_if_caught(error: BaseException) -> bool:
     """
     if isinstance(error, workflow.ContinueAsNewError) or is_takeover(error):
         return False
-    return workflow.patched(CAUGHT_EXCEPTION_PATCH)
+    return Patch.UNDO_AFTER_CAUGHT_EXCEPTION.is_active()
 
 
 def is_takeover(error: BaseException) -> bool:

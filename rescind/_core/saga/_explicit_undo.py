@@ -38,6 +38,7 @@ from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._concurrency import run_shielded, wait_shielded
 from rescind._core.saga._intercepted_call import ActivityCallInput, get_call_queue, rebuild_activity_error
 from rescind._core.saga._outbound import is_declared_compensation, is_internal_call
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._registry import current_handler, enclosing_blocks, find_unkeyed_block
 from rescind._core.saga._saga import get_current_saga
 from rescind._core.saga._scheduling import (
@@ -47,8 +48,6 @@ from rescind._core.saga._scheduling import (
 )
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._unwind import make_record_from_effect
-
-_EXPLICIT_UNDO_PATCH = "rescind-explicit-undo"
 
 _MAX_ENDED_SAGAS = 20
 """How many undone sagas are remembered for an `except` clause around their block."""
@@ -175,7 +174,7 @@ class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
         ]
         for block, claims in candidates:
             if record := _find_record(block, claims, call.encode(), tools):
-                if not workflow.patched(_EXPLICIT_UNDO_PATCH):
+                if not Patch.EXPLICIT_UNDO.is_active():
                     return None
                 claims.steps.add(record.step)
                 return asyncio.create_task(_undo_once(block, claims, record, call))

@@ -26,13 +26,11 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._step import read_failed_attempt
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
-
-_LOCAL_ERRORS_PATCH = "rescind-local-call-errors"
-"""Temporal raises a local activity's own error without an `ActivityError` around it."""
 
 
 def get_call_queue(call: ActivityCallInput) -> str:
@@ -87,7 +85,7 @@ def to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> 
     if isinstance(original, ActivityError) and not is_cancelled:
         error = rebuild_activity_error(original, call)
         is_unwrapped = isinstance(call, StartLocalActivityInput) and isinstance(error.cause, ApplicationError)
-        return error.cause if is_unwrapped and workflow.patched(_LOCAL_ERRORS_PATCH) else error
+        return error.cause if is_unwrapped and Patch.LOCAL_CALL_ERRORS.is_active() else error
     if not (is_cancelled or isinstance(failure, asyncio.CancelledError)):
         return None
     error = make_activity_error(call.activity, "Activity cancelled", RetryState.CANCEL_REQUESTED)

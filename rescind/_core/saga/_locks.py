@@ -15,15 +15,12 @@ from rescind._core.contract._errors import SagaRefused, StepFailed, get_cause_me
 from rescind._core.protocol import _locks
 from rescind._core.protocol._report import Record
 from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext, is_savepoint_rolled_back
 
 T = TypeVar("T")
 
-_LOCKS_PATCH = "rescind-locks"
-"""A run that entered its block before the workflow declared locks continues without them."""
-
-_STEP_WAITS_PATCH = "rescind-step-waits"
 
 _MAX_LISTED_SAGAS = 3
 
@@ -46,7 +43,7 @@ async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -
     Raises:
         StepFailed: A lock is quarantined, or the wait timed out or would never end.
     """
-    if not names or not workflow.patched(_LOCKS_PATCH):
+    if not names or not Marker.LOCKS.is_active():
         return
     requester = f"{context.parent.step}/locks" if context.parent else "locks"
     try:
@@ -74,7 +71,7 @@ async def run_when_admitted(
         except ActivityError as error:
             cause = error.cause
             is_blocked = isinstance(cause, ApplicationError) and cause.type == _locks.BLOCKED_FAILURE_TYPE
-            if not is_blocked or _is_cancelled(context) or not workflow.patched(_STEP_WAITS_PATCH):
+            if not is_blocked or _is_cancelled(context) or not Patch.STEP_WAITS.is_active():
                 raise
             names = tuple(cast("ApplicationError", cause).details[1])
         blocked_since = blocked_since or workflow.now()

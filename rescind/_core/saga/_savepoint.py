@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Literal, Self
+from typing import Self
 
 from temporalio import workflow
 
@@ -18,11 +18,11 @@ from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga import _exit, _unwind
 from rescind._core.saga._concurrency import (
-    PARALLEL_UNDO_PATCH,
     is_workflow_cancelled,
     raise_if_evicted,
     run_shielded,
 )
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext, SavepointScope, set_savepoint_scope
 from rescind._core.saga._step import raise_if_cancelled
@@ -129,7 +129,7 @@ async def wait_for_rollbacks(context: SagaContext) -> None:
         context.rollbacks.pop().result()
 
 
-async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step", "a-commit"]) -> None:
+async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     """Undo steps that took effect although their caller saw a failure, timeout or cancellation.
 
     This runs before anything can replace those steps. If one cannot be undone, the saga is stopped.
@@ -137,7 +137,7 @@ async def undo_abandoned_steps(context: SagaContext, *, before: Literal["a-step"
     await wait_for_rollbacks(context)
     if context.committed or not context.get_abandoned_steps() or is_workflow_cancelled():
         return
-    if not workflow.patched(f"rescind-undoes-before-{before}"):  # older runs did not undo at this point
+    if not patch.is_active():  # older runs did not undo at this point
         return
     if unresolved := await run_shielded(_roll_back_steps(context, context.get_abandoned_steps())):
         steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
@@ -181,7 +181,7 @@ def _is_cleared(record: Record) -> bool:
 
 async def _read_undo_order(context: SagaContext, records: list[Record]) -> None:
     """Load the steps' dependencies. Only the ledger has the resources that a tool found out while it ran."""
-    if not (context.parallel_undo and len(records) > 1 and workflow.patched(PARALLEL_UNDO_PATCH)):
+    if not (context.parallel_undo and len(records) > 1 and Patch.PARALLEL_UNDO.is_active()):
         return
     steps = tuple(record.step for record in records)
     params = ReadUndoOrderInput(saga=context.saga, epoch=context.epoch, steps=steps)

@@ -27,6 +27,7 @@ from rescind._core.protocol._checkpoint import (
 from rescind._core.saga._block import SagaBlock, find_dropped_steps, raise_if_incomplete, wait_for_blocks
 from rescind._core.saga._child import ChildSagaResult, pending_child_header
 from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._preconditions import log_paused_saga, measure_json_bytes
 from rescind._core.saga._registry import (
     SagaRegistry,
@@ -127,7 +128,7 @@ async def run_signal_handler(
         registry = ensure_registry()
         if registry.has_handler_failed or (registry.is_closing and _is_caused_by_closing(error)):
             workflow.logger.error(f"a signal handler failed while the workflow was closing: {error}")
-        elif workflow.patched("rescind-signal-failure-fails-workflow"):
+        elif Patch.FAIL_ON_SIGNAL_FAILURE.is_active():
             registry.has_handler_failed = True
             cancel_run_method()
             await _undo_after_handler_failure(registry, error)
@@ -180,7 +181,7 @@ async def _abort_sagas(registry: SagaRegistry, cause: BaseException) -> list[Sag
     for key in list(registry.inherited.resumable):
         registry.add(SagaBlock(registry.make_keyed_context(key)))
     blocks = registry.get_unfinished()
-    if not blocks or not workflow.patched("rescind-ends-sagas-with-workflow"):
+    if not blocks or not Patch.END_SAGAS_WITH_WORKFLOW.is_active():
         return []
     registry.is_closing = True
     for block in blocks:

@@ -1,6 +1,5 @@
 """Every patch has a history that replays, and that stops replaying if the patch is renamed."""
 
-import ast
 import gzip
 import json
 
@@ -10,7 +9,13 @@ from temporalio.client import WorkflowHistory
 from temporalio.worker import Replayer
 
 from rescind import RescindPlugin
-from tests.compat.discovery import find_patch_ids, find_product_patch_ids, is_product_class, iter_globals
+from tests.compat.discovery import (
+    find_patch_calls,
+    find_product_patch_ids,
+    is_product_class,
+    iter_globals,
+    parse_modules,
+)
 from tests.compat.patches import FOLDER, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
 
@@ -53,18 +58,6 @@ async def test_renaming_a_patch_fails_replay(patch: str, monkeypatch: pytest.Mon
         await replay(patch)
 
 
-@pytest.mark.parametrize(
-    ("source", "expected"),
-    [
-        ("workflow.patched('new')", {"new"}),
-        ("patched(id=CONSTANT)", {"constant"}),
-        ("def f(kind: Literal['a', 'b']): workflow.patched(f'new-{kind}')", {"new-a", "new-b"}),
-    ],
-)
-def test_a_new_patch_is_discovered(source: str, expected: set[str]) -> None:
-    assert find_patch_ids(ast.parse(source), {"CONSTANT": "constant"}) == expected
-
-
-def test_a_computed_patch_id_is_an_error() -> None:
-    with pytest.raises(NameError):
-        find_patch_ids(ast.parse("def f(name: str): workflow.patched(name)"), {})
+def test_sdk_calls_patched_only_in_the_list_of_patches() -> None:
+    callers = [name for name, tree in parse_modules("rescind").items() if find_patch_calls(tree)]
+    assert callers == ["rescind._core.saga._patches"]
