@@ -9,6 +9,7 @@ import time
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, cast
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.identity._errors import PolicyError, ProofRejected
 from rescind._core.identity._policy import Operator, OperatorPolicy, require_secure_url
@@ -20,12 +21,6 @@ if TYPE_CHECKING:
 
 _ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 """Asymmetric only: a token must not be able to choose `none`, or an HMAC whose key is public."""
-
-_CACHE_SECONDS = 300.0
-_MIN_REFRESH_SECONDS = 5.0
-"""An unknown key causes a refresh, but invalid tokens must not flood the provider."""
-
-_FETCH_TIMEOUT_SECONDS = 6.0
 
 
 class LoginVerifier:
@@ -52,7 +47,7 @@ class LoginVerifier:
 
     async def fetch_configuration(self) -> dict[str, Any]:
         """Return the provider's discovery document. Raise `ProofRejected` if the provider is unavailable."""
-        await self._refresh(_CACHE_SECONDS)
+        await self._refresh(TIMINGS.login_keys_cache_seconds)
         return self._configuration
 
     async def verify(self, id_token: str, *, nonce: str | None, now: datetime | None = None) -> Operator:
@@ -93,11 +88,11 @@ class LoginVerifier:
             header = jwt.get_unverified_header(id_token)
             if header.get("alg") not in _ALGORITHMS:
                 raise ProofRejected("the ID token is not signed with a public-key algorithm")
-            await self._refresh(_CACHE_SECONDS)
+            await self._refresh(TIMINGS.login_keys_cache_seconds)
             try:
                 return self._decode_with_cached_keys(id_token, header)
             except jwt.InvalidSignatureError:  # the provider may have rotated its keys
-                await self._refresh(_MIN_REFRESH_SECONDS)
+                await self._refresh(TIMINGS.min_login_keys_refresh_seconds)
                 return self._decode_with_cached_keys(id_token, header)
         except (jwt.PyJWTError, ValueError, TypeError, RecursionError) as error:
             raise ProofRejected(f"the ID token is not valid: {truncate_and_escape(str(error))}") from None
@@ -142,7 +137,7 @@ class LoginVerifier:
     async def _refresh(self, max_age: float) -> None:
         async with self._lock:
             age = time.monotonic() - self._fetched_at
-            if age > (_MIN_REFRESH_SECONDS if self._failure else max_age):
+            if age > (TIMINGS.min_login_keys_refresh_seconds if self._failure else max_age):
                 self._failure, self._fetched_at = await self._fetch(), time.monotonic()
         if self._failure:
             raise ProofRejected(
@@ -156,7 +151,7 @@ class LoginVerifier:
 
         url = f"{self._login.issuer.rstrip('/')}/.well-known/openid-configuration"
         try:
-            async with asyncio.timeout(_FETCH_TIMEOUT_SECONDS), httpx.AsyncClient() as client:
+            async with asyncio.timeout(TIMINGS.login_keys_fetch_seconds), httpx.AsyncClient() as client:
                 configuration = (await client.get(url)).raise_for_status().json()
                 if configuration["issuer"] != self._login.issuer:
                     return f"it calls itself {configuration['issuer']!r}"

@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from rescind._core._timings import TIMINGS
 from rescind._core.identity._errors import PolicyError, ProofRejected, SigningError
 from rescind._core.identity._policy import Operator, OperatorPolicy
 from rescind._core.identity._statement import Statement
@@ -21,7 +22,6 @@ _NAMESPACE = "rescind"
 
 _DEFAULT_KEYS = ("id_ed25519_sk", "id_ed25519", "id_ecdsa_sk", "id_ecdsa", "id_rsa")
 _INSTALL_HINT = "Install OpenSSH 8.2 or later (Debian: openssh-client)"
-_VERIFY_TIMEOUT_SECONDS = 3.0
 
 
 def sign_statement(statement: Statement, key: str | os.PathLike[str] | None = None) -> Proof:
@@ -93,7 +93,7 @@ def _run_ssh_keygen(*arguments: str, text: str = "") -> str | None:
     command = ["ssh-keygen", "-Y", *arguments]
     try:
         result = subprocess.run(  # noqa: S603  (no shell, and no argument comes from the proof)
-            command, input=text.encode(), capture_output=True, timeout=_VERIFY_TIMEOUT_SECONDS, check=False
+            command, input=text.encode(), capture_output=True, timeout=TIMINGS.ssh_verify_seconds, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         reason = type(error).__name__

@@ -9,6 +9,7 @@ from pydantic import Field, JsonValue, RootModel, model_validator
 from pydantic_core import to_json
 from temporalio.common import RetryPolicy
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._models import FrozenModel, Restoration
 from rescind._core.contract._sensitive import find_sensitive_names
 from rescind._core.contract._tool import HEARTBEAT_THRESHOLD, AnyTool, Risk, get_activity_names
@@ -44,13 +45,9 @@ def _has_prefix_in(paths: tuple[str, ...], prefixes: tuple[str, ...]) -> bool:
     return any(path.startswith(prefixes) for path in paths)
 
 
-HEARTBEAT_TIMEOUT = timedelta(seconds=10)
-"""Activities heartbeat three times within this period."""
-
-
 def choose_heartbeat_timeout(start_to_close: timedelta) -> timedelta | None:
     """Return the heartbeat timeout, or None if attempts are too short to need one."""
-    return HEARTBEAT_TIMEOUT if start_to_close > HEARTBEAT_THRESHOLD else None
+    return TIMINGS.heartbeat_timeout if start_to_close > HEARTBEAT_THRESHOLD else None
 
 
 InputT = TypeVar("InputT")

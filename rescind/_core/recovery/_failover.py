@@ -12,6 +12,7 @@ from datetime import timedelta
 from pydantic import JsonValue
 from temporalio.client import Client
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -29,16 +30,6 @@ from rescind._core.worker._start_recovery import request_recovery
 
 _LOG = logging.getLogger(__name__)
 
-_POLL_SECONDS = 2.0
-_PAUSED_POLL_SECONDS = 0.5
-
-_REPORT_SECONDS = 3.0
-"""How long a repair waits for the other workers, and for Temporal's visibility store."""
-
-_RETRY_SECONDS = 12.0
-"""Longer than the lease, so that another worker takes over after a failed repair."""
-
-_TOOL_SETTINGS_SECONDS = 30.0
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 
@@ -53,11 +44,13 @@ async def repair_ledger(
     rebuilder = LedgerRebuilder(ledger, namespace_id)
     async with run_in_background(_renew_lease(ledger, namespace_id, who)):
         while (status := await ledger.watch_timeline(namespace_id, who)).is_paused:
-            await asyncio.sleep(_REPORT_SECONDS)
+            await asyncio.sleep(TIMINGS.failover_report_seconds)
             activities = await scan_histories(
                 client, status.complete_at - _MAX_CLOCK_SKEW, skip_unreadable=skip_unreadable
             )
-            await asyncio.sleep(_REPORT_SECONDS)  # workers report the attempts that the scan has counted
+            await asyncio.sleep(
+                TIMINGS.failover_report_seconds
+            )  # workers report the attempts that the scan has counted
             await rebuilder.apply(activities)
             await _wait_for_tool_settings(ledger, namespace_id)
             await ledger.compare(namespace_id, await fetch_sweep_count(client), is_look=False)
@@ -67,15 +60,15 @@ async def repair_ledger(
 
 async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
     """Wait for the workers that have the tools, since only they know the locks of unfinished steps."""
-    for _ in range(int(_TOOL_SETTINGS_SECONDS / _PAUSED_POLL_SECONDS)):
+    for _ in range(int(TIMINGS.tool_settings_seconds / TIMINGS.failover_paused_poll_seconds)):
         if not (await ledger.watch_timeline(namespace_id)).has_incomplete:
             return
-        await asyncio.sleep(_PAUSED_POLL_SECONDS)
+        await asyncio.sleep(TIMINGS.failover_paused_poll_seconds)
 
 
 async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:
     while True:
-        await asyncio.sleep(_POLL_SECONDS)
+        await asyncio.sleep(TIMINGS.failover_poll_seconds)
         with suppress(LedgerUnavailable):
             await ledger.watch_timeline(namespace_id, who)
 
@@ -89,7 +82,7 @@ async def run_in_background(work: Coroutine[None, None, None]) -> AsyncGenerator
     finally:
         while not task.done():  # a database error can replace the cancellation
             task.cancel()
-            await asyncio.wait([task], timeout=_PAUSED_POLL_SECONDS)
+            await asyncio.wait([task], timeout=TIMINGS.failover_paused_poll_seconds)
 
 
 class FailoverWatcher(AttemptMemory):
@@ -130,11 +123,11 @@ class FailoverWatcher(AttemptMemory):
             if status.has_incomplete:
                 await self._complete_effects(task_queue)
         except LedgerUnavailable:
-            return _PAUSED_POLL_SECONDS
+            return TIMINGS.failover_paused_poll_seconds
         except Exception:  # noqa: BLE001  (no failure here may end the watch)
             _LOG.exception("Could not check the ledger for a failover. The check is repeated.")
-            return _RETRY_SECONDS
-        return _PAUSED_POLL_SECONDS if status.is_paused else _POLL_SECONDS
+            return TIMINGS.failover_retry_seconds
+        return TIMINGS.failover_paused_poll_seconds if status.is_paused else TIMINGS.failover_poll_seconds
 
     async def _repair(self, client: Client) -> None:
         runtime = self._runtime
@@ -154,7 +147,7 @@ class FailoverWatcher(AttemptMemory):
                     "The repair of the ledger failed. Sagas stay paused, and the repair is repeated."
                 )
                 self._is_backing_off = True
-                await asyncio.sleep(_RETRY_SECONDS)
+                await asyncio.sleep(TIMINGS.failover_retry_seconds)
                 self._is_backing_off = False
             self._is_repairer.clear()
 

@@ -10,6 +10,7 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool import Risk
@@ -26,7 +27,6 @@ PREVIEW_UNDO_WORKFLOW = "rescind.PreviewUndo"
 
 _PREVIEW_TIMEOUT = timedelta(minutes=2)
 
-_WORKER_WAIT = timedelta(seconds=15)
 
 MAX_CONCURRENT_CHECKS = 5
 
@@ -198,7 +198,7 @@ class _StepChecker:
                 None,
                 f"preview {params.step}",
                 queue=queue,
-                schedule_to_start_timeout=_WORKER_WAIT,
+                schedule_to_start_timeout=TIMINGS.preview_worker_wait,
                 schedule_to_close_timeout=_PREVIEW_TIMEOUT / 2,
             )
         except ActivityError as error:

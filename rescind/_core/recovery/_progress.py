@@ -11,6 +11,7 @@ from temporalio.api.enums.v1 import PendingActivityState
 from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.ledger._recovery import Unfinished
@@ -22,9 +23,6 @@ from rescind._core.reconciliation._alerts import SweepFinding
 from rescind._core.recovery import _sweep_alerts
 from rescind._core.recovery._sweep_workflow import Sweeping
 from rescind._core.worker._workflow_status import describe_workflow_or_none
-
-_MAX_UNDO_QUEUE_SECONDS = 30
-"""An undo whose task waits this long for a worker is reported, unless `no_progress_after` is shorter."""
 
 _MAX_CHILDREN_CHECKED = 10
 
@@ -83,7 +81,7 @@ class ProgressCheck:
     async def _add_children(self, root: WorkflowExecutionDescription) -> list[WorkflowExecutionDescription]:
         """Add the running descendants, which hold the activities of child sagas and long unwinds."""
         runs, children = [root], list(root.raw_description.pending_children)
-        if self.saga.since_progress < min(self._limit, _MAX_UNDO_QUEUE_SECONDS):
+        if self.saga.since_progress < min(self._limit, TIMINGS.max_undo_queue_seconds):
             return runs
         for _ in range(_MAX_CHILDREN_CHECKED):
             child = (
@@ -116,7 +114,9 @@ class ProgressCheck:
             return _sweep_alerts.stalled_workflow_finding(self._name, failures)
         if reason := _describe_failing_activity(activities):
             return _sweep_alerts.blocked_activity_finding(self._name, reason)
-        limit = min(self._limit, _MAX_UNDO_QUEUE_SECONDS) if is_system or self._is_undoing else self._limit
+        limit = (
+            min(self._limit, TIMINGS.max_undo_queue_seconds) if is_system or self._is_undoing else self._limit
+        )
         if task := _describe_unstarted_task(run, activities, limit):
             return _sweep_alerts.unserved_queue_finding(self._name, task)
         waiting = (
@@ -130,12 +130,12 @@ class ProgressCheck:
         return None
 
 
-_MAX_POLL_SECONDS = 2
-
-
 def _has_resumed(pending: PendingActivityInfo) -> bool:
     """Return whether the current attempt has run too long to be another poll of the ledger."""
-    return pending.state != _SCHEDULED and _seconds_since(pending.last_started_time) > _MAX_POLL_SECONDS
+    return (
+        pending.state != _SCHEDULED
+        and _seconds_since(pending.last_started_time) > TIMINGS.progress_poll_seconds
+    )
 
 
 def _seconds_since(moment: Timestamp) -> float:

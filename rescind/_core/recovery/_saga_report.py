@@ -6,7 +6,6 @@ import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any
 
 from pydantic import JsonValue, ValidationError
@@ -17,6 +16,7 @@ from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client, WorkflowHandle, WorkflowQueryFailedError, WorkflowQueryRejectedError
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.encryption._keys import EncryptionError
 from rescind._core.protocol import _saga_activities as activities
@@ -29,8 +29,6 @@ from rescind._core.recovery._history import HistoryParser, root_failure_message
 from rescind._core.saga._registry import QUERY
 from rescind._core.worker._workflow_status import LOCAL_ACTIVITY_MARKER
 from rescind._temporal_compat import get_handle_client
-
-_QUERY_TIMEOUT = timedelta(seconds=3)
 
 _ENTRY_CHECKS = (CHECK_ONCE_ACTIVITY.name, activities.IS_KEY_USED_ACTIVITY.name)
 """These run before a saga opens, and may prevent it."""
@@ -313,14 +311,16 @@ class _Execution:
             return None
         key = None if self._is_child_saga else parse_saga_id(trace.saga).key or None
         with suppress(RPCError, WorkflowQueryFailedError, WorkflowQueryRejectedError):
-            report = _parse_rollback_report(await self._handle.query(QUERY, key, rpc_timeout=_QUERY_TIMEOUT))
+            report = _parse_rollback_report(
+                await self._handle.query(QUERY, key, rpc_timeout=TIMINGS.caller_query_timeout)
+            )
             return report if report and report.saga == trace.saga else None
         return None
 
     async def _may_have_saga(self) -> bool:
         """Return False only if a worker confirms that the run has no report query, which every saga registers."""
         try:
-            await self._handle.query(QUERY, rpc_timeout=_QUERY_TIMEOUT)
+            await self._handle.query(QUERY, rpc_timeout=TIMINGS.caller_query_timeout)
         except WorkflowQueryFailedError as error:
             return "expected but not found" not in error.message
         except (RPCError, WorkflowQueryRejectedError):

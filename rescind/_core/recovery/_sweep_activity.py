@@ -14,6 +14,7 @@ from temporalio import activity
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._errors import LedgerBehind, LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.ledger._report import strip_namespace
@@ -38,16 +39,10 @@ _MAX_CONCURRENT_RPCS = 10
 
 _MAX_LISTED_SAGAS = 50
 
-_MAX_REPAIR_SECONDS = 60
-
-_UNSWEPT_NAMESPACE_AGE = timedelta(hours=1)
-"""Another namespace with unfinished sagas is reported if it has not been swept for this long."""
 
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
 
-_OWN_RECONCILIATION_SECONDS = 30
-"""How long a running workflow has to start its own reconciliation, which carries the business reference."""
 
 _TRANSIENT_RPC_STATUSES = (
     RPCStatusCode.UNAVAILABLE,
@@ -107,7 +102,7 @@ class Sweeper:
         except LedgerBehind as error:
             return self._skip_sweep(_sweep_alerts.ledger_behind_finding(error))
         if (status := await self.runtime.ledger.watch_timeline(self.runtime.namespace_id)).is_paused:
-            is_slow = status.paused_seconds > _MAX_REPAIR_SECONDS
+            is_slow = status.paused_seconds > TIMINGS.max_repair_seconds
             return self._skip_sweep(
                 _sweep_alerts.slow_repair_finding(status.paused_seconds) if is_slow else None
             )
@@ -118,7 +113,7 @@ class Sweeper:
                 _sweep_alerts.missing_workflows_finding(self.tally.gone, self.tally.scanned)
             )
         self.tally.findings += _sweep_alerts.unswept_namespace_findings(
-            await self.runtime.ledger.unattended(self.runtime.namespace_id, _UNSWEPT_NAMESPACE_AGE)
+            await self.runtime.ledger.unattended(self.runtime.namespace_id, TIMINGS.unswept_namespace_age)
         )
         return self._add_alert_state(self._build_result(next_after), round_over=not next_after)
 
@@ -213,7 +208,7 @@ class Sweeper:
     async def _handle_running(self, saga: Unfinished, owner: OwnerWorkflowStatus) -> SweepFinding | None:
         self.tally.running += 1
         has_unwound = saga.state is SagaState.UNWINDING and not saga.epoch and not saga.undoable
-        if has_unwound and saga.needs_person and saga.quiet > _OWN_RECONCILIATION_SECONDS:
+        if has_unwound and saga.needs_person and saga.quiet > TIMINGS.own_reconciliation_seconds:
             self._count_outcome(saga, await self._recovery.ensure_reconciliation(saga, owner))
         return await ProgressCheck(self.client, self.params.sweeping, saga).find_stall(owner.run)
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import timedelta
 
 from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
     StepFailed,
     UndoIncomplete,
@@ -58,7 +58,6 @@ _UNDO_APPROVAL_TOOL = "rescind.undo"
 
 _REQUIRED_APPROVERS = 2
 
-_APPROVAL_TIMEOUT = timedelta(days=1)
 
 _MAX_LISTED_CRITICAL_STEPS = 30
 
@@ -117,7 +116,7 @@ async def wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, cr
         SagaTakenOver: Another workflow has claimed the saga.
         asyncio.CancelledError: The undo was cancelled. Nothing was changed.
     """
-    approvals = ApprovalCoordinator(context, _APPROVAL_TIMEOUT, params)
+    approvals = ApprovalCoordinator(context, TIMINGS.undo_approval_timeout, params)
     approvals.register_update_handlers()
     record = Record(
         step=_UNDO_APPROVAL_STEP,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
 from typing import Any, NoReturn, TypeVar, get_type_hints
 
 from pydantic import JsonValue, TypeAdapter
@@ -21,6 +20,7 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowHandle
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
     StepFailed,
     get_cause_message,
@@ -154,13 +154,6 @@ def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
     raise StepFailed(message, step=record.step, absent=absent) from error
 
 
-_INITIAL_POLL_INTERVAL = timedelta(seconds=30)
-_MAX_POLL_INTERVAL = timedelta(hours=1)
-"""The interval doubles up to this limit: two events for a short child, about 200 a day for a long one."""
-
-_CLOSE_EVENT_GRACE_PERIOD = timedelta(seconds=10)
-
-
 async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> ChildResultT:
     """Await a child workflow, and poll in case its close event never arrives.
 
@@ -184,16 +177,16 @@ async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> Child
 
 async def _poll_until_child_closed(child: ChildWorkflowHandle[Any, Any]) -> None:
     """Return once the child has closed and its close event has had time to arrive."""
-    interval = _INITIAL_POLL_INTERVAL
+    interval = TIMINGS.initial_child_poll_interval
     while True:
         await workflow.sleep(interval, summary=truncate_summary(f"wait before polling {child.id}"))
         params = ChildWorkflowRef(child=f"{child.id}/{child.first_execution_run_id}")
         if await start_internal_activity(
             HAS_CHILD_CLOSED_ACTIVITY, params, None, f"check whether {params.child} has closed"
         ):
-            await workflow.sleep(_CLOSE_EVENT_GRACE_PERIOD)
+            await workflow.sleep(TIMINGS.child_close_grace)
             return
-        interval = min(2 * interval, _MAX_POLL_INTERVAL)
+        interval = min(2 * interval, TIMINGS.max_child_poll_interval)
 
 
 def _make_lost_close_event_error(child: ChildWorkflowHandle[Any, Any]) -> ChildWorkflowError:

@@ -13,6 +13,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError, FailureError
 from temporalio.workflow import ActivityCancellationType
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import SagaTakenOver, get_cause_message, truncate_and_escape
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import mask_text
@@ -112,9 +113,6 @@ def _is_failure_or_cancellation(error: BaseException) -> bool:
 _NOTICE_RETRY_POLICY = RetryPolicy(
     initial_interval=timedelta(seconds=1), maximum_interval=timedelta(seconds=8), maximum_attempts=5
 )
-_NOTICE_START_TO_CLOSE = timedelta(seconds=15)
-_NOTICE_SCHEDULE_TO_CLOSE = timedelta(seconds=60)
-"""Limits how long a notice keeps the workflow open. The report is already in the ledger by then."""
 
 
 class FailureNotice(FrozenModel):
@@ -159,8 +157,8 @@ async def _send_failure_notice(notifier: FailureNotifier | str, number: int, not
             notice,
             activity_id=prefix_with_saga_key(notice.report.saga, f"notice-{number}"),
             summary=truncate_summary(f"send failure notice for {notice.reference}"),
-            start_to_close_timeout=_NOTICE_START_TO_CLOSE,
-            schedule_to_close_timeout=_NOTICE_SCHEDULE_TO_CLOSE,
+            start_to_close_timeout=TIMINGS.notice_start_to_close,
+            schedule_to_close_timeout=TIMINGS.notice_schedule_to_close,
             retry_policy=_NOTICE_RETRY_POLICY,
             cancellation_type=ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
         )

@@ -24,6 +24,7 @@ from temporalio.exceptions import (
 )
 from temporalio.worker import StartActivityInput, StartNexusOperationInput, WorkflowOutboundInterceptor
 
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
@@ -94,9 +95,6 @@ class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
             input.headers = {**(input.headers or {}), **texts}
         return await super().start_nexus_operation(input)
 
-
-_SCHEDULING_MARGIN = timedelta(seconds=3)
-"""The call must be scheduled this soon after it is recorded, or it could outlast the ledger's in-flight deadline."""
 
 current_remote_step: ContextVar[RemoteStep | None] = ContextVar("rescind_remote_step", default=None)
 
@@ -171,7 +169,7 @@ class RemoteStep:
         return await self._record_outcome(params, began, AttemptOutcome.APPLIED, result=value)
 
     async def _record_begin(self, forward: StartActivityInput) -> BeginRemoteResult:
-        params, margin = forward.args[0], _SCHEDULING_MARGIN
+        params, margin = forward.args[0], TIMINGS.remote_scheduling_margin
         headers = {**self._get_call_headers(), **forward.headers}
         while True:
             # The workflow task that schedules the call may itself take up to its timeout.

@@ -14,6 +14,7 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError, RetryState, is_cancelled_exception
 from temporalio.worker import StartActivityInput
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
     StepFailed,
     get_cause_message,
@@ -43,8 +44,6 @@ _PROMPT_ATTEMPTS = 12
 """Made a second apart. During a rolling deploy, one of them is likely to reach a worker that has the plugin."""
 
 _MAX_ATTEMPTS = _PROMPT_ATTEMPTS + 40
-_DEPLOY_INTERVAL = timedelta(seconds=15)
-"""A worker that has the plugin but lacks the declaration gets ten minutes to be replaced."""
 
 
 def fail_if_unregistered(call: StartActivityInput) -> StartActivityInput:
@@ -80,7 +79,7 @@ async def run_when_registered(
             )
         if attempt >= (_MAX_ATTEMPTS if has_plugin else _PROMPT_ATTEMPTS) or context.closed:
             await _give_up(context, record, identity)
-        delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else _DEPLOY_INTERVAL
+        delay = timedelta(seconds=1) if attempt < _PROMPT_ATTEMPTS else TIMINGS.deploy_retry_interval
         timer = asyncio.create_task(workflow.sleep(delay, summary=f"no worker has {record.tool}"))
         try:
             await context.in_flight.wait_for_step(record.step, timer)

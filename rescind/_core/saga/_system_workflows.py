@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
 
 from temporalio import workflow
 from temporalio.common import WorkflowIDReusePolicy
@@ -15,6 +14,7 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_cause_message
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES
@@ -40,7 +40,6 @@ from rescind._core.saga._state import SagaContext
 _MAX_START_ATTEMPTS = 3
 """A terminated undo workflow is restarted and resumes where it stopped."""
 
-_RESTART_DELAY = timedelta(seconds=10)
 
 _UNDO_INTERRUPTED_MESSAGE = (
     "the undo workflow was stopped externally; wait for the sweeper to restart it, or run `rescind undo`"
@@ -71,7 +70,7 @@ async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -
             _apply_undo_report(context, report)
             return
         if attempt < _MAX_START_ATTEMPTS:
-            await workflow.sleep(_RESTART_DELAY)
+            await workflow.sleep(TIMINGS.undo_restart_delay)
     _mark_undo_interrupted(context)
 
 

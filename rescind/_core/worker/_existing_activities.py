@@ -25,6 +25,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, CancelledError, RetryState, TimeoutType
 from temporalio.service import RPCError
 
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
@@ -35,8 +36,6 @@ from rescind._core.worker._attempt import get_heartbeat_details
 from rescind._core.worker._failures import get_tool_error_type
 from rescind._temporal_compat import create_thread_interrupter
 from rescind.evidence._classification import NOTHING, UNKNOWN, StatedEvidence
-
-_DESCRIBE_TIMEOUT = timedelta(seconds=2)
 
 
 class CallOptions:
@@ -86,7 +85,7 @@ class CallOptions:
             return TimeoutType.START_TO_CLOSE
         handle = activity.client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
         with suppress(RPCError):
-            description = await handle.describe(rpc_timeout=_DESCRIBE_TIMEOUT)
+            description = await handle.describe(rpc_timeout=TIMINGS.attempt_describe_timeout)
             for pending in description.raw_description.pending_activities:
                 kind = pending.last_failure.timeout_failure_info.timeout_type
                 if pending.activity_id == info.activity_id and kind:

@@ -9,6 +9,7 @@ from datetime import timedelta
 from temporalio import activity
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
 from rescind._core.ledger._errors import IllegalTransition, TakenOver
 from rescind._core.ledger._results import LedgerRefusal as Refused
@@ -23,8 +24,6 @@ from rescind.evidence._exception_utils import error_message, iter_causes
 _RETRY_MARGIN_SECONDS = 0.05
 """Added to a retry delay so that the next attempt does not start just before the deadline."""
 
-_IN_FLIGHT_POLL_SECONDS = 5.0
-"""Polling interval for an attempt in flight. A long wait backs off to a sixtieth of its length."""
 
 _RESERVED_FAILURE_TYPES = frozenset(
     {TAKEN_OVER_FAILURE_TYPE, "ContractBroken", "ResultTooLarge", "KeyReused", BLOCKED_FAILURE_TYPE}
@@ -141,7 +140,7 @@ def get_tool_error_type(error: BaseException) -> str:
 def attempt_in_flight_error(wait: float) -> ApplicationError:
     """Build the failure that waits for an earlier attempt. It retries early, because that attempt may report."""
     backoff = min(wait / 60, activity.info().attempt if activity.in_activity() else wait)
-    delay = min(wait + _RETRY_MARGIN_SECONDS, max(_IN_FLIGHT_POLL_SECONDS, backoff))
+    delay = min(wait + _RETRY_MARGIN_SECONDS, max(TIMINGS.in_flight_poll_seconds, backoff))
     return ApplicationError(
         f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s; nothing was sent",
         FailedAttempt(state=None),

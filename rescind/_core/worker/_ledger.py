@@ -18,6 +18,7 @@ from typing import Any, LiteralString, TypeVar, cast
 from pydantic import JsonValue
 from temporalio import activity, worker
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError, LedgerKeyUnavailable, LedgerUnavailable, SagaPurged
@@ -33,12 +34,6 @@ from rescind._core.worker._telemetry import ObservedLedger
 from rescind.evidence._classification import AttemptOutcome
 
 _MAX_ATTEMPTS = 50_000
-
-_KEEP_SECONDS = 300
-"""How long an ended attempt is kept while the ledger is reachable. A forgotten attempt is doubted."""
-
-_KEEP_QUICK_STEP_SECONDS = 60
-"""The same for a successful quick step, whose request is not in the history."""
 
 
 @dataclass(slots=True)
@@ -156,9 +151,9 @@ class _RememberAttempts(worker.ActivityInboundInterceptor):
         try:
             result = await super().execute_activity(input)
         finally:
-            attempt.expires = time.monotonic() + _KEEP_SECONDS
+            attempt.expires = time.monotonic() + TIMINGS.attempt_memory_seconds
         if info.is_local:
-            attempt.expires = time.monotonic() + _KEEP_QUICK_STEP_SECONDS
+            attempt.expires = time.monotonic() + TIMINGS.quick_step_memory_seconds
         else:
             self._attempts.pop(attempt, None)
         return result
@@ -170,10 +165,6 @@ _LOG = logging.getLogger(__name__)
 
 _DECODE_DIGESTS: ResultDecoder[dict[str, str | None]] = object_decoder(dict[str, str | None])
 
-_RESEND_DELAY_SECONDS = 0.2
-
-_OUTAGE_GRACE_SECONDS = 2.0
-"""How long after an outage retries wait, so that all workers can first record the outcomes that they hold."""
 
 _KEY_ID_SEPARATOR = "~"
 
@@ -189,7 +180,7 @@ class WorkerLedger(RememberingLedger, ObservedLedger):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if tasks := [task for _, task in self._resends.values()]:
-            await asyncio.wait(tasks, timeout=_OUTAGE_GRACE_SECONDS)
+            await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds)
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -235,9 +226,11 @@ class WorkerLedger(RememberingLedger, ObservedLedger):
         """Hold back a call that would find an attempt unreported only because its report is still on the way."""
         if activity.in_activity() and activity.info().attempt > 1:
             await self._read_digests(str(key))  # returns only when the database is back
-            await asyncio.sleep(max(0, self._pool.last_outage + _OUTAGE_GRACE_SECONDS - time.monotonic()))
+            await asyncio.sleep(
+                max(0, self._pool.last_outage + TIMINGS.outage_grace_seconds - time.monotonic())
+            )
         tasks = [task for effect_key, task in self._resends.values() if effect_key == key]
-        if tasks and (await asyncio.wait(tasks, timeout=_OUTAGE_GRACE_SECONDS))[1]:
+        if tasks and (await asyncio.wait(tasks, timeout=TIMINGS.outage_grace_seconds))[1]:
             raise LedgerUnavailable(
                 "The ledger has not accepted the outcome of an earlier attempt yet. The statement was not sent and is "
                 "safe to retry.",
@@ -254,7 +247,7 @@ class WorkerLedger(RememberingLedger, ObservedLedger):
 
     async def _resend(self, function: LiteralString, *values: object) -> None:
         while True:
-            await asyncio.sleep(_RESEND_DELAY_SECONDS)
+            await asyncio.sleep(TIMINGS.ledger_resend_seconds)
             try:
                 await super()._call_function(bytes, function, *values)
             except LedgerUnavailable:

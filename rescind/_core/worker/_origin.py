@@ -22,6 +22,7 @@ from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import ActivityInboundInterceptor
 
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import (
     InfoOverrideInterceptor,
     forward_activity_id,
@@ -117,10 +118,6 @@ async def _decode(event: _ScheduledActivity, origin: StepOrigin) -> dict[str, Pa
     return {name: (await codec.decode([value]))[0] for name, value in headers.items()}
 
 
-_MAX_POLL_INTERVAL = timedelta(seconds=75)
-"""An idle worker starts a new long poll about once a minute."""
-
-
 def find_local_tool(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> AnyTool | None:
     """Return the step's tool, unless the step ran on another queue, where the same name may mean another system."""
     is_local = effect.origin is None or effect.origin["task_queue"] == activity.info().task_queue
@@ -145,7 +142,7 @@ def format_missing_tool(tool: str) -> str:
 
 async def has_activity_workers(client: Client, task_queue: str, since: datetime | None = None) -> bool:
     """Return whether a worker has recently polled a queue or its companion, and has done so after `since`."""
-    recent = datetime.now(UTC) - _MAX_POLL_INTERVAL
+    recent = datetime.now(UTC) - TIMINGS.max_worker_poll_interval
     for name in (task_queue, get_companion_queue(task_queue)):
         request = DescribeTaskQueueRequest(
             namespace=client.namespace,

@@ -9,6 +9,7 @@ from typing import Any
 import stamina
 from temporalio import activity
 
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._lookup import Ambiguous
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Absent, Applied, Call, Unknown
@@ -45,14 +46,10 @@ from rescind._core.worker._tool_values import (
 
 MAX_LOOKUPS_PER_ATTEMPT = 4
 
-_LOOKUP_RETRY_SECONDS = 8.0
-"""How long a failing lookup is retried. Long enough to outlast a brief outage."""
 
 _HUNG_LOOKUP_TIMEOUT_FACTOR = 5
 """A lookup that hangs is retried for this multiple of its timeout."""
 
-MAX_IN_FLIGHT_WAIT_SECONDS = 60
-"""Longest wait for an in-flight attempt of a tool without a lookup. A later report is still recorded."""
 
 _PARTIAL_EFFECT_MESSAGE = "the step was only partially applied"
 
@@ -115,7 +112,9 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     fenced = await runtime.ledger.fence(runtime.effect_address(params))
     if fenced.state not in (RecordState.INTENDED, RecordState.IN_DOUBT):
         return await _already_settled_result(tool, runtime, params, fenced, ends_at)
-    if fenced.wait > 0 and (tool.lookup or tool.undo_if_unsure or fenced.wait <= MAX_IN_FLIGHT_WAIT_SECONDS):
+    if fenced.wait > 0 and (
+        tool.lookup or tool.undo_if_unsure or fenced.wait <= TIMINGS.max_in_flight_wait_seconds
+    ):
         raise attempt_in_flight_error(fenced.wait)
     lookup_result = await _lookup_or_assume_applied(tool, runtime, params, fenced, ends_at)
     serialized = (
@@ -208,7 +207,9 @@ async def _lookup_with_retries(
                 return _add_operator_hint(lookup_result, tool, params, call)
     except Exception as error:  # noqa: BLE001  (any lookup error leaves the step in doubt)
         hung_seconds = _HUNG_LOOKUP_TIMEOUT_FACTOR * limit.total_seconds()
-        retry_seconds = _LOOKUP_RETRY_SECONDS if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
+        retry_seconds = (
+            TIMINGS.lookup_retry_seconds if lookup_count >= MAX_LOOKUPS_PER_ATTEMPT else hung_seconds
+        )
         if not lookup_count or _lookup_elapsed_seconds(fenced) < retry_seconds:
             raise lookup_failed_error(error) from error_if_serializable(error)
         hint = _format_operator_hint(tool, params, call)

@@ -14,6 +14,7 @@ from temporalio.client import Client
 from temporalio.common import MetricMeter
 from temporalio.runtime import Runtime
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerError
@@ -113,7 +114,6 @@ T = TypeVar("T")
 
 _LOG = logging.getLogger(__name__)
 
-_GAUGE_INTERVAL_SECONDS = 15.0
 
 _DECODE_GAUGES: ResultDecoder[dict[str, float]] = object_decoder(dict[str, float])
 
@@ -183,4 +183,4 @@ class ObservedLedger(Ledger):
                 metrics.set_gauges({"ledger_up": 0})
             else:
                 metrics.set_gauges({**values, "ledger_up": 1})
-            await asyncio.sleep(_GAUGE_INTERVAL_SECONDS)
+            await asyncio.sleep(TIMINGS.gauge_interval_seconds)

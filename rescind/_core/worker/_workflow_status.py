@@ -15,6 +15,7 @@ from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExec
 from temporalio.converter import WorkflowSerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
 from rescind._core.protocol._saga_activities import (
@@ -23,8 +24,6 @@ from rescind._core.protocol._saga_activities import (
     SEAL_ACTIVITY_NAME,
 )
 from rescind._core.protocol._states import SagaState
-
-_RPC_TIMEOUT = timedelta(seconds=3)
 
 _NEW_EXECUTION_INITIATORS = (
     ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_RETRY,
@@ -42,7 +41,9 @@ async def is_saga_forgotten(client: Client, saga: str) -> bool:
     handle = client.get_workflow_handle(parts.workflow_id)
     try:
         if parts.key:  # a run that waits for its cron time or retry backoff answers no query
-            first = await anext(handle.fetch_history_events(page_size=1, rpc_timeout=_RPC_TIMEOUT))
+            first = await anext(
+                handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.open_saga_query_timeout)
+            )
             started = first.workflow_execution_started_event_attributes
             is_new_execution = started.initiator in _NEW_EXECUTION_INITIATORS
             if is_new_execution and started.continued_execution_run_id != parts.execution:
@@ -65,13 +66,12 @@ async def _query_open_saga(client: Client, workflow_id: str, saga: str) -> list[
         ),
         query_reject_condition=QueryRejectCondition.QUERY_REJECT_CONDITION_NOT_OPEN,
     )
-    response = await client.workflow_service.query_workflow(request, timeout=_RPC_TIMEOUT)
+    response = await client.workflow_service.query_workflow(request, timeout=TIMINGS.open_saga_query_timeout)
     return await converter.decode(response.query_result.payloads)
 
 
 LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
-_DESCRIBE_TIMEOUT = timedelta(seconds=5)
 
 _MAX_RUNS_SEARCHED = 50
 """How many runs to search for a saga whose workflow ID has been reused."""
@@ -129,7 +129,7 @@ async def describe_workflow_or_none(
     """Describe the given run, by default the latest. Return None if it does not exist."""
     try:
         handle = client.get_workflow_handle(workflow_id, run_id=run_id)
-        return await handle.describe(rpc_timeout=_DESCRIBE_TIMEOUT)
+        return await handle.describe(rpc_timeout=TIMINGS.workflow_describe_timeout)
     except RPCError as error:
         if error.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
             return None
@@ -185,7 +185,9 @@ async def describe_saga_owner(
 
 async def _was_reset(client: Client, run: WorkflowExecutionDescription) -> bool:
     handle = client.get_workflow_handle(run.id, run_id=run.run_id)
-    first = await anext(handle.fetch_history_events(page_size=1, rpc_timeout=_DESCRIBE_TIMEOUT))
+    first = await anext(
+        handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.workflow_describe_timeout)
+    )
     return first.workflow_execution_started_event_attributes.original_execution_run_id != run.run_id
 
 

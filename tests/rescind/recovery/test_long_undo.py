@@ -9,9 +9,9 @@ import pytest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import Worker
 
+from rescind._core._timings import TIMINGS
 from rescind._core.plugin._plugin import RescindPlugin
 from rescind._core.protocol._states import SagaState
-from rescind._core.saga import _child
 from rescind.ledger import Ledger
 from rescind.recovery import undo_id
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
@@ -148,8 +148,8 @@ async def test_both_are_terminated_and_the_saga_is_reset(
     paging: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Temporal does not tell the reset run that the other workflow has closed; it finds out, and has it go on."""
-    monkeypatch.setattr(_child, "_INITIAL_POLL_INTERVAL", timedelta(seconds=1))
-    monkeypatch.setattr(_child, "_CLOSE_EVENT_GRACE_PERIOD", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "initial_child_poll_interval", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "child_close_grace", timedelta(seconds=1))
     world.plan["unmake t20"] = ["slow"]
     handle = await paging.start(MakeInStages.run, stages(world, steps=25, each_run=25))
     await eventually(lambda: "unmake t20" in world.log, within=60)

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from temporalio.client import WorkflowExecutionStatus
 
-from rescind._core.saga import _child as _childs_end
+from rescind._core._timings import TIMINGS
 from tests.rescind.child_workflows import WORKFLOWS, ChildSagaInput, MakeFamily, ParentSagaInput
 from tests.rescind.conftest import NewWorker
 from tests.rescind.recovery.conftest import Look
@@ -16,8 +16,8 @@ from tests.rescind.toy_world import World
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """Temporal is asked after a second."""
-    monkeypatch.setattr(_childs_end, "_INITIAL_POLL_INTERVAL", timedelta(seconds=1))
-    monkeypatch.setattr(_childs_end, "_CLOSE_EVENT_GRACE_PERIOD", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "initial_child_poll_interval", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "child_close_grace", timedelta(seconds=1))
 
 
 async def child_terminated(sagas: Sagas, handle: Handle) -> None:

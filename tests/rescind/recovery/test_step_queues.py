@@ -9,6 +9,7 @@ import pytest
 from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 
+from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE_V5, reconciliation_id
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping, undo_id
@@ -64,8 +65,8 @@ async def test_a_queue_without_workers_is_escalated(
     bank: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other steps are undone, and an operator can waive the step or retry it once a worker is back."""
-    monkeypatch.setattr("rescind._core.saga._scheduling.WORKER_WAIT", timedelta(seconds=6))
-    monkeypatch.setattr("rescind._core.recovery._preview_workflow._WORKER_WAIT", timedelta(seconds=2))
+    monkeypatch.setattr(TIMINGS, "worker_wait", timedelta(seconds=6))
+    monkeypatch.setattr(TIMINGS, "preview_worker_wait", timedelta(seconds=2))
     async with bank.run_worker():
         async with bank.run_worker("eu", operations=False):
             order = await bank.start_and_wait("charge", "eu", "eu", "wait", "fail")
@@ -88,7 +89,7 @@ async def test_the_workflows_own_queue_has_no_workers(
     bank: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The system worker has the tool, but only records the escalation and sends the alert."""
-    monkeypatch.setattr("rescind._core.saga._scheduling.WORKER_WAIT", timedelta(seconds=6))
+    monkeypatch.setattr(TIMINGS, "worker_wait", timedelta(seconds=6))
     async with bank.run_worker("eu"):
         async with bank.run_worker(operations=False):
             order = await bank.start_and_wait("eu", "charge", "wait")

@@ -6,6 +6,7 @@ from typing import cast
 import pytest
 
 from rescind import Outcome, SagaReport, SagaState
+from rescind._core._timings import TIMINGS
 from rescind.ledger import EffectAddress, GateState, Ledger
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.recovery.conftest import Look, Undo
@@ -81,7 +82,7 @@ async def test_second_person_refuses(sagas: Sagas, world: World, undo: Undo) -> 
 
 async def test_nobody_agrees(sagas: Sagas, world: World, undo: Undo, monkeypatch: pytest.MonkeyPatch) -> None:
     """After its time it is refused, and nothing was touched."""
-    monkeypatch.setattr("rescind._core.recovery._undo_workflow._APPROVAL_TIMEOUT", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "undo_approval_timeout", timedelta(seconds=1))
     handle = await made(sagas, world, "a")
     cause = await sagas.failure(await undo(handle))
     assert cause.message == ("not undone: the approval request has expired. Nothing was changed")

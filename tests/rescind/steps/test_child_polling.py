@@ -6,6 +6,7 @@ import pytest
 from temporalio import workflow
 
 from rescind import Saga
+from rescind._core._timings import TIMINGS
 from rescind._core.saga import _child
 from tests.rescind.sagas import until
 from tests.rescind.steps.app import BODIES, SECOND, App, RunBody, in_saga, pause
@@ -26,7 +27,7 @@ async def test_a_child_closes_during_a_poll(
 
     start = _child.start_internal_activity
     monkeypatch.setattr(_child, "start_internal_activity", lambda *args: start(*args, queue="unserved"))
-    monkeypatch.setattr(_child, "_INITIAL_POLL_INTERVAL", SECOND / 100)
+    monkeypatch.setattr(TIMINGS, "initial_child_poll_interval", SECOND / 100)
     BODIES[app.queue] = in_saga(pause)
     gc.collect()  # other tests' tasks
     caplog.clear()

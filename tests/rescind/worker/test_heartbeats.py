@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from temporalio.testing import ActivityEnvironment
 
+from rescind._core._timings import TIMINGS
 from rescind._core.worker._attempt import auto_heartbeat
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
@@ -44,7 +45,7 @@ async def test_a_tool_that_only_reads_and_takes_long(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its worker heartbeats for it, so that it is asked once."""
-    monkeypatch.setattr("rescind._core.protocol._payloads.HEARTBEAT_TIMEOUT", timedelta(seconds=1))
+    monkeypatch.setattr(TIMINGS, "heartbeat_timeout", timedelta(seconds=1))
     world.plan["count a"] = ["slow"]
     plan = Plan(world=world.name, things=["a"], tool="toy.count_in_thread")
     await (await sagas.start(MakeThings.run, plan)).result()

@@ -21,7 +21,7 @@ from temporalio.client import Client
 from temporalio.contrib.opentelemetry import TracingInterceptor
 from temporalio.runtime import PrometheusConfig, Runtime, TelemetryConfig
 
-from rescind._core.worker import _telemetry
+from rescind._core._timings import TIMINGS
 from rescind_dev._temporary import _start_server, _stop_server
 from rescind_dev.ports import LOOPBACK, answers, any_free
 from rescind_dev.processes import Program
@@ -89,7 +89,7 @@ async def test_stuck_saga_fires_an_alert(
     deployment: Deployment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The alert ends when the step is resolved. Replays count nothing twice, and no label has an ID or a value."""
-    monkeypatch.setattr(_telemetry, "_GAUGE_INTERVAL_SECONDS", 0.5)
+    monkeypatch.setattr(TIMINGS, "gauge_interval_seconds", 0.5)
     runtime, address = serve_metrics()
     alert = 'ALERTS{alertname="RescindStepUnresolved", alertstate="firing"}'
 
