@@ -22,6 +22,8 @@ from rescind import RescindPlugin
 from rescind.cli import connect
 from workflow import PlaceOrder
 
+IN_PROGRESS = set()
+
 class PaymentsApi(BaseHTTPRequestHandler):
     def reply(self, status, value):
         self.send_response(status)
@@ -37,6 +39,12 @@ class PaymentsApi(BaseHTTPRequestHandler):
         try:
             if self.path == "/payments":
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                if body["item"] == "late" and not shop.payments.find(key=key):
+                    if key in IN_PROGRESS:
+                        return self.reply(409, "a request with this key is in progress")
+                    IN_PROGRESS.add(key)
+                    threading.Timer(3, lambda: shop.payments.create(**body, key=key)).start()
+                    return self.reply(502, "bad gateway")
                 self.reply(201, {"id": shop.payments.create(**body, key=key)})
             else:
                 self.reply(200, shop.payments.cancel(self.path.split("/")[2], key=key))
@@ -75,6 +83,8 @@ from rescind import Outcome, get_saga_report
 from web import app, lifespan
 from workflow import PlaceOrder
 
+ITEMS = ["chair", "piano", "safe"]
+
 @pytest.mark.parametrize("lost", ["request", "response"])
 async def test_second_submission_keeps_first_order(client, monkeypatch, lost):
     await client.execute_workflow(PlaceOrder.run, args=[lost, "chair"], id=f"first-{lost}", task_queue="orders")
@@ -97,11 +107,15 @@ async def test_second_submission_keeps_first_order(client, monkeypatch, lost):
     assert shop.list_records() == before
     assert (await get_saga_report(second)).outcome is Outcome.UNDONE
 
+async def test_charge_that_lands_after_502_and_409_completes_order(client):
+    await client.execute_workflow(PlaceOrder.run, args=["late", "late"], id="late", task_queue="orders")
+    assert [kind for _, kind, _, _ in shop.list_records()] == ["reservation", "payment", "parcel"]
+
 async def test_route_tells_rollback_from_remaining_effects(client):
     transport = httpx.ASGITransport(app)
     async with lifespan(app), httpx.AsyncClient(transport=transport, base_url="http://shop") as web:
-        responses = [await web.post(f"/orders/{item}", params={"item": item}) for item in ("chair", "piano", "safe")]
-    assert [response.status_code for response in responses] == [200, 409, 500]
+        responses = [await web.post(f"/orders/{item}", params={"item": item}) for item in ITEMS * 2]
+    assert [response.status_code for response in responses] == [200, 422, 500, 409, 409, 409]
     assert [(kind, item) for _, kind, _, item in shop.list_records()] == [
         ("reservation", "chair"), ("payment", "chair"), ("parcel", "chair"), ("payment", "safe")
     ]
@@ -132,4 +146,4 @@ def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) 
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_submissions.py").write_text(TESTS)
     process = run_pytest(tmp_path, "--tb=short")
-    assert "4 passed" in process.stdout, process.stdout + process.stderr
+    assert "5 passed" in process.stdout, process.stdout + process.stderr

@@ -193,7 +193,8 @@ def test_quick_start_prints_shown_output_from_wheel(reader: Reader, tmp_path: Pa
         else:
             terminal = reader.start(re.sub(r"'rescind(\[.+\]) @ .+'", source, command))
             during.pop(command, lambda: None)()
-            assert terminal.process.wait(400) == command.endswith(FAILING_ORDERS), terminal.read()
+            code = 2 if "already submitted" in shown else int(command.endswith(FAILING_ORDERS))
+            assert terminal.process.wait(400) == code, terminal.read()
         assert is_shown(shown, terminal.read()), (command, terminal.read())
     assert not before | during
     for server in reversed(reader.servers.values()):
