@@ -13,7 +13,7 @@ from rescind.plans._payloads import truncate_error, truncate_result
 from rescind.plans._redaction import redact_secrets
 
 
-def agent_activities() -> list[Callable[..., Any]]:
+def create_activities(_runtime: object) -> list[Callable[..., Any]]:
     """Return the activities that agent workflows need."""
 
     @activity.defn(name=REDACT_ACTIVITY)

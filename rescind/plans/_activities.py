@@ -9,7 +9,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
-from rescind._core.contract._tool import AnyTool
+from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.plans import _payloads
 from rescind.plans._preview import format_replan, validate_replan
@@ -17,8 +17,11 @@ from rescind.plans._redaction import redact_secrets
 from rescind.plans._replan_tool import REPLAN_TOOL
 from rescind.plans._validate import Checked, check
 
+TOOLS = Catalogue([REPLAN_TOOL])
+"""The tools that the plugin adds to every worker."""
 
-def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
+
+def create_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
     """Return the activities that `ExecutePlan` needs."""
 
     @activity.defn(name=_payloads.VALIDATE_PLAN.name)
@@ -26,8 +29,8 @@ def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
         return _to_validation_result(check(params.plan, _get_plan_tools(runtime)))
 
     @activity.defn(name=_payloads.REDACT_PROGRESS.name)
-    async def redact(progress: _payloads.PlanProgress) -> _payloads.PlanProgress:
-        return _payloads.redact_progress(progress, redact_secrets)
+    async def redact(params: _payloads.PlanProgress) -> _payloads.PlanProgress:
+        return _payloads.redact_progress(params, redact_secrets)
 
     @activity.defn(name=_payloads.VALIDATE_REPLAN.name)
     async def check_replan(params: _payloads.ValidateReplanInput) -> _payloads.PlanValidationResult:
@@ -46,9 +49,7 @@ def plan_activities(runtime: WorkerRuntime) -> list[Callable[..., Any]]:
 def _get_plan_tools(runtime: WorkerRuntime) -> list[AnyTool]:
     """Return the tools that a plan may use. A plan can neither extend itself nor make a remote call."""
     return [
-        tool
-        for tool in runtime.catalogue
-        if tool.name != REPLAN_TOOL.name and tool.name not in REMOTE_DECLARATIONS
+        tool for tool in runtime.catalogue if tool.name not in TOOLS and tool.name not in REMOTE_DECLARATIONS
     ]
 
 

@@ -1,0 +1,107 @@
+"""The core's only link to the optional layers: every worker serves their activities, and imports them on first use."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import importlib
+import sys
+from collections import ChainMap
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, get_type_hints
+
+from pydantic import BaseModel, JsonValue, RootModel
+from temporalio import activity
+
+from rescind._core.contract._errors import ToolRefused
+from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
+from rescind._core.worker._runtime import WorkerRuntime
+from rescind._temporal_compat import get_activity_name
+
+Activities = Sequence[Callable[..., Any]]
+
+_ACTIVITY_NAMES_BY_LAYER = {
+    "rescind.plans": ("rescind.check_plan", "rescind.check_rest", "rescind.clean_stand"),
+    "rescind.agents": ("rescind.without_secrets",),
+}
+"""The module `_activities` of each layer creates these in `create_activities(runtime)`."""
+
+_TOOLS = {
+    "plan.go_on": (
+        "rescind.plans",
+        {"plan.go_on": ForwardInput, "plan.go_back": UndoInput, "plan.find_going_on": SettleInput},
+    )
+}
+"""Each tool's layer, which has it in `_activities.TOOLS`, and its activities with the inputs that interceptors read."""
+
+
+class _JsonInput(RootModel[JsonValue]):
+    """An input whose model is not imported yet. Unlike `RawValue`, it works with every payload converter."""
+
+
+class WorkerCatalogue(Catalogue):
+    """A worker's own tools and those of the layers. Looking up one of the latter, or iterating, imports its layer."""
+
+    def __init__(self, tools: Iterable[AnyTool]) -> None:
+        super().__init__(tools)
+        for name in self._tools.keys() & _TOOLS.keys():
+            raise ToolRefused(name, ["one of Rescind's own tools has this name; choose another"])
+        self._tools = ChainMap(dict(self._tools), _LayerTools())  # type: ignore[arg-type]  # nothing writes to it
+
+
+class _LayerTools(Mapping[str, AnyTool]):
+    def __getitem__(self, name: str) -> AnyTool:
+        layer, _ = _TOOLS[name]
+        tools: Catalogue = _import_layer(layer).TOOLS
+        return tools[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_TOOLS)
+
+    def __len__(self) -> int:
+        return len(_TOOLS)
+
+
+def create_layer_activities(runtime: WorkerRuntime) -> Activities:
+    """Return the layers' activities that belong to no tool."""
+
+    def serve(layer: str, names: Iterable[str]) -> Activities:
+        inputs = dict.fromkeys(names, _JsonInput)
+        return _serve(layer, inputs, lambda: _import_layer(layer).create_activities(runtime))
+
+    return [function for item in _ACTIVITY_NAMES_BY_LAYER.items() for function in serve(*item)]
+
+
+def create_layer_tool_activities(create: Callable[[str], Activities]) -> dict[str, Activities]:
+    """Return the activities of each of the layers' tools. `create` receives a tool's name."""
+    return {
+        tool: _serve(layer, inputs, functools.partial(create, tool))
+        for tool, (layer, inputs) in _TOOLS.items()
+    }
+
+
+def _serve(layer: str, inputs: Mapping[str, type[BaseModel]], create: Callable[[], Activities]) -> Activities:
+    """Return the activities if the program has imported their layer, and otherwise proxies with the same names."""
+    if layer in sys.modules:
+        return create()
+    create = functools.cache(create)
+    return [_create_proxy(layer, name, input_type, create) for name, input_type in inputs.items()]
+
+
+def _create_proxy(
+    layer: str, name: str, input_type: type[BaseModel], create: Callable[[], Activities]
+) -> Callable[..., Any]:
+    async def proxy(params: BaseModel) -> Any:
+        await asyncio.to_thread(_import_layer, layer)  # other activities run on this event loop
+        function = next(function for function in create() if get_activity_name(function) == name)
+        if isinstance(params, _JsonInput):
+            params = get_type_hints(function)["params"].model_validate_json(params.model_dump_json())
+        return await function(params)
+
+    proxy.__annotations__ = {"params": input_type}
+    return activity.defn(name=name)(proxy)
+
+
+def _import_layer(layer: str) -> Any:
+    return importlib.import_module(f"{layer}._activities")
