@@ -3,6 +3,7 @@
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.saga._agent_frameworks import AGENT_STOP_ERRORS
 from rescind.agents._payloads import AGENT_REFUSED
 from rescind.plans._payloads import truncate_error
 
@@ -16,6 +17,9 @@ class GivenUp(ApplicationError):
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"the agent has given up: {reason}", type="GivenUp", non_retryable=True)
+
+
+AGENT_STOP_ERRORS.add(f"{GivenUp.__module__}.{GivenUp.__qualname__}")
 
 
 def make_given_up(reason: object) -> GivenUp:

@@ -3,15 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Generator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeAlias
+from weakref import WeakKeyDictionary
 
 from temporalio import workflow
+from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._tool import AnyTool
 from rescind._core.saga._savepoint import Mark
-from rescind._core.saga._state import SagaContext
+from rescind._core.saga._state import (
+    SagaContext,
+    SagaExtension,
+    SavepointScope,
+    get_savepoint_scope,
+    step_listener,
+)
+
+_Failure: TypeAlias = tuple[ApplicationError, SavepointScope | None]
+
+_steps_by_saga = WeakKeyDictionary[SagaContext, set[str]]()
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -78,10 +91,12 @@ def _have_overlap(first: Collection[str], second: Collection[str]) -> bool:
 
 
 @dataclass
-class AgentState:
+class AgentState(SagaExtension):
     """The state of a saga's agents.
 
     Attributes:
+        saga: The saga ID.
+        failures: Why agents gave up, each with its savepoint.
         limits: The first limits that a toolset was given. They apply to toolsets that have none.
         kept_tools: The tools that any toolset's limits keep.
         savepoints: The positions by name, oldest first.
@@ -91,6 +106,8 @@ class AgentState:
         graph_calls: The toolset of each graph's `tools` node.
     """
 
+    saga: str
+    failures: list[_Failure] = field(default_factory=list[_Failure])
     limits: Limits | None = None
     kept_tools: set[str] = field(default_factory=set[str])
     savepoints: dict[str, Mark] = field(default_factory=dict[str, Mark])
@@ -109,9 +126,43 @@ class AgentState:
             self.limits = self.limits or limits
             self.kept_tools.update(tool if isinstance(tool, str) else tool.name for tool in limits.keep)
 
+    def raise_if_stopped(self) -> None:
+        """Raise the error with which an agent gave up, in case its framework caught it or turned it into text.
+
+        In a savepoint it stops only that savepoint's tasks, and the savepoint's rollback clears it.
+        """
+        for error, innermost in self.failures:
+            scope, current = innermost, get_savepoint_scope(self.saga)
+            while scope and scope.exited:
+                scope = scope.outer
+            while current and current is not scope:
+                current = current.outer
+            if current is scope and not (scope and scope.is_rolled_back):
+                raise error
+
+    def clear_stop(self) -> None:
+        """See base class."""
+        self.failures.clear()
+
 
 def ensure_agent_state(context: SagaContext) -> AgentState:
     """Return the state of a saga's agents. The saga owns it, so it is released with the saga."""
-    if not isinstance(context.agent_state, AgentState):
-        context.agent_state = AgentState()
-    return context.agent_state
+    if not isinstance(context.extension, AgentState):
+        context.extension = AgentState(context.saga)
+    return context.extension
+
+
+def get_agent_steps(context: SagaContext) -> set[str]:
+    """Return the steps that agents have started, even without a toolset, as opposed to the workflow's own code."""
+    return _steps_by_saga.setdefault(context, set())
+
+
+@contextmanager
+def mark_agent_run() -> Generator[None]:
+    """Attribute the steps of the block, and of tasks created in it, to an agent."""
+    outer = step_listener.get()
+    step_listener.set(lambda context, record: get_agent_steps(context).add(record.step))
+    try:
+        yield
+    finally:
+        step_listener.set(outer)  # a token would fail if the block is closed in another context

@@ -21,7 +21,7 @@ from temporalio.langgraph import graph as registered
 
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool
-from rescind._core.saga._outbound import ActivityKind, activity_classifier, mark_agent_run
+from rescind._core.saga._agent_frameworks import ActivityKind, activity_classifier
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
@@ -30,7 +30,7 @@ from rescind.agents._langchain_messages import State, assign_message_ids, find_l
 from rescind.agents._langgraph_nodes import OUTCOME_KEY, TOOLS_NODE, UNTRACKED_NODE, ToolNodes
 from rescind.agents._outcome import AgentOutcome
 from rescind.agents._payloads import Function
-from rescind.agents._state import Limits
+from rescind.agents._state import Limits, mark_agent_run
 from rescind.agents._tool_calls import AgentCalls, track_framework_tool
 from rescind.plans._call_arguments import replace_maps
 from rescind.saga import Saga

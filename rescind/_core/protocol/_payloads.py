@@ -63,6 +63,21 @@ UNLIMITED_RETRY_POLICY = RetryPolicy(
 """For activities that call only the ledger or Temporal, and must outlast any outage of either."""
 
 
+class InternalName(str):
+    """An application's activity type, marked because Rescind makes the call: a step, an undo or a failure notice.
+
+    The mark is on the call, not on its argument, because an application may pass any of Rescind's types. Interceptors
+    see it, and the history does not.
+    """
+
+    __slots__ = ()
+
+
+def is_internal_activity(name: str) -> bool:
+    """Return whether Rescind makes this outbound call. Applications may not use the prefix."""
+    return isinstance(name, InternalName) or name.startswith("rescind.")
+
+
 class ActivitySpec(Generic[InputT, ResultT]):
     """An internal activity's definition, shared by the workflow and the worker.
 

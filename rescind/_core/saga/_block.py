@@ -31,6 +31,7 @@ from rescind._core.protocol._payloads import SealInput
 from rescind._core.protocol._report import Outcome, SagaReport, sort_newest_first
 from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
 from rescind._core.saga import _exit, _preconditions, _scheduling
+from rescind._core.saga._agent_frameworks import is_agent_stop_error
 from rescind._core.saga._concurrency import (
     raise_if_evicted,
     redeliver_cancellation,
@@ -457,7 +458,7 @@ class SagaBlock:
             self.context.parent is not None
             or self.context.wraps_errors
             or isinstance(error, StepFailed)
-            or _exit.is_agent_stop_error(error)
+            or is_agent_stop_error(error)
         ):
             return False
         tools = [record.tool for record in self.context.records if not record.is_saga]

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from datetime import timedelta
 from enum import Enum
-from typing import TypeAlias, cast
+from typing import Any, TypeAlias, cast
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
@@ -18,9 +18,11 @@ from rescind._core.contract._errors import SagaTakenOver, get_cause_message, tru
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sensitive import mask_text
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, provider_key
-from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._payloads import InternalName, truncate_summary
 from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.saga._agent_frameworks import is_agent_stop_error
 from rescind._core.saga._patches import Patch
+from rescind._temporal_compat import get_activity_name
 from rescind.evidence._exception_utils import iter_leaf_errors
 
 
@@ -89,19 +91,6 @@ def _make_not_committed_error() -> ApplicationError:
     return ApplicationError(message, type="NotCommitted", non_retryable=True)
 
 
-_AGENT_STOP_ERRORS = {
-    "agents.exceptions.AgentsException",
-    "langgraph.errors.GraphRecursionError",
-    "rescind.agents._errors.GivenUp",
-}
-"""Raised when an agent gives up or hits a turn limit or guardrail. Temporal treats the frameworks' errors as bugs."""
-
-
-def is_agent_stop_error(error: BaseException) -> bool:
-    """Return whether an agent framework raised the error to stop its agent."""
-    return any(f"{base.__module__}.{base.__qualname__}" in _AGENT_STOP_ERRORS for base in type(error).__mro__)
-
-
 def _is_failure_or_cancellation(error: BaseException) -> bool:
     return (
         isinstance(error, asyncio.CancelledError)
@@ -151,9 +140,10 @@ async def send_failure_notices(
 
 
 async def _send_failure_notice(notifier: FailureNotifier | str, number: int, notice: FailureNotice) -> None:
+    name = notifier if isinstance(notifier, str) else get_activity_name(notifier)
     try:
         await workflow.execute_activity(
-            cast("FailureNotifier", notifier),  # the SDK also accepts a name
+            InternalName(name) if name else cast("Any", notifier),  # the SDK explains what is not an activity
             notice,
             activity_id=prefix_with_saga_key(notice.report.saga, f"notice-{number}"),
             summary=truncate_summary(f"send failure notice for {notice.reference}"),

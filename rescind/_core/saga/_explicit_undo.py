@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from pydantic import JsonValue
 from temporalio import worker, workflow
 from temporalio.exceptions import ActivityError, ApplicationError, RetryState
-from temporalio.workflow import ActivityHandle, ChildWorkflowHandle, NexusOperationHandle
+from temporalio.workflow import NexusOperationHandle
 
 from rescind._core.adapters._compensation_calls import (
     CompensationCall,
@@ -24,6 +24,7 @@ from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
 from rescind._core.contract._models import Restoration
+from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import ExplicitUndoResult, UndoInput
 from rescind._core.protocol._report import Record, StepCounts
 from rescind._core.protocol._saga_activities import (
@@ -37,9 +38,9 @@ from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._concurrency import run_shielded, wait_shielded
 from rescind._core.saga._intercepted_call import ActivityCallInput, get_call_queue, rebuild_activity_error
-from rescind._core.saga._outbound import is_declared_compensation, is_internal_call
-from rescind._core.saga._patches import Patch
-from rescind._core.saga._registry import current_handler, enclosing_blocks, find_unkeyed_block
+from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker, Patch
+from rescind._core.saga._registry import current_handler, find_unkeyed_block
+from rescind._core.saga._remote_step import NexusTaskHandle
 from rescind._core.saga._saga import get_current_saga
 from rescind._core.saga._scheduling import (
     make_activity_error,
@@ -82,56 +83,33 @@ class _Claims:
     tools: set[str] = field(default_factory=set[str])
 
 
-class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
-    """Makes a call to a compensation the undo of its step. It precedes the interceptors that make calls steps."""
+class CompensationMatcher:
+    """Makes a run's calls to compensations the undos of their steps. Any other call is left to `start`."""
 
-    def __init__(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
-        super().__init__(outbound)
+    def __init__(self) -> None:
         self._claims: dict[SagaBlock, _Claims] = {}
 
-    def start_activity(self, input: worker.StartActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
-        """See base class."""
-        return self._start_activity(input, lambda: self.next.start_activity(input))
+    def start_activity(self, call: ActivityCallInput, start: Callable[[], Any]) -> Any:
+        """Return the handle for an activity call."""
+        wanted = _Call(call.activity, None, get_call_queue(call), list(call.args), call.ret_type, start, call)
+        return self._start_undo(wanted) or start()
 
-    def start_local_activity(self, input: worker.StartLocalActivityInput) -> ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
-        """See base class."""
-        return self._start_activity(input, lambda: self.next.start_local_activity(input))
-
-    async def start_child_workflow(
+    async def start_operation(
         self,
-        input: worker.StartChildWorkflowInput,  # noqa: A002  (Temporal's own parameter name)
-    ) -> ChildWorkflowHandle[Any, Any]:
-        """See base class."""
-        self._track(*enclosing_blocks.get())
-        return await super().start_child_workflow(input)
-
-    async def start_nexus_operation(
-        self,
-        input: worker.StartNexusOperationInput[Any, Any],  # noqa: A002  (Temporal's own parameter name)
+        call: worker.StartNexusOperationInput[Any, Any],
+        start: Callable[[], Awaitable[NexusOperationHandle[Any]]],
     ) -> NexusOperationHandle[Any]:
-        """See base class."""
+        """Return the handle for a Nexus call."""
 
         async def send() -> Any:
-            return await (await self.next.start_nexus_operation(input))
+            return await (await start())
 
-        call = _Call(
-            input.operation_name, input.service, input.endpoint, [input.input], input.output_type, send
-        )
-        task = self._start_undo(call)
-        return _NexusUndoHandle(task) if task else await super().start_nexus_operation(input)
+        wanted = _Call(call.operation_name, call.service, call.endpoint, [call.input], call.output_type, send)
+        task = self._start_undo(wanted)
+        return NexusTaskHandle(task) if task else await start()
 
-    def _start_activity(
-        self, call: ActivityCallInput, send: Callable[[], ActivityHandle[Any]]
-    ) -> ActivityHandle[Any]:
-        if is_internal_call(call):
-            self._track(*(block for block in enclosing_blocks.get() if block.context.inherited.numbers))
-            return send()
-        task = self._start_undo(
-            _Call(call.activity, None, get_call_queue(call), list(call.args), call.ret_type, send, call)
-        )
-        return cast("ActivityHandle[Any]", task or send())
-
-    def _track(self, *blocks: SagaBlock | None) -> None:
+    def track(self, *blocks: SagaBlock | None) -> None:
+        """Remember the sagas whose steps a later call may compensate."""
         for block in blocks:
             if block and block not in self._claims:
                 ended = [saga for saga in self._claims if saga.has_ended and saga.context.key]
@@ -147,11 +125,10 @@ class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
             return None
         saga = get_current_saga()
         current = saga._block if saga else None  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (not part of the public class)
-        self._track(find_unkeyed_block(), current)
+        self.track(find_unkeyed_block(), current)
         if declaration and current and not current.is_ending:
-            return (
-                None  # a step of its own, even if it is also a compensation, such as a credit after a debit
-            )
+            # It is a step of its own even if it is also a compensation, such as a credit after a debit.
+            return None
         if tools and (task := self._match(call, tools, current)):
             return task
         for block, claims in self._claims.items():
@@ -163,9 +140,8 @@ class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
         self, call: _Call, tools: Mapping[str, Declaration], current: SagaBlock | None
     ) -> asyncio.Task[Any] | None:
         untracked = {name for block in self._claims for name in block.context.untracked_calls}
-        is_ambiguous = any(
-            item.name in untracked for item in tools.values()
-        )  # the call may undo an untracked one
+        # The call may be meant to undo an untracked one.
+        is_ambiguous = any(item.name in untracked for item in tools.values())
         candidates = [
             (block, claims)
             for block, claims in sorted(self._claims.items(), key=lambda item: item[0] is current)[::-1]
@@ -179,27 +155,11 @@ class ExplicitUndoInterceptor(worker.WorkflowOutboundInterceptor):
                 claims.steps.add(record.step)
                 return asyncio.create_task(_undo_once(block, claims, record, call))
         for block, claims in candidates:
-            has_others = block.context.inherited.numbers or any(
-                item.is_saga for item in block.context.records
-            )
-            if has_others and is_declared_compensation(call.name):
+            context = block.context
+            has_others = context.inherited.numbers or any(record.is_saga for record in context.records)
+            if has_others and Marker.COMPENSATION.is_active(shorten_id(call.name, MAX_MARKER_NAME_BYTES)):
                 return asyncio.create_task(_undo_step_in_ledger(block, claims, call))
         return None
-
-
-class _NexusUndoHandle(NexusOperationHandle[Any]):
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self._task = task
-
-    @property
-    def operation_token(self) -> str | None:
-        return None
-
-    def cancel(self) -> bool:
-        return self._task.cancel()
-
-    def __await__(self) -> Generator[Any, Any, Any]:
-        return self._task.__await__()
 
 
 def _is_cleaning_up_after(block: SagaBlock) -> bool:

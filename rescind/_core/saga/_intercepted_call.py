@@ -1,10 +1,11 @@
-"""Gives a step the options of the call that it replaces, and gives the caller the errors that it expects."""
+"""Runs an intercepted call as a step, with the call's options, and gives the caller the errors that it expects."""
 
 from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any
 
@@ -14,23 +15,34 @@ from temporalio.exceptions import (
     ActivityError,
     ApplicationError,
     CancelledError,
+    ChildWorkflowError,
     RetryState,
+    WorkflowAlreadyStartedError,
     is_cancelled_exception,
 )
 from temporalio.worker import (
     StartActivityInput,
+    StartChildWorkflowInput,
     StartLocalActivityInput,
+    WorkflowOutboundInterceptor,
 )
+from temporalio.workflow import ChildWorkflowHandle
 
-from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.adapters._signature import decode_value
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
+from rescind._core.contract._errors import StepFailed
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._step import read_failed_attempt
 
 ActivityCallInput = StartActivityInput | StartLocalActivityInput
+
+start_forward = ContextVar[Callable[[StartActivityInput], Any] | None]("rescind_start_forward", default=None)
+"""Starts the forward activity in place of the SDK, in a task that runs an intercepted call as a step."""
 
 
 def get_call_queue(call: ActivityCallInput) -> str:
@@ -38,7 +50,32 @@ def get_call_queue(call: ActivityCallInput) -> str:
     return getattr(call, "task_queue", None) or workflow.info().task_queue
 
 
-def apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:
+async def run_call_as_step(
+    saga: Saga,
+    activity: UndoableActivity,
+    request: Any,
+    call: ActivityCallInput,
+    outbound: WorkflowOutboundInterceptor,
+) -> Any:
+    """Run a call to an `undoable` activity as a step. This must have a task of its own."""
+
+    def start(step: StartActivityInput) -> Any:
+        if queue := getattr(call, "task_queue", None):
+            saga.is_done_at(queue, step.args[0].step)
+        return outbound.start_activity(_apply_call_options(step, call))
+
+    start_forward.set(start)
+    try:
+        result = await saga.step(activity.tool, request, name=activity.name)
+    except (StepFailed, asyncio.CancelledError) as failure:
+        error = _to_plain_activity_error(failure, call)
+        if error is None:
+            raise
+        raise error from error.__cause__
+    return decode_value(result.value, call.ret_type, workflow.payload_converter())
+
+
+def _apply_call_options(step: StartActivityInput, call: ActivityCallInput) -> StartActivityInput:
     """Apply the intercepted call's options to the step's activity. The ledger enforces the attempt limit."""
     policy = call.retry_policy or RetryPolicy()
     heartbeat = getattr(call, "heartbeat_timeout", None)
@@ -75,7 +112,7 @@ def _pad_timeout(timeout: timedelta | None) -> timedelta | None:
     return None if timeout is None else timeout + ATTEMPT_OVERHEAD
 
 
-def to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
+def _to_plain_activity_error(failure: BaseException, call: ActivityCallInput) -> BaseException | None:
     """Return the error that the call would raise without a saga, or None if there is no equivalent."""
     original = failure.__cause__
     if isinstance(original, ApplicationError):  # the wrapper added for an unusable result
@@ -119,3 +156,64 @@ def rebuild_activity_error(original: ActivityError, call: ActivityCallInput) -> 
 
 def _is_step_wrapper_error(error: ApplicationError) -> bool:
     return bool(error.details) and isinstance(error.details[0], Mapping) and "state" in error.details[0]
+
+
+class ChildSagaHandle(ChildWorkflowHandle[Any, Any]):
+    """Presents a child saga step as an ordinary child workflow handle."""
+
+    def __init__(self, saga: Saga, call: StartChildWorkflowInput) -> None:
+        self.call = call
+        self.started: asyncio.Future[ChildWorkflowHandle[Any, Any]] = (
+            asyncio.get_running_loop().create_future()
+        )
+        super().__init__(self._run(saga))
+
+    @property
+    def id(self) -> str:
+        """See base class."""
+        return self.call.id
+
+    @property
+    def first_execution_run_id(self) -> str | None:
+        """See base class."""
+        return self.started.result().first_execution_run_id
+
+    async def signal(self, *args: Any, **options: Any) -> None:
+        """See base class."""
+        await self.started.result().signal(*args, **options)
+
+    async def _run(self, saga: Saga) -> Any:
+        intercepted_child.set(self)
+        try:
+            result: Any = await saga._run_child(self.call.workflow, None, None, self.id)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (starting by name is internal)
+        except (StepFailed, asyncio.CancelledError) as failure:
+            original = failure.__cause__
+            if isinstance(original, ChildWorkflowError):
+                raise _copy_child_error(original) from _unwrap_child_cause(original)
+            if isinstance(original, WorkflowAlreadyStartedError):
+                raise original from None
+            raise
+        return decode_value(result, self.call.ret_type, workflow.payload_converter())
+
+
+intercepted_child = ContextVar[ChildSagaHandle | None]("rescind_intercepted_child", default=None)
+"""The child workflow that the current task runs as a step."""
+
+
+def _copy_child_error(original: ChildWorkflowError) -> ChildWorkflowError:
+    return ChildWorkflowError(
+        original.message,
+        namespace=original.namespace,
+        workflow_id=original.workflow_id,
+        run_id=original.run_id,
+        workflow_type=original.workflow_type,
+        initiated_event_id=original.initiated_event_id,
+        started_event_id=original.started_event_id,
+        retry_state=original.retry_state,
+    )
+
+
+def _unwrap_child_cause(original: ChildWorkflowError) -> BaseException | None:
+    """Return the error that ended the child, without its `SagaUndone` wrapper."""
+    cause = original.cause
+    return cause.cause if isinstance(cause, ApplicationError) and cause.type == "SagaUndone" else cause

@@ -31,27 +31,21 @@ from rescind._core.approvals._payloads import (
 )
 from rescind._core.contract._tool import Catalogue
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.protocol._payloads import ForwardInput, is_internal_activity
 from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY
 from rescind._core.protocol._saga_activities import (
     MARK_STUCK_ACTIVITY,
     OPEN_SAGA_HEADER_PREFIX,
     OPEN_SAGA_QUERY,
 )
-from rescind._core.saga._explicit_undo import ExplicitUndoInterceptor
-from rescind._core.saga._outbound import RemoteCallInterceptor, UndoableCallInterceptor
+from rescind._core.saga._outbound import SagaOutboundInterceptor
 from rescind._core.saga._preconditions import CATALOGUE_EXTERN_FUNCTION, warn_about_missing_tool
 from rescind._core.saga._registry import QUERY, find_registry, owns_saga
 from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import QUICK_STEPS_EXTERN_FUNCTION, WORKFLOW_CACHE_EXTERN_FUNCTION
 from rescind._core.saga._step import fail_if_unregistered
 from rescind._core.saga._ui_details import LazyStepTable, current_live_details
-from rescind._core.saga._workflow_end import (
-    SagaHeaderInterceptor,
-    run_signal_handler,
-    run_update_handler,
-    run_with_inherited_saga,
-)
+from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler, run_with_inherited_saga
 from rescind._temporal_compat import METADATA_QUERY, redirect_failures_to_awaiters
 
 
@@ -145,8 +139,7 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         self._details = LazyStepTable()
         self._run_task: asyncio.Task[Any] | None = None
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
-        direct = SagaHeaderInterceptor(outbound)
-        super().init(ExplicitUndoInterceptor(RemoteCallInterceptor(UndoableCallInterceptor(direct), direct)))
+        super().init(SagaOutboundInterceptor(outbound))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         current_live_details.set(self._details)
@@ -297,7 +290,6 @@ def _warn_if_tool_is_missing(args: Sequence[object], queue: str) -> None:
 
 
 def _get_needed_tool(call: worker.StartActivityInput) -> str | None:
-    params: object = call.args[0] if call.args else None
-    if not type(params).__module__.startswith("rescind.") or call.activity in LEDGER_ONLY_ACTIVITIES:
+    if not (call.args and is_internal_activity(call.activity)) or call.activity in LEDGER_ONLY_ACTIVITIES:
         return None
-    return getattr(params, "tool", None)
+    return getattr(call.args[0], "tool", None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, NoReturn
@@ -23,6 +23,7 @@ from temporalio.exceptions import (
     TimeoutType,
 )
 from temporalio.worker import StartActivityInput, StartNexusOperationInput, WorkflowOutboundInterceptor
+from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import RemoteDeclaration
@@ -49,6 +50,7 @@ from rescind._core.protocol._remote_calls import (
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded, raise_if_evicted
+from rescind._core.saga._intercepted_call import start_forward
 from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import make_activity_error, start_internal_activity
 from rescind.evidence._classification import AttemptOutcome
@@ -96,9 +98,6 @@ class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
         return await super().start_nexus_operation(input)
 
 
-current_remote_step: ContextVar[RemoteStep | None] = ContextVar("rescind_remote_step", default=None)
-
-
 class RemoteStep:
     """One call to a remote activity or Nexus operation. `outbound` sends calls without making them steps.
 
@@ -133,7 +132,7 @@ class RemoteStep:
 
     async def run(self, saga: Saga) -> Any:
         """Return the call's result, or raise the error that it would raise without a saga."""
-        current_remote_step.set(self)
+        start_forward.set(lambda forward: asyncio.create_task(self._execute(forward)))
         declared, call = self._declared, self._call
         try:
             result = await saga.step(declared.tool, self._request, ask=declared.ask)
@@ -145,7 +144,7 @@ class RemoteStep:
         hint = call.ret_type if isinstance(call, StartActivityInput) else call.output_type
         return decode_value(result.value, hint, workflow.payload_converter())
 
-    async def execute(self, forward: StartActivityInput) -> StepResult:
+    async def _execute(self, forward: StartActivityInput) -> StepResult:
         """Take the place of the step's forward activity. Like that activity, fail only with `ActivityError`."""
         params: ForwardInput = forward.args[0]
         began = await self._record_begin(forward)
@@ -307,6 +306,38 @@ class RemoteStep:
             FINISH_REMOTE_ACTIVITY, finish, f"{params.step}/finish", f"record the outcome of {params.step}"
         )
         return await await_shielded(handle, lambda: None)
+
+
+class NexusTaskHandle(NexusOperationHandle[Any]):
+    """Presents the task of a remote `step`, or of an undo, as an ordinary operation handle."""
+
+    def __init__(self, task: asyncio.Task[Any], step: RemoteStep | None = None) -> None:
+        self._task, self._step = task, step
+
+    async def wait_until_started(self) -> None:
+        """Wait for an asynchronous operation's token, or else for the end of the step."""
+        try:
+            await workflow.wait_condition(lambda: bool(self.operation_token) or self._task.done())
+        except asyncio.CancelledError:
+            raise_if_evicted()
+            self.cancel()
+            await self._task
+            raise
+        if not self.operation_token:
+            self._task.result()
+
+    @property
+    def operation_token(self) -> str | None:
+        """See base class."""
+        return self._step.operation_token if self._step else None
+
+    def cancel(self) -> bool:
+        """See base class."""
+        return self._task.cancel()
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        """See base class."""
+        return self._task.__await__()
 
 
 def _get_timeout_type(error: BaseException) -> TimeoutType | None:

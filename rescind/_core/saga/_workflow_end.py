@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, NoReturn
+from typing import Any
 
 from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 from temporalio import workflow
 from temporalio.exceptions import ApplicationError, is_cancelled_exception
-from temporalio.worker import ContinueAsNewInput, StartChildWorkflowInput, WorkflowOutboundInterceptor
-from temporalio.workflow import ChildWorkflowHandle
+from temporalio.worker import ContinueAsNewInput
 
 from rescind._core.adapters._signature import encode_value
 from rescind._core.adapters._undoable import CHILD_SAGA_WORKFLOWS
@@ -25,7 +24,7 @@ from rescind._core.protocol._checkpoint import (
     encode_header,
 )
 from rescind._core.saga._block import SagaBlock, find_dropped_steps, raise_if_incomplete, wait_for_blocks
-from rescind._core.saga._child import ChildSagaResult, pending_child_header
+from rescind._core.saga._child import ChildSagaResult
 from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._preconditions import log_paused_saga, measure_json_bytes
@@ -48,7 +47,7 @@ from rescind._core.saga._state import (
 from rescind._temporal_compat import get_activity_name
 
 
-def undo_interrupted_sagas() -> None:
+def _undo_interrupted_sagas() -> None:
     """Start undoing the keyed sagas that the previous run left when it continued as new."""
     if KEYED_SAGAS_HEADER not in workflow.info().headers:
         return
@@ -62,7 +61,7 @@ def undo_interrupted_sagas() -> None:
     inherited.interrupted.clear()
 
 
-async def run_and_end_sagas(run: Callable[[], Awaitable[Any]]) -> Any:
+async def _run_and_end_sagas(run: Callable[[], Awaitable[Any]]) -> Any:
     """Run the workflow's run method, and then end the sagas that are left. A bug propagates immediately."""
     try:
         return await _run_and_close(run)
@@ -177,7 +176,7 @@ async def _yield_to_failed_handler(registry: SagaRegistry) -> None:
 
 async def _abort_sagas(registry: SagaRegistry, cause: BaseException) -> list[SagaBlock]:
     """Undo the open sagas, wait for those that are already ending, and return both."""
-    undo_interrupted_sagas()
+    _undo_interrupted_sagas()
     for key in list(registry.inherited.resumable):
         registry.add(SagaBlock(registry.make_keyed_context(key)))
     blocks = registry.get_unfinished()
@@ -255,28 +254,18 @@ def _make_unfinished_error(event: str) -> ApplicationError:
     return ApplicationError(message, type="NotCommitted", non_retryable=True)
 
 
-class SagaHeaderInterceptor(WorkflowOutboundInterceptor):
-    """Adds the saga header to continue-as-new commands and child saga starts."""
-
-    def continue_as_new(self, input: ContinueAsNewInput) -> NoReturn:  # noqa: A002  (Temporal's own parameter name)
-        """See base class."""
-        if header := get_inherited_header() if find_unkeyed_block() is None else None:
-            input.headers = {**input.headers, SAGA_HEADER: header}
-        undo_interrupted_sagas()  # a signal handler can get here before the run method starts
-        if registry := find_registry():
-            candidates = dict.fromkeys((registry.unkeyed, *enclosing_blocks.get()))
-            blocks = [block for block in candidates if block and block.can_continue]
-            if all(task.done() for block in blocks for task in block.context.rollbacks):
-                _add_saga_headers(input, registry, blocks)
-            else:  # the SDK reads the input only when the exception has left the interceptors
-                registry.add_delayed_headers = lambda: _add_saga_headers(input, registry, blocks)
-        super().continue_as_new(input)
-
-    async def start_child_workflow(self, input: StartChildWorkflowInput) -> ChildWorkflowHandle[Any, Any]:  # noqa: A002  (Temporal's own parameter name)
-        """See base class."""
-        if header := pending_child_header.get():
-            input.headers = {**input.headers, SAGA_HEADER: header}
-        return await super().start_child_workflow(input)
+def pass_sagas_to_next_run(command: ContinueAsNewInput) -> None:
+    """Add the saga headers to a continue-as-new command."""
+    if header := get_inherited_header() if find_unkeyed_block() is None else None:
+        command.headers = {**command.headers, SAGA_HEADER: header}
+    _undo_interrupted_sagas()  # a signal handler can get here before the run method starts
+    if registry := find_registry():
+        candidates = dict.fromkeys((registry.unkeyed, *enclosing_blocks.get()))
+        blocks = [block for block in candidates if block and block.can_continue]
+        if all(task.done() for block in blocks for task in block.context.rollbacks):
+            _add_saga_headers(command, registry, blocks)
+        else:  # the SDK reads the input only when the exception has left the interceptors
+            registry.add_delayed_headers = lambda: _add_saga_headers(command, registry, blocks)
 
 
 def _add_saga_headers(command: ContinueAsNewInput, registry: SagaRegistry, blocks: list[SagaBlock]) -> None:
@@ -314,10 +303,10 @@ async def run_with_inherited_saga(run: Callable[[], Awaitable[Any]]) -> Any:
 
     A child saga returns its result together with its applied steps, and undoes those steps if it fails.
     """
-    undo_interrupted_sagas()
+    _undo_interrupted_sagas()
     checkpoint = get_inherited_checkpoint()
     if checkpoint is None:
-        return await run_and_end_sagas(run)
+        return await _run_and_end_sagas(run)
     if checkpoint.under is not None:
         return await _run_as_child_saga(run, checkpoint)
     return await _run_continued_workflow(run)
@@ -328,7 +317,7 @@ async def _run_as_child_saga(
 ) -> ChildSagaResult:
     try:
         is_implicit = workflow.info().workflow_type in CHILD_SAGA_WORKFLOWS
-        result = await run_and_end_sagas(lambda: _run_in_implicit_saga(run) if is_implicit else run())
+        result = await _run_and_end_sagas(lambda: _run_in_implicit_saga(run) if is_implicit else run())
         child_result = _wrap_child_result(result)
     except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise
@@ -370,7 +359,7 @@ async def _run_in_implicit_saga(run: Callable[[], Awaitable[Any]]) -> JsonValue:
 
 async def _run_continued_workflow(run: Callable[[], Awaitable[Any]]) -> Any:
     try:
-        result = await run_and_end_sagas(run)
+        result = await _run_and_end_sagas(run)
     except GeneratorExit:  # garbage-collected with its worker, outside the workflow event loop
         raise
     except BaseException as error:  # `Saga` distinguishes failures from bugs and evictions

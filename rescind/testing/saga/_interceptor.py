@@ -24,7 +24,7 @@ from temporalio.worker import (
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
 from rescind._core.ledger._values import resource_scope
-from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput
+from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, is_internal_activity
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind.testing.saga._faults import ActivityKey, FaultInjector, format_numbered_name
 
@@ -59,35 +59,35 @@ class _FaultActivityInbound(ActivityInboundInterceptor):
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         params = next(iter(input.args), None)
-        root, step = self._identify_step(input.headers.get(_POSITION_HEADER), params)
+        root, step, is_internal = self._identify_step(input.headers.get(_POSITION_HEADER), params)
         if run := self._runs.get(root):
             resource_scope.set(root)  # a lock that one run leaves quarantined must not block the others
             run.observe_activity(params)
         if run and isinstance(params, BeginRemoteInput | FinishRemoteInput):
             input.args = [params.model_copy(update={"seconds": min(params.seconds, _REMOTE_WAIT_SECONDS)})]
-        if run is None or _is_internal_activity(step.activity, params):
+        if run is None or (is_internal and not _changes_external_state(step.activity, params)):
             return await super().execute_activity(input)
         return await run.run_attempt(
             step, params, lambda: super(_FaultActivityInbound, self).execute_activity(input)
         )
 
-    def _identify_step(self, header: Payload | None, params: object) -> tuple[str, ActivityKey]:
-        """Return the attempt's root workflow ID and step. Recovery workflows send no header, but name the saga."""
+    def _identify_step(self, header: Payload | None, params: object) -> tuple[str, ActivityKey, bool]:
+        """Return the attempt's root workflow ID and step, and whether Rescind made the call."""
         name = activity.info().activity_type
-        if header is None and isinstance(params, StepRef):
+        if header is None and isinstance(params, StepRef):  # recovery workflows send none, but name the saga
             root = next((root for root, run in self._runs.items() if params.saga in run.sagas), "")
-            return root, ActivityKey(params.key, name, 0)
-        root, workflow_path, number = json.loads(header.data) if header else ("", "", 0)
-        return root, ActivityKey(workflow_path, name, number)
+            return root, ActivityKey(params.key, name, 0), True
+        root, workflow_path, (number, is_internal) = (
+            json.loads(header.data) if header else ("", "", (0, False))
+        )
+        return root, ActivityKey(workflow_path, name, number), is_internal
 
 
-def _is_internal_activity(name: str, params: object) -> bool:
-    """Return whether the activity is Rescind's bookkeeping, a lookup or a failure notice."""
+def _changes_external_state(name: str, params: object) -> bool:
+    """Return whether Rescind's call is a step or a compensation, as opposed to bookkeeping, a lookup or a notice."""
     if isinstance(params, ForwardInput):
-        return isinstance(params, BeginRemoteInput)  # its effect comes from the call that follows
-    module = type(params).__module__
-    is_own_payload = module.startswith("rescind.") and not module.startswith("rescind.tools.")
-    return name.startswith("rescind.") or (is_own_payload and not isinstance(params, UndoInput))
+        return not isinstance(params, BeginRemoteInput)  # its effect comes from the call that follows
+    return isinstance(params, UndoInput) and not name.startswith("rescind.")
 
 
 class _StepNumberingInbound(WorkflowInboundInterceptor):
@@ -131,7 +131,8 @@ class _StepNumberingOutbound(WorkflowOutboundInterceptor):
 
     def _tag_activity(self, options: StartActivityInput | StartLocalActivityInput) -> None:
         step = ActivityKey(self.workflow_path, options.activity, self._next_number(options.activity))
-        options.headers = self._add_position_header(options.headers, self.workflow_path, step.number)
+        numbering = step.number, is_internal_activity(options.activity)
+        options.headers = self._add_position_header(options.headers, self.workflow_path, numbering)
         if run := self._runs.get(self.root):
             params = next(iter(options.args), None)
             timeout = run.get_attempt_timeout(step, options.start_to_close_timeout, params)
