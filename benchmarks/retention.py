@@ -35,7 +35,7 @@ begin
         entry.saga := s.id;
         entry.body := jsonb_set(
             replace(entry.body::text, 'TEMPLATE', name)::jsonb, '{saga,started}', to_jsonb(s.started), false);
-        entry.hash := line_hash(s.head, s.id, entry.n, entry.at, entry.event, entry.body);
+        entry.hash := hash_entry(s.head, s.id, entry.n, entry.at, entry.event, entry.body);
         s.head := entry.hash;
         insert into journal select entry.*;
     end loop;

@@ -38,7 +38,7 @@ class OpenTool:
 
 @dataclass(frozen=True, slots=True)
 class EffectView:
-    """An effect's row in the ledger. `tables.sql` describes the columns."""
+    """An effect's row in the ledger. `schema.sql` describes the columns."""
 
     key: str
     seq: tuple[int, ...]

@@ -1,18 +1,7 @@
--- install before: journal.sql
 -- Detects that an undo would remove what another saga wrote or relied on.
 --
 -- An effect reads and writes its resources between its `first_turn` and its `last_turn`. Storing a before-image renews
 -- the first turn, so an effect that read another's write always has the higher one.
-
--- An index of `used_paths`. Here `last_turn` also covers the compensation, and is the largest possible value while
--- a call is running.
-create table if not exists resource_use (
-    key       text collate "C" not null references effect on delete cascade,
-    path      text collate "C" not null,
-    last_turn bigint not null,
-    primary key (key, path)
-);
-create index if not exists resource_use_order on resource_use (path, last_turn);
 
 -- A step that declares no resources but returned an ID uses the resource that its request and that ID name.
 create or replace function used_paths(e effect) returns text[] language sql stable as $$
@@ -42,7 +31,7 @@ end $$;
 
 create or replace function may_be_applied(e effect) returns boolean language plpgsql immutable as $$
 begin
-    return e.state in ('applied', 'undoing', 'stuck', 'in_doubt') or is_left(e)
+    return e.state in ('applied', 'undoing', 'stuck', 'in_doubt') or has_residue(e)
         or (e.state = 'intended' and e.unproven <> '{}');
 end $$;
 
@@ -142,6 +131,49 @@ begin
           and (e.resources is null or other.resources is null) and l.path in (select locks_of_effect(other));
 end $$;
 
+create or replace function is_same_purged_effect(e effect, other purged_effect) returns boolean
+language sql immutable as $$
+    select e.digest = other.digest
+       and coalesce(e.fingerprint = other.fingerprint, coalesce(e.fingerprint, other.fingerprint) <> '')
+$$;
+
+-- The purged saga that was the last to use a resource before the effect did, or null.
+create or replace function previous_purged_user(e effect, wanted text) returns text language plpgsql stable as $$
+begin
+    return (
+        select previous.saga
+        from (select * from purged_effect where path = wanted and last_turn < e.first_turn
+              order by last_turn desc limit 1) as previous
+        where not exists (
+            select from resource_use as u join effect as later using (key)
+            where u.path = wanted and u.last_turn > previous.last_turn and u.last_turn < e.first_turn
+              and later.saga <> e.saga and may_be_applied(later) and not is_undo_due(later)));
+end $$;
+
+-- The purged saga that an undo of the effect conflicts with, by the rules of `find_conflict`, or null.
+create or replace function find_purged_conflict(e effect) returns text language plpgsql stable as $$
+declare
+    may_share boolean := e.fingerprint is not null or e.unproven <> '{}';
+begin
+    return (
+        select other.saga
+        from unnest(used_paths(e)) as wanted
+        join purged_effect as other on paths_overlap(other.path, wanted) and other.last_turn > e.first_turn
+        where (other.changed or length(other.path) >= length(wanted))
+          and ((e.detects_conflicts and coalesce(other.fields && e.fields, true))
+            or (may_share and is_same_purged_effect(e, other)))
+        union all
+        select other.saga
+        from unnest(used_paths(e)) as wanted join purged_effect as other on other.saga = previous_purged_user(e, wanted)
+        where may_share and other.digest is not null and is_same_purged_effect(e, other)
+        union all
+        select other.saga from purged_effect as other
+        where may_share and other.digest is not null and is_same_purged_effect(e, other)
+          and is_predecessor(other.saga, e.saga)
+          and position('@' in execution_of(e.saga)) = 0 and position('@' in execution_of(other.saga)) = 0
+        limit 1);
+end $$;
+
 -- The saga that an undo of the effect conflicts with. It is `undecided` if its step is running or about to be undone
 -- and it made progress in the last ten seconds: waiting may then spare an escalation.
 create or replace function find_conflict(e effect, out other_saga text, out undecided boolean)
@@ -210,5 +242,3 @@ $$;
 create or replace function conflict_of(effect_key text) returns jsonb language sql stable as $$
     select jsonb_build_object('saga', (select (find_conflict(e)).other_saga from effect as e where key = effect_key))
 $$;
-
-select grant_to_workers('conflict_of', 'record_conflict');

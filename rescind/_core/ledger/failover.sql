@@ -1,22 +1,108 @@
--- Repairs the writes that a failover lost, from Temporal's histories and from the memory of the workers. A standby has a
--- prefix of the primary's writes, so every function only moves a row forward, and changes nothing if nothing was lost.
+-- Detects and repairs the writes that a restore from backup or a failover lost.
 
-select add_column('watermark', 'complete_at', 'timestamptz');  -- no write before this time can be missing
-select add_column('watermark', 'paused_at', 'timestamptz');    -- when a worker noticed the failover
-select add_column('watermark', 'repairer', 'text');            -- the worker that repairs, until `lease_until`
-select add_column('watermark', 'lease_until', 'timestamptz');
+-- Detection -----------------------------------------------------------------------------------------------------------
 
--- During a repair: the Temporal attempts of a forward activity that a worker has either restored or knows made no call.
-create table if not exists known_attempt (
-    saga      text collate "C" not null,
-    key       text collate "C" not null,
-    scheduled timestamptz not null,
-    attempt   int not null,
-    primary key (key, scheduled, attempt)
-);
+-- For a restore, each sweep increments a counter of which Temporal keeps a copy. For a failover, the PostgreSQL
+-- timeline is compared.
 
--- Rebuilt effects that lack the settings of their tool until a worker that has the tool adds them.
-create table if not exists incomplete_effect (key text collate "C" primary key references effect on delete cascade);
+-- Every promotion of a standby starts a new timeline. Return null if the server does not expose it.
+create or replace function current_timeline() returns text language plpgsql as $$
+begin
+    return left(pg_walfile_name(pg_current_wal_lsn()), 8);
+exception when others then
+    return null;
+end $$;
+
+create or replace function needs_repair(namespace_id text) returns boolean language plpgsql as $$
+begin
+    return exists (
+        select from watermark
+        where namespace = namespace_id and (timeline = 'forced' or timeline <> current_timeline()));
+end $$;
+
+-- Reject a write between a failover and its repair, with an error that workers of every version retry. Return the epoch
+-- to check. The repair passes the epoch -1, which is exempt from both checks.
+create or replace function admit_writer(saga_id text, caller_epoch int) returns int language plpgsql as $$
+begin
+    if caller_epoch is distinct from -1 and needs_repair(split_part(saga_id, '/', 1)) then
+        raise 'the database has failed over; sagas are paused until a worker has checked the ledger for lost writes'
+            using errcode = '55000';
+    end if;
+    return nullif(caller_epoch, -1);
+end $$;
+
+-- Compare with Temporal's count (null if it has none). A sweep (`is_look`) increments the count unless it is behind.
+create or replace function compare_watermark(namespace_id text, remembered bigint, is_look boolean) returns jsonb
+language plpgsql as $$
+declare
+    this watermark;
+begin
+    insert into watermark (namespace) values (namespace_id) on conflict do nothing;
+    select * into this from watermark where namespace = namespace_id for no key update;
+    if remembered > greatest(this.n, this.behind) then
+        this.behind := remembered;
+    elsif is_look and this.behind is null and not needs_repair(namespace_id) then
+        this.n := this.n + 1;
+    end if;
+    update watermark
+    set n = this.n, behind = this.behind, looked_at = case when is_look then clock_timestamp() else looked_at end
+    where namespace = namespace_id;
+    return jsonb_build_object('n', this.n, 'behind', case when not needs_repair(namespace_id) then this.behind end);
+end $$;
+
+create or replace function bring_in_step(namespace_id text, who text) returns jsonb language sql as $$
+    with done as (
+        update watermark set n = greatest(n, behind), behind = null, said_by = who, said_at = clock_timestamp()
+        where namespace = namespace_id and behind is not null
+        returning n)
+    select jsonb_build_object('n', (select n from done))
+$$;
+
+-- Like `enter`, but fails while the ledger is behind. For functions that admit an attempt or assume that none ran.
+create or replace function enter_in_sync(saga_id text, caller_epoch int) returns saga language plpgsql as $$
+begin
+    if exists (select from watermark where namespace = split_part(saga_id, '/', 1) and behind is not null) then
+        perform admit_writer(saga_id, caller_epoch);  -- a failover that lost a sweep needs no operator
+        raise 'This ledger was restored from an older backup. Nothing was changed.' using errcode = 'RS004';
+    end if;
+    return enter(saga_id, caller_epoch);
+end $$;
+
+-- Record that a restored ledger may have lost an attempt of an effect with no final outcome. With a before-image, add
+-- an unreported attempt. Without one, mark the effect in doubt, because a lookup that relies on the before-image could
+-- report an applied effect as absent.
+create or replace function mistrust(saga_id text, effect_key text, place int[], late float8, why text)
+returns jsonb language plpgsql as $$
+declare
+    entered saga := enter(saga_id, null);
+    was effect := find_effect(saga_id, effect_key);
+    become effect := was;
+begin
+    if was.state <> 'intended' and (was.state <> 'absent' or was.fenced) then
+        return jsonb_build_object('state', null);
+    end if;
+    become.key := effect_key;
+    become.saga := saga_id;
+    become.seq := place;
+    become.attempt := was.attempt + 1;
+    become.unproven := was.unproven || become.attempt;
+    become := with_deadline(become, become.attempt, late);
+    become.error := why;
+    if was.before is not null then
+        become.state := 'intended';
+    else
+        become.state := 'in_doubt';
+        become.fenced := true;
+        become.request := null;
+    end if;
+    perform store('mistrust', entered, entered, was, become);
+    return jsonb_build_object('state', become.state);
+end $$;
+
+-- Repair --------------------------------------------------------------------------------------------------------------
+
+-- Lost writes are restored from Temporal's histories and from the memory of the workers. A standby has a prefix of the
+-- primary's writes, so every function only moves a row forward, and changes nothing if nothing was lost.
 
 -- Polled by every worker. If a repair is needed, a `worker` takes or renews the lease on it.
 create or replace function watch_timeline(namespace_id text, worker text) returns jsonb language plpgsql as $$
@@ -171,7 +257,7 @@ begin
     become.state := 'intended';
     become.attempt := greatest(was.attempt + 1, (step ->> 'attempt')::int);
     become.unproven := was.unproven || become.attempt;
-    become := may_land(become, become.attempt, (step ->> 'in_flight')::float8);
+    become := with_deadline(become, become.attempt, (step ->> 'in_flight')::float8);
     this.owner := coalesce(this.owner, step #>> '{origin,run_id}');
     this.min_version := greatest(this.min_version, 5);  -- older workers would take the marker for a before-image
     perform store('repair', entered, this, was, become);
@@ -215,7 +301,7 @@ begin
         e.fenced := true;
         e.error := coalesce(step ->> 'error', e.error);
     elsif step ->> 'state' <> 'intended' then
-        e := has_landed(e, e.attempt);
+        e := without_attempt(e, e.attempt);
         e.state := 'applied';
         e.result := result_body;
         e.changed := step ->> 'changed';
@@ -279,7 +365,6 @@ begin
 end $$;
 
 -- Restore a seal, a commit or the start of an unwind (`wanted`), or a claim with a higher epoch and its `author`.
-drop function if exists restore_saga(text, text, int, text, text[]);
 create or replace function restore_saga(
     saga_id text, wanted text, claim_epoch int, claimant text, keys text[], author jsonb
 ) returns jsonb language plpgsql as $$
@@ -300,7 +385,7 @@ begin
         this.epoch := claim_epoch;
         this.owner := claimant;
         this.part := array(select key from effect as e
-            where e.saga = saga_id and key = any (this.part || keys) and may_be_applied(e) and not is_left(e)
+            where e.saga = saga_id and key = any (this.part || keys) and may_be_applied(e) and not has_residue(e)
               and not is_no_op(e) order by seq, key);
     end if;
     if this is distinct from entered then
@@ -333,13 +418,10 @@ begin
         e.repeat := settings ->> 'repeat';
         e.origin := e.origin || (settings -> 'origin');
         if e.attempt = any (e.unproven) then
-            e := may_land(e, e.attempt, seconds_until(e.landing) + (settings ->> 'late')::float8);
+            e := with_deadline(e, e.attempt, seconds_until(e.landing) + (settings ->> 'late')::float8);
         end if;
         perform store_repair(e);
         perform stop_contested_retries(saga_id) where not needs_repair(split_part(saga_id, '/', 1));
     end if;
     return '{"changed": true}';
 end $$;
-
-select grant_to_workers('watch_timeline', 'force_repair', 'finish_repair', 'report_attempts', 'effect_states',
-    'restore_attempt', 'restore_step', 'restore_saga', 'list_incomplete', 'complete_effect');

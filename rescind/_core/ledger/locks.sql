@@ -1,31 +1,73 @@
--- install before: journal.sql
 -- Resource locks. Only a transaction that has locked a saga's row changes that saga's locks and requests, so a waiter
 -- takes a free lock itself. A `locks` parameter maps paths to names, which may be encrypted.
 
--- Released locks are kept, because an undo takes them again.
-create table if not exists resource_lock (
-    saga  text collate "C" not null references saga on delete cascade,
-    path  text collate "C" not null,
-    name  text        not null,
-    state text        not null check (state in ('held', 'quarantined', 'draining', 'released')),
-    since timestamptz not null default clock_timestamp(),
-    until timestamptz,  -- while draining: the in-flight deadline of an attempt that the committed saga left behind
-    primary key (saga, path)
-);
-create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
-create index if not exists resource_lock_past on resource_lock (path, since) where state <> 'held';
+-- Resource paths, which locks and conflict detection share ------------------------------------------------------------
 
-create table if not exists lock_request (
-    saga    text collate "C" not null references saga on delete cascade,
-    request text collate "C" not null,  -- a step's effect key, a key for the declared locks, or 'undo'
-    path    text collate "C" not null,
-    name    text        not null,
-    ticket  bigint      not null,       -- the position in the queue; 0 for an undo, which goes first
-    since   timestamptz not null default clock_timestamp(),
-    expires timestamptz not null        -- afterwards the request blocks no other, until its waiter renews it
-);
-create index if not exists lock_request_saga on lock_request (saga);
-create index if not exists lock_request_path on lock_request (path, ticket);
+-- A path has 16 hexadecimal digits and a slash for each segment of the resource's name (see `to_resource_path` in
+-- _values.py), so the ledger compares names without reading them.
+
+-- The path and its ancestors.
+create or replace function path_prefixes(path text) returns text[] language plpgsql immutable as $$
+declare
+    prefixes text[] := '{}';
+begin
+    for size in 17 .. length(path) by 17 loop
+        prefixes := prefixes || left(path, size);
+    end loop;
+    return prefixes;
+end $$;
+
+-- Whether one path equals or contains the other. An index on `indexed` serves both branches.
+create or replace function paths_overlap(indexed text, path text) returns boolean language sql immutable as $$
+    select indexed = any (path_prefixes(path)) or (indexed > path collate "C" and indexed < (path || '~') collate "C")
+$$;
+
+-- Serialize this transaction with those that use an overlapping path, if either is exclusive. To rule out database
+-- deadlocks, call this once per transaction, after locking the saga's row.
+create or replace function latch_paths(paths text[], exclusive boolean) returns void language plpgsql as $$
+declare
+    latch record;
+begin
+    for latch in
+        select hashtextextended(prefix, 0) as id, bool_or(prefix = path) as is_leaf
+        from unnest(paths) as path, unnest(path_prefixes(path)) as prefix
+        group by 1 order by 1
+    loop
+        if exclusive and latch.is_leaf then
+            perform pg_advisory_xact_lock(latch.id);
+        else
+            perform pg_advisory_xact_lock_shared(latch.id);
+        end if;
+    end loop;
+end $$;
+
+create or replace function json_texts(list jsonb) returns text[] language plpgsql immutable strict as $$
+begin
+    return array(select jsonb_array_elements_text(list));
+end $$;
+
+create or replace function json_keys(object jsonb) returns text[] language plpgsql immutable strict as $$
+begin
+    return array(select jsonb_object_keys(object));
+end $$;
+
+-- The result that names the saga for which the caller has to wait. `path` is the caller's contended resource.
+create or replace function blocked(reason text, blocker text, path text default null) returns jsonb
+language sql stable as $$
+    select jsonb_build_object('answer', 'blocked', 'reason', reason, 'saga', id, 'state', state, 'path', path)
+    from saga where id = blocker
+$$;
+
+-- Whether an effect can still be applied or compensated by the saga's workflow or its undo.
+create or replace function has_active_effects(this saga) returns boolean language plpgsql stable as $$
+begin
+    return exists (
+        select from effect as e
+        where e.saga = this.id and (this.state <> 'committed' or e.key = any (this.part))
+          and e.state in ('intended', 'applied', 'undoing') and not is_no_op(e));
+end $$;
+
+-- Holders and the queue -----------------------------------------------------------------------------------------------
 
 create or replace function holds_lock(saga_id text, wanted text) returns boolean language plpgsql stable as $$
 begin
@@ -242,3 +284,114 @@ begin
     from (select state, jsonb_agg(name) as names from changed group by state) as grouped;
     return coalesce(changes, '{}');
 end $$;
+
+-- Calls of workers and operators; `Ledger` describes their options ----------------------------------------------------
+
+create or replace function acquire(saga_id text, caller_epoch int, request_id text, options jsonb) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter_in_sync(saga_id, caller_epoch);
+    this saga := entered;
+    locks jsonb := options -> 'locks';
+    take boolean := (options ->> 'take')::boolean;
+    blocker jsonb;
+    names jsonb;
+begin
+    if this.state <> 'open' or exists (select from effect where key = request_id and fenced) then
+        return null;  -- nothing to wait for: `begin` rejects or replays the step
+    end if;
+    blocker := admit_execution(saga_id, options ->> 'replaces');
+    if blocker is not null then
+        return blocker;
+    end if;
+    perform latch_paths(json_keys(locks), true);
+    blocker := find_lock_blocker(saga_id, request_id, json_keys(locks));
+    this.min_version := greatest(this.min_version, 5);
+    if blocker is null and take then
+        names := grant_locks(saga_id, request_id, locks);
+        if names is not null then
+            perform store('lock', entered, this, null, null, jsonb_build_object('locked', names));
+        end if;
+    elsif blocker is null then  -- a step keeps its position until it begins
+        update lock_request set expires = in_seconds(60) where saga = saga_id and request = request_id;
+    elsif enqueue(saga_id, request_id, locks) then
+        perform store('lock_wait', entered, this, null, null, jsonb_build_object('blocked_by', blocker -> 'saga'));
+        blocker := find_lock_blocker(saga_id, request_id, json_keys(locks));  -- the request may close a cycle
+    end if;
+    return blocker;
+end $$;
+
+-- What `acquire` would wait for. This function writes nothing, so that waiters can poll it.
+create or replace function poll_request(saga_id text, request_id text) returns jsonb language sql stable as $$
+    select coalesce(
+        case when is_nothing_outstanding(saga_id) and not exists (select from saga where id = saga_id and state <> 'open')
+            then find_predecessor(saga_id) end,
+        find_lock_blocker(
+            saga_id, request_id, array(select path from lock_request where saga = saga_id and request = request_id)))
+$$;
+
+create or replace function withdraw_request(saga_id text, request_id text) returns jsonb language plpgsql as $$
+begin
+    perform known_saga(saga_id);
+    delete from lock_request where saga = saga_id and request = request_id;
+    return jsonb_build_object('withdrawn', found);
+end $$;
+
+-- Record locks and resources that the ledger has lost. This never waits: another holder is from before the loss, and
+-- recovery releases it.
+create or replace function restore_locks(saga_id text, request_id text, options jsonb) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := enter(saga_id, -1);
+    this saga := entered;
+    was effect := find_effect(saga_id, request_id);
+    become effect := was;
+    forced text[] := array(  -- declared locks are restored even if nothing was lost
+        select body ->> 'path' from journal where saga = saga_id and event = 'force_release' and was.key is null);
+    names jsonb := grant_locks(saga_id, request_id, (options -> 'locks') - forced);
+begin
+    if was.key is not null and was.resources is null and options ? 'resources' then
+        become.resources := json_texts(options -> 'resources');
+        become.detects_conflicts := options ->> 'detects_conflicts';
+        become.first_turn := coalesce(was.first_turn, nextval('turn'));
+    end if;
+    if names is not null or become is distinct from was then
+        this.min_version := greatest(this.min_version, case when names is not null then 5 end);
+        perform store('lock', entered, this, was, become, jsonb_build_object('locked', names, 'restored', true));
+    end if;
+    return jsonb_build_object('restored', names is not null);
+end $$;
+
+-- The row is deleted, so that a retry of a stuck step does not quarantine the resource again.
+create or replace function force_release(saga_id text, lock_path text, author jsonb, why text) returns jsonb
+language plpgsql as $$
+declare
+    entered saga := known_saga(saga_id);
+    released text;
+begin
+    delete from resource_lock where saga = saga_id and path = lock_path and state <> 'released'
+    returning name into released;
+    if released is not null then
+        perform store('force_release', entered, entered, null, null,
+            author || jsonb_build_object('forced', released, 'path', lock_path, 'why', why));
+    end if;
+    return jsonb_build_object('released', released is not null);
+end $$;
+
+-- Holders, oldest first, then waiters in queue order. With `wanted`, those that overlap it in any namespace.
+create or replace function list_locks(prefix text, wanted text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('locks', coalesce(jsonb_agg(to_jsonb(found) || jsonb_build_object(
+        'saga_state', (select state from saga where id = found.saga),
+        'blocked_by', case when state = 'waiting'
+            then find_holder(saga, array[path], ticket = 0) -> 'saga' end
+    ) order by ticket nulls first, since, path), '[]'))
+    from (
+        select * from locks
+        where case when wanted is null then starts_with(saga, prefix) else paths_overlap(path, wanted) end
+        order by ticket nulls first, since, path limit row_limit) as found
+$$;
+
+-- The saga that holds a lock for which an undo of this saga would wait.
+create or replace function undo_lock_holder(saga_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object('saga', find_holder(saga_id, json_keys(locks_to_retake(saga_id)), true) ->> 'saga')
+$$;

@@ -33,7 +33,7 @@ create or replace function read_gauges(namespace_id text) returns jsonb language
             count(*) filter (where until - now() < (until - asked) / 4) as approvals_expiring
         from gate as g
         where state = 'waiting' and until > now() and in_namespace(saga, namespace_id)
-          and (select may_be_asked(s, g.key) from saga as s where s.id = g.saga)
+          and (select can_request_approval(s, g.key) from saga as s where s.id = g.saga)
     ) as approvals, (
         select count(*) filter (where state in ('held', 'draining')) as locks_held,
             count(*) filter (where state = 'quarantined') as locks_quarantined,
@@ -49,5 +49,3 @@ create or replace function read_gauges(namespace_id text) returns jsonb language
         from watermark where namespace = namespace_id
     ) as swept
 $$;
-
-select grant_to_workers('read_gauges');

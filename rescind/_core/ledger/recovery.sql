@@ -1,16 +1,5 @@
 -- Functions for the sweeper and for undo after completion.
 
-create index if not exists saga_in_part on saga (id) where part <> '{}';
-
--- Sagas that the sweeper last found unable to make progress. The rows are derived, so they are not journaled.
-create table if not exists stall (
-    saga    text collate "C" primary key references saga on delete cascade,
-    since   timestamptz not null default clock_timestamp(),
-    kind    text not null,
-    problem text not null,
-    action  text not null
-);
-
 create or replace function promote(saga_id text) returns jsonb language plpgsql as $$
 declare
     entered saga;
@@ -50,19 +39,19 @@ begin
     end if;
     perform enter(saga_id, caller_epoch);
     if this.state = 'closed' then
-        return refused('saga_closed', 'saga', this.state);
+        return rejection('saga_closed', 'saga', this.state);
     elsif extent = 'unfinished' and this.state = 'committed' then
-        return refused('saga_committed', 'saga', this.state);
+        return rejection('saga_committed', 'saga', this.state);
     elsif extent = 'part' and this.state <> 'committed' then
-        return refused('not_committed', 'saga', this.state);
+        return rejection('not_committed', 'saga', this.state);
     elsif this.state = 'committed' then
         locks := locks_to_retake(saga_id);
         blocker := queue_undo(saga_id, locks);
     end if;
     if blocker is not null then
         return blocker;
-    elsif agreed is not null and use_gate(undo_question(saga_id), agreed, who) is null then
-        return refused('not_approved', 'saga', this.state);
+    elsif agreed is not null and consume_approval(undo_approval_key(saga_id), agreed, who) is null then
+        return rejection('not_approved', 'saga', this.state);
     elsif extent = 'part' then
         this.part := array(select key from effect as e
             where e.saga = saga_id and key = any (this.part || keys) and not is_no_op(e)
@@ -75,18 +64,6 @@ begin
     perform store('claim', entered, this, null, null,
         options || jsonb_build_object('why', why, 'locked', grant_locks(saga_id, 'undo', locks)));
     return jsonb_build_object('answer', 'claimed', 'epoch', this.epoch);
-end $$;
-
--- For version 3 and 4 workers.
-create or replace function claim(
-    saga_id text, caller_epoch int, who text, extent text, why text, keys text[], agreed text
-) returns jsonb language plpgsql as $$
-begin
-    perform reject_old_worker(saga_id);
-    if extent <> 'unfinished' then
-        perform reject_unverified(saga_id);
-    end if;
-    return claim(saga_id, caller_epoch, who, extent, why, keys, agreed, '{}');
 end $$;
 
 -- Return the value, or null if it is larger than 64 kB.
@@ -117,13 +94,6 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
     from saga as s where s.id = saga_id
 $$;
 
--- For version 3 and 4 workers. They retry after the error, whereas a hidden saga would fail the undo.
-create or replace function outline(saga_id text) returns jsonb language plpgsql as $$
-begin
-    perform reject_old_worker(saga_id);
-    return outline(saga_id, '{}');
-end $$;
-
 -- The IDs after `after` of the sagas to sweep in one namespace. Each branch of the union uses its own index.
 create or replace function unfinished_ids(namespace_id text, after text, row_limit int, worker_version int)
 returns setof text language sql stable as $$
@@ -144,8 +114,6 @@ returns setof text language sql stable as $$
      order by e.saga limit row_limit)
     order by 1 limit row_limit
 $$;
-
-drop function if exists unfinished_ids(text, text, int);
 
 -- When the saga or one of its effects last changed state. Retries and repeated claims are not progress.
 create or replace function last_progress(saga_id text) returns timestamptz language sql stable as $$
@@ -199,16 +167,6 @@ language sql stable as $$
     select looked_at(array(select unfinished_ids(namespace_id, after, row_limit, 5)), options)
 $$;
 
--- For version 3 and 4 workers, which see only the sagas that they can recover.
-create or replace function looked_at(ids text[]) returns jsonb language sql stable as $$
-    select looked_at(array(select id from saga where id = any (ids) and coalesce(min_version, 0) <= 4), '{}')
-$$;
-
-create or replace function sweep(namespace_id text, after text, row_limit int) returns jsonb
-language sql stable as $$
-    select looked_at(array(select unfinished_ids(namespace_id, after, row_limit, 4)), '{}')
-$$;
-
 create or replace function record_stall(saga_id text, new_kind text, new_problem text, new_action text)
 returns jsonb language sql as $$
     insert into stall (saga, kind, problem, action) values (saga_id, new_kind, new_problem, new_action)
@@ -236,8 +194,6 @@ create or replace function list_stalls(prefix text, row_limit int) returns jsonb
         where starts_with(stall.saga, prefix) and is_unfinished(s) order by since limit row_limit
     ) as found
 $$;
-
-select grant_to_workers('record_stall', 'clear_stalls', 'list_stalls', 'cleared_conflicts');
 
 -- The IDs of other namespaces that have unfinished sagas and were not swept in the last `seconds`. The index is read
 -- once per namespace.

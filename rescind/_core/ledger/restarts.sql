@@ -1,15 +1,5 @@
--- install before: journal.sql
 -- Restarts of a workflow ID. A saga ID is '<namespace>/<workflow ID>/<execution>[~<key>]', and only the workflow ID can
 -- contain slashes. A predecessor is a saga of another execution with the same workflow ID.
-
--- The execution that may act for each workflow ID, represented by one of its sagas.
-create table if not exists workflow_owner (
-    workflow text collate "C" primary key,
-    saga     text collate "C" not null unique references saga on delete cascade
-);
-
--- Sealed sagas whose workflow Temporal no longer knows. Only an operator undoes them, so no restart waits for them.
-create table if not exists orphaned_saga (saga text collate "C" primary key references saga on delete cascade);
 
 create or replace function mark_orphaned(saga_id text) returns jsonb language sql as $$
     with marked as (
@@ -50,7 +40,7 @@ create or replace function unresolved_before(saga_id text) returns setof effect 
       and coalesce(key_of(saga) = key_of(saga_id), true)
 $$;
 
-create or replace function sibling_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
+create or replace function has_predecessor_in_doubt(saga_id text) returns boolean language plpgsql stable as $$
 begin
     return exists (select from unresolved_before(saga_id) where state = 'in_doubt');
 end $$;
@@ -72,7 +62,7 @@ begin
     select id, 'predecessor' as reason into blocker from saga as s
     where state in ('open', 'sealed', 'unwinding') and is_predecessor(id, saga_id)
       and case state
-          when 'open' then not nothing_stands(id)  -- even a no-op step has admitted its later steps
+          when 'open' then not is_nothing_outstanding(id)  -- even a no-op step has admitted its later steps
           when 'sealed' then not exists (select from orphaned_saga where saga = s.id)
           else has_active_effects(s) end
     union all
@@ -94,7 +84,7 @@ declare
     workflow_id text := workflow_of(saga_id);
     owner_saga text;
 begin
-    if not nothing_stands(saga_id) then
+    if not is_nothing_outstanding(saga_id) then
         return null;  -- already admitted, and a successor waits for this saga
     end if;
     insert into workflow_owner values (workflow_id, saga_id) on conflict do nothing;
@@ -120,12 +110,10 @@ begin
             from saga as s
             where is_predecessor(id, saga_id) and key_of(id) is not distinct from key_of(saga_id) and exists (
                 select from effect as e
-                where e.saga = s.id and (e.state in ('stuck', 'in_doubt') or is_left(e)
+                where e.saga = s.id and (e.state in ('stuck', 'in_doubt') or has_residue(e)
                     or (e.state in ('applied', 'undoing') and (s.state = 'committed' or not is_no_op(e)))))
             union all
             select id, started, state = 'committed' from purged_saga
             where is_predecessor(id, saga_id) and key_of(id) is not distinct from key_of(saga_id) and has_effects
             order by started desc limit 10) as earlier));
 end $$;
-
-select grant_to_workers('earlier_outcomes', 'mark_orphaned');

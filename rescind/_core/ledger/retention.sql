@@ -1,16 +1,27 @@
--- Export and purge. Only the ledger's owner can purge; tombstones.sql has what a purge leaves behind.
+-- Export and purge. Only the ledger's owner can purge, and a purge leaves a tombstone.
 
-create index if not exists gate_saga on gate (saga);
+create or replace function is_purged(saga_id text) returns boolean language sql stable as $$
+    select exists (select from rescind.purged_saga where id = saga_id)
+$$;
 
--- Replaces the trigger function of tables.sql. Disabling the trigger for a purge would block all writers.
-create or replace function refuse_change() returns trigger language plpgsql as $$
-begin
-    if tg_op = 'DELETE' and exists (select from rescind.purged_saga where id = old.saga) then
-        return old;
-    end if;
-    raise 'The journal is append-only; % is not allowed. Nothing was changed.', lower(tg_op)
-        using errcode = 'RS003';
-end $$;
+-- The newest purged saga whose ledger ID, saga ID or workflow ID is `name`. A null namespace or key matches any.
+create or replace function find_purged(name text, namespace_id text, saga_key text, only_applied boolean)
+returns jsonb language sql stable as $$
+    with recursive spaces (space) as (
+        select coalesce(namespace_id, (select split_part(min(id), '/', 1) from purged_saga)) collate "C"
+        union all
+        select (select split_part(min(id), '/', 1) from purged_saga where id > space || '0')
+        from spaces where space is not null and namespace_id is null)
+    select to_jsonb(found) - 'n' - 'head'
+    from spaces cross join lateral (
+        select * from purged_saga where id in (name, space || '/' || name)
+        union all
+        select * from purged_saga
+        where id > space || '/' || name || '/' and id < space || '/' || name || '0'
+          and workflow_of(id) = space || '/' || name) as found
+    where (saga_key is null or key_of(id) = saga_key) and (not only_applied or (has_effects and state = 'committed'))
+    order by started desc limit 1
+$$;
 
 create or replace function database_time() returns jsonb language sql as $$
     select jsonb_build_object('now', clock_timestamp())
@@ -108,7 +119,7 @@ begin
             then 'unfinished'
         when exists (select from effect as e where e.saga = s.id and e.unproven <> '{}' and may_still_report(e))
             then 'attempt in flight'
-        when exists (select from gate where key = undo_question(s.id) and state in ('waiting', 'granted') and until > now())
+        when exists (select from gate where key = undo_approval_key(s.id) and state in ('waiting', 'granted') and until > now())
             then 'undo requested'
         when has_open_undo_window(s.id) then 'undo window open'
         when exists (select from locks where saga = s.id) then 'locked'
@@ -175,5 +186,3 @@ begin
     end loop;
     return jsonb_build_object('purged', purged, 'kept', kept, 'after', reached);
 end $$;
-
-select grant_to_workers('database_time', 'export_page');

@@ -1,13 +1,4 @@
--- Which queue the workers of a task queue poll, and for which tools. Only task queues with a companion have rows, and
--- identical workers share one. Workers renew their rows, so the table needs no journal and no repair after a failover.
-create table if not exists worker_route (
-    namespace  text not null,
-    id         uuid not null,  -- hash of `route`
-    task_queue text not null,
-    route      jsonb not null,
-    renewed_at timestamptz not null default now(),
-    primary key (namespace, id)
-);
+-- Workers publish which queue they poll and for which tools, and read the same about the others.
 
 create or replace function renew_route(namespace_id text, own jsonb) returns void language plpgsql as $$
 declare
@@ -37,5 +28,3 @@ begin
             order by renewed_at desc), '[]'))
         from worker_route where namespace = namespace_id);
 end $$;
-
-select grant_to_workers('exchange_routes');

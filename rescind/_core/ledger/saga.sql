@@ -1,6 +1,6 @@
 -- Saga-level functions for the owning workflow: seal, unwind and report.
 
-create or replace function standing_keys_digest(saga_id text) returns text language plpgsql stable as $$
+create or replace function applied_keys_digest(saga_id text) returns text language plpgsql stable as $$
 begin
     return (
         select encode(sha256(coalesce(
@@ -17,16 +17,16 @@ declare
     this saga := entered;
 begin
     if this.state not in ('open', 'sealed', 'committed') then
-        return refused('saga_not_open', 'saga', this.state);
+        return rejection('saga_not_open', 'saga', this.state);
     elsif this.state = 'open' and exists (
         select from effect
         where saga = saga_id and (dirty or state in ('intended', 'undoing', 'stuck', 'in_doubt'))
     ) then
-        return refused('unsettled', 'saga', this.state);
-    elsif standing_keys_digest(saga_id) <> keys_digest then
-        return refused('keys_differ', 'saga', this.state);
+        return rejection('unsettled', 'saga', this.state);
+    elsif applied_keys_digest(saga_id) <> keys_digest then
+        return rejection('keys_differ', 'saga', this.state);
     elsif this.state = 'open' and has_lost_shared_effect(saga_id) then
-        return refused('shared_effect_undone', 'saga', this.state);
+        return rejection('shared_effect_undone', 'saga', this.state);
     elsif this.state = 'open' then
         this.state := 'sealed';
         perform store('seal', entered, this, null, null);
@@ -35,7 +35,7 @@ begin
 end $$;
 
 -- The columns of an effect that an unwind needs, without the request and result.
-create or replace function in_short(e effect) returns jsonb language sql immutable as $$
+create or replace function summarize_effect(e effect) returns jsonb language sql immutable as $$
     select jsonb_build_object('key', e.key, 'seq', e.seq, 'tool', e.tool, 'version', e.version,
         'state', e.state, 'changed', e.changed, 'origin', e.origin, 'undo_order', undo_order(e))
 $$;
@@ -55,12 +55,12 @@ begin
         this.state := 'unwinding';
         this := store('unwind', entered, this, null, null);
     end if;
-    perform refuse_left(this, e) from effect as e where e.saga = saga_id and is_left(e);
+    perform reject_waived_effect(this, e) from effect as e where e.saga = saga_id and has_residue(e);
     for was in select * from effect as e where e.saga = saga_id and is_no_op(e) order by e.seq desc loop
         this := store('unwind', this, this, was, undone_no_op(was));
     end loop;
     return jsonb_build_object('standing', (
-        select coalesce(jsonb_agg(in_short(e) order by seq desc, key desc), '[]')
+        select coalesce(jsonb_agg(summarize_effect(e) order by seq desc, key desc), '[]')
         from (
             select * from effect
             where saga = saga_id and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')
@@ -80,7 +80,7 @@ begin
         this := store('unwind', this, this, was, undone_no_op(was));
     end loop;
     return jsonb_build_object('standing', (
-        select coalesce(jsonb_agg(in_short(e) order by seq desc, key desc), '[]')
+        select coalesce(jsonb_agg(summarize_effect(e) order by seq desc, key desc), '[]')
         from effect as e
         where saga = saga_id and seq[:cardinality(place)] = place
           and state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')));
@@ -125,5 +125,3 @@ begin
             'tries', attempt - coalesce(unmade, 0))
         from effect where key = effect_key and saga = saga_id);
 end $$;
-
-select grant_to_workers('fetch_step', 'open_unwind');

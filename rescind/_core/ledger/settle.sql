@@ -16,7 +16,7 @@ end $$;
 create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[], options jsonb)
 returns jsonb language plpgsql as $$
 declare
-    entered saga := enter_in_step(saga_id, caller_epoch);
+    entered saga := enter_in_sync(saga_id, caller_epoch);
     was effect := find_effect(saga_id, effect_key);
     become effect := was;
 begin
@@ -36,14 +36,6 @@ begin
         'origin', become.origin, 'version', become.version, 'unproven', become.unproven,
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
         'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);
-end $$;
-
--- For version 3 and 4 workers.
-create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[]) returns jsonb
-language plpgsql as $$
-begin
-    perform reject_old_worker(saga_id);
-    return fence(saga_id, caller_epoch, effect_key, place, '{}');
 end $$;
 
 create or replace function settle(

@@ -9,14 +9,14 @@ create or replace function is_no_op(was effect) returns boolean language sql imm
 $$;
 
 -- Whether an operator resolved the effect with residue: it was waived, or the lookup still found it.
-create or replace function is_left(was effect) returns boolean language sql immutable as $$
+create or replace function has_residue(was effect) returns boolean language sql immutable as $$
     select was.state = 'resolved' and coalesce(was.restoration ->> 'grade' = 'residue', false)
 $$;
 
 -- Operators act only after the unwind has ended, so a later unwind in the same epoch comes from a reset workflow.
-create or replace function refuse_left(this saga, was effect) returns void language plpgsql as $$
+create or replace function reject_waived_effect(this saga, was effect) returns void language plpgsql as $$
 begin
-    if this.epoch = 0 and is_left(was) then
+    if this.epoch = 0 and has_residue(was) then
         raise 'The unwind has ended, and an operator has resolved % with residue. Nothing was changed.', was.key
             using errcode = 'RS003';
     end if;
@@ -31,7 +31,7 @@ begin
 end $$;
 
 -- Seconds in which a forward attempt or an earlier undo attempt may still be in flight.
-create or replace function undo_busy(was effect) returns float8 language sql volatile as $$
+create or replace function undo_wait_seconds(was effect) returns float8 language sql volatile as $$
     select greatest(
         case when was.unproven <> '{}' then seconds_until(was.landing) else 0 end,
         seconds_until(was.undo_landing))
@@ -41,20 +41,20 @@ create or replace function undo_begin(
     saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean, options jsonb
 ) returns jsonb language plpgsql as $$
 declare
-    entered saga := enter_in_step(saga_id, caller_epoch);
+    entered saga := enter_in_sync(saga_id, caller_epoch);
     this saga := entered;
     was effect := find_effect(saga_id, effect_key);
     become effect := was;
-    wait float8 := undo_busy(was);
+    wait float8 := undo_wait_seconds(was);
     answer jsonb;
     locks jsonb;
     locked jsonb;
     conflict record;
 begin
-    perform refuse_left(this, was);
+    perform reject_waived_effect(this, was);
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
     if (this.state = 'committed' and this.epoch = 0) or (this.state = 'sealed' and not whole) then
-        return refused('saga_committed', 'saga', this.state);
+        return rejection('saga_committed', 'saga', this.state);
     elsif whole and this.state in ('open', 'sealed') then
         this.state := 'unwinding';
     end if;
@@ -63,7 +63,7 @@ begin
         become := tombstone(saga_id, effect_key, place);
         become.state := 'in_doubt';
         become.error := 'the step was applied, but the ledger has no record of it';
-        answer := refused('unsettled', 'effect', become.state);
+        answer := rejection('unsettled', 'effect', become.state);
     elsif was.key is null then
         become := tombstone(saga_id, effect_key, place);
         answer := jsonb_build_object('answer', 'done', 'restoration', nothing_to_undo());
@@ -75,7 +75,7 @@ begin
         answer := jsonb_build_object(
             'answer', 'done', 'restoration', coalesce(was.restoration, nothing_to_undo()));
     elsif was.state in ('intended', 'in_doubt') then
-        answer := refused('unsettled', 'effect', was.state);
+        answer := rejection('unsettled', 'effect', was.state);
     elsif wait > 0 then
         become.fenced := true;
         answer := jsonb_build_object('answer', 'busy', 'wait', wait);
@@ -109,22 +109,6 @@ begin
             'locked', locked, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end));
     end if;
     return answer;
-end $$;
-
--- For version 3 and 4 workers.
-create or replace function undo_begin(
-    saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean
-) returns jsonb language plpgsql as $$
-declare
-    answer jsonb;
-begin
-    perform reject_old_worker(saga_id);
-    answer := undo_begin(saga_id, caller_epoch, effect_key, place, ttl, whole, '{}');
-    if answer ->> 'conflict' is not null then
-        raise 'The undo of % conflicts with another saga, which needs a worker with Rescind 0.3.0 or later', effect_key
-            using errcode = '55000';
-    end if;
-    return case answer ->> 'answer' when 'blocked' then '{"answer": "busy", "wait": 1}' else answer end;
 end $$;
 
 -- Accepted from any caller in any epoch. Conflicts and failures count only if they come from the latest attempt.
@@ -188,3 +172,78 @@ begin
     end if;
     return jsonb_build_object('state', become.state);
 end $$;
+
+-- Record that a workflow has compensated a step itself after the seal, so that no later undo repeats the compensation.
+-- A step that may have a second effect stays applied.
+create or replace function record_explicit_undo(saga_id text, effect_key text) returns jsonb language plpgsql as $$
+declare
+    entered saga;
+    was effect;
+    become effect;
+begin
+    if not exists (select from effect where saga = saga_id and key = effect_key) then  -- purged
+        return '{"state": "applied"}';
+    end if;
+    entered := enter(saga_id, null);
+    was := known_effect(saga_id, effect_key);
+    become := was;
+    if entered.state in ('sealed', 'committed') and was.state = 'applied' and not was.dirty
+        and (was.unproven = '{}' or (was.origin ->> 'may_duplicate')::boolean is not true)
+    then
+        become.state := 'undone';
+        become.fenced := true;
+        become.restoration := '{"grade": "unverified", "detail": "the workflow called the compensation after the commit"}';
+        perform store('undo_finish', entered, entered, was, become, '{"try": 0, "outcome": "undone"}');
+    end if;
+    return jsonb_build_object('state', become.state);
+end $$;
+
+-- Concurrent undo -----------------------------------------------------------------------------------------------------
+
+-- Which steps of a saga with `parallel_undo` may be undone concurrently. Workflows schedule by the same rule: see
+-- `UndoOrder`.
+
+-- An effect's `UndoOrder`, or null if it must be undone on its own. That includes an effect that restores earlier state
+-- without saying where, and one with so many resources that a page of an unwind could not list them.
+create or replace function undo_order(e effect) returns jsonb language plpgsql stable as $$
+declare
+    paths text[];
+begin
+    if jsonb_typeof(e.origin -> 'concurrent_steps') is distinct from 'array' then
+        return null;
+    end if;
+    paths := used_paths(e);
+    if (paths is null and (e.detects_conflicts or e.before is not null)) or length(paths::text) > 2000 then
+        return null;
+    end if;
+    return jsonb_build_object('concurrent_steps', e.origin -> 'concurrent_steps', 'paths', coalesce(paths, '{}'));
+end $$;
+
+create or replace function are_independent(earlier effect, later effect) returns boolean language sql stable as $$
+    select undo_order(earlier) is not null and undo_order(later) is not null
+        and exists (
+            select from jsonb_array_elements_text(undo_order(later) -> 'concurrent_steps') as step
+            where starts_with(split_part(later.saga, '/', 1) || '/' || earlier.key || '/', later.saga || '/' || step || '/'))
+        and not exists (
+            select from unnest(used_paths(earlier)) as a, unnest(used_paths(later)) as b where paths_overlap(a, b))
+$$;
+
+-- Whether the compensation of a step that may depend on the effect can still be in flight. Only the next 200 steps are
+-- read, which keeps an unwind linear.
+create or replace function is_dependent_undoing(e effect) returns boolean language plpgsql as $$
+begin
+    if jsonb_typeof(e.origin -> 'concurrent_steps') is distinct from 'array' then
+        return false;
+    end if;
+    return exists (
+        select
+        from (select l as later from effect as l where saga = e.saga and seq > e.seq order by seq limit 200) as nearest
+        where case when (later).state = 'undoing' and (later).undo_landing > clock_timestamp()
+            then not are_independent(e, later) end);
+end $$;
+
+-- For a rollback to a savepoint: the order of those effects that have one, by key.
+create or replace function undo_orders(keys text[]) returns jsonb language sql stable as $$
+    select jsonb_build_object('orders', jsonb_strip_nulls(coalesce(jsonb_object_agg(key, undo_order(e)), '{}')))
+    from effect as e where key = any (keys)
+$$;

@@ -84,7 +84,8 @@ def test_the_wheel_holds_the_sdk_only(wheel: Path) -> None:
     }
     assert {
         "rescind/py.typed",
-        "rescind/_core/ledger/tables.sql",
+        "rescind/_core/ledger/schema.sql",
+        "rescind/_core/ledger/migrations/004_attempt_deadlines.sql",
         "rescind/cli/project/worker.py.txt",
     } <= wanted
     information = f"{wheel.name.split('-py3')[0]}.dist-info/"

@@ -51,7 +51,8 @@ async def test_only_finished_sagas_are_purged(ledger: Ledger, admin: Ledger) -> 
     await partial.claim("account")
     assert await waiting.claim() == ("locked", partial.id)
     await admin._execute_with_retry(
-        "select rescind.ask($1, 0, rescind.undo_question($1), 'run', 'digest', 1, 600, '{}')", requested.id
+        "select rescind.ask($1, 0, rescind.undo_approval_key($1), 'run', 'digest', 1, 600, '{}')",
+        requested.id,
     )
     namespace, progress = namespace_of(done), []
 

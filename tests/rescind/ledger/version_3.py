@@ -17,6 +17,12 @@ VERSION = 3
 def installed(server: Server, name: str) -> str:
     """Make the database with the ledger; answer with its administrator's connection string."""
     dsn = server.create_database(name)
+    install(dsn)
+    return dsn
+
+
+def install(dsn: str) -> None:
+    """Install the ledger in an empty database."""
     with psycopg.connect(dsn) as connection:
         connection.execute(_ASSUME_OWNER_SQL)
         connection.execute(Path(__file__).with_suffix(".sql").read_bytes())
@@ -25,7 +31,6 @@ def installed(server: Server, name: str) -> str:
         if not connection.execute("select 1 from pg_roles where rolname = 'worker'").fetchone():
             connection.execute("create role worker login")
         connection.execute(sql.SQL("grant rescind_worker to worker"))
-    return dsn
 
 
 class OldWorker(Ledger):

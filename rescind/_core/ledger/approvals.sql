@@ -1,46 +1,26 @@
--- Approval requests ("gates"). `begin` consumes the approval of a step, and `claim` that of an undo after completion.
+-- Approval requests. `begin` consumes the approval of a step, and `claim` that of an undo after completion.
 
-create table if not exists gate (
-    key     text collate "C" primary key,                  -- the effect key, or `undo_question` for an undo
-    saga    text collate "C" not null references saga,
-    digest  text        not null,                          -- of the tool, request and key being approved
-    run     text        not null,                          -- the Temporal run that may use the approval
-    shown   jsonb       not null,                          -- step, workflow, tool and request, for approvers
-    people  int         not null,                          -- number of distinct approvers required
-    lasts   float8      not null,                          -- seconds to approve, and again to use the approval
-    asked   timestamptz not null,
-    until   timestamptz not null,
-    given   jsonb       not null default '[]',             -- approver, identity, note, time and ID (`word`) of each
-    refused jsonb,                                         -- the same for a rejection
-    state   text        not null check (state in ('waiting', 'granted', 'used', 'rejected', 'expired'))
-);
-
-select add_column('gate', 'past', 'text[] not null default ''{}''');  -- decision IDs of earlier requests for this key
-
-create index if not exists gate_waiting on gate (saga) where state = 'waiting';
-
-create or replace function gate_answer(this gate) returns jsonb language sql volatile as $$
+create or replace function approval_status(this gate) returns jsonb language sql volatile as $$
     select jsonb_build_object('answer', 'gate', 'state', this.state, 'given', this.given, 'refused', this.refused,
         'people', this.people, 'left', seconds_until(this.until))
 $$;
 
-create or replace function is_late(this gate) returns boolean language sql volatile as $$
+create or replace function is_overdue(this gate) returns boolean language sql volatile as $$
     select this.state in ('waiting', 'granted') and this.until <= clock_timestamp()
 $$;
 
 -- The key of the approval request for an undo after completion. Keys have no namespace prefix.
-create or replace function undo_question(saga_id text) returns text language sql immutable as $$
+create or replace function undo_approval_key(saga_id text) returns text language sql immutable as $$
     select substr(saga_id, strpos(saga_id, '/') + 1) || '/undo'
 $$;
 
 -- Whether approval can be requested: for a step while the saga is open, for an undo once it is committed.
-create or replace function may_be_asked(this saga, effect_key text) returns boolean language sql immutable as $$
-    select this.state = case effect_key when undo_question(this.id) then 'committed' else 'open' end
+create or replace function can_request_approval(this saga, effect_key text) returns boolean language sql immutable as $$
+    select this.state = case effect_key when undo_approval_key(this.id) then 'committed' else 'open' end
 $$;
 
 -- Write an approval request's row and a journal entry with its changes.
-drop function if exists store_gate(text, saga, saga, gate, gate);
-create or replace function store_gate(
+create or replace function store_approval(
     line_event text, entered saga, this saga, was gate, become gate, detail jsonb default '{}'
 ) returns jsonb language plpgsql as $$
 begin
@@ -51,13 +31,13 @@ begin
         refused = become.refused, state = become.state, past = become.past;
     perform store(line_event, entered, this, null, null, detail || jsonb_build_object(
         'gate', become.key, 'approval', changes(to_jsonb(was), to_jsonb(become) - 'key' - 'saga')));
-    return gate_answer(become);
+    return approval_status(become);
 end $$;
 
 -- The IDs of the decisions on an approval request.
-create or replace function words_on(this gate) returns text[] language sql immutable as $$
-    select coalesce(array_agg(said ->> 'word'), '{}')
-    from jsonb_array_elements(this.given || coalesce(this.refused, '[]')) as said
+create or replace function decision_ids(this gate) returns text[] language sql immutable as $$
+    select coalesce(array_agg(decision ->> 'word'), '{}')
+    from jsonb_array_elements(this.given || coalesce(this.refused, '[]')) as decision
 $$;
 
 -- Request approval. An applied effect needs none. An identical request is reused if it is still unconsumed or belongs
@@ -72,25 +52,25 @@ declare
     was gate;
     become gate;
 begin
-    if not may_be_asked(this, effect_key) then
-        return refused('saga_not_open', 'saga', this.state);
-    elsif this.owner is null and sibling_in_doubt(saga_id) then
-        return refused('sibling_in_doubt', 'saga', this.state);
+    if not can_request_approval(this, effect_key) then
+        return rejection('saga_not_open', 'saga', this.state);
+    elsif this.owner is null and has_predecessor_in_doubt(saga_id) then
+        return rejection('sibling_in_doubt', 'saga', this.state);
     elsif (find_effect(saga_id, effect_key)).state = 'applied' then
         return jsonb_build_object('answer', 'gate', 'state', 'granted', 'given', '[]'::jsonb, 'refused', null,
             'people', needed, 'left', 0);
     end if;
     select * into was from gate where key = effect_key;
-    if was.digest = asked_digest and not is_late(was)
+    if was.digest = asked_digest and not is_overdue(was)
         and (was.state in ('waiting', 'granted') or was.run = asking_run) then
-        return gate_answer(was);
+        return approval_status(was);
     end if;
     become := row(effect_key, saga_id, asked_digest, asking_run, for_people, needed, seconds, clock_timestamp(),
-        in_seconds(seconds), '[]'::jsonb, null, 'waiting', was.past || words_on(was));
+        in_seconds(seconds), '[]'::jsonb, null, 'waiting', was.past || decision_ids(was));
     if this.state = 'open' then
         this.owner := asking_run;
     end if;
-    return store_gate('ask', entered, this, null, become);
+    return store_approval('ask', entered, this, null, become);
 end $$;
 
 -- Return the status of an approval request, marking it expired if its deadline has passed.
@@ -102,12 +82,12 @@ declare
     become gate;
 begin
     select * into strict was from gate where key = effect_key and saga = saga_id;
-    if not is_late(was) then
-        return gate_answer(was);
+    if not is_overdue(was) then
+        return approval_status(was);
     end if;
     become := was;
     become.state := 'expired';
-    return store_gate('expire', entered, entered, was, become);
+    return store_approval('expire', entered, entered, was, become);
 end $$;
 
 -- Record a decision once per ID (`word`). A resend after a lost response returns the current status and never applies
@@ -118,7 +98,7 @@ create or replace function decide(
 ) returns jsonb language plpgsql as $$
 declare
     entered saga := enter(saga_id, caller_epoch);
-    said jsonb := jsonb_strip_nulls(
+    decision jsonb := jsonb_strip_nulls(
         (author - 'proof') || jsonb_build_object('note', note, 'word', word, 'at', clock_timestamp()));
     detail jsonb := author || jsonb_build_object('note', note);
     was gate;
@@ -126,49 +106,40 @@ declare
 begin
     select * into was from gate where key = effect_key and saga = saga_id;
     if was.key is null or was.digest <> seen_digest or word = any (was.past) then
-        return refused('approval_changed', 'saga', entered.state);
-    elsif word = any (words_on(was)) then
-        return gate_answer(was);
-    elsif not may_be_asked(entered, effect_key) then
-        return refused('saga_not_open', 'saga', entered.state);
-    elsif is_late(was) or was.state = 'expired' then
-        return refused('approval_expired', 'saga', entered.state);
+        return rejection('approval_changed', 'saga', entered.state);
+    elsif word = any (decision_ids(was)) then
+        return approval_status(was);
+    elsif not can_request_approval(entered, effect_key) then
+        return rejection('saga_not_open', 'saga', entered.state);
+    elsif is_overdue(was) or was.state = 'expired' then
+        return rejection('approval_expired', 'saga', entered.state);
     elsif was.state <> 'waiting' then
-        return refused('approval_decided', 'saga', entered.state);
+        return rejection('approval_decided', 'saga', entered.state);
     end if;
     become := was;
     if verdict = 'reject' then
         become.state := 'rejected';
-        become.refused := said;
-        return store_gate('reject', entered, entered, was, become, detail);
-    elsif said ? 'policy' then  -- under another policy, or none, the same person may have had another name
-        become.given := jsonb_path_query_array(was.given, '$[*] ? (@.policy == $policy)', said);
+        become.refused := decision;
+        return store_approval('reject', entered, entered, was, become, detail);
+    elsif decision ? 'policy' then  -- under another policy, or none, the same approver may have had another name
+        become.given := jsonb_path_query_array(was.given, '$[*] ? (@.policy == $policy)', decision);
     end if;
     if exists (
         select from jsonb_array_elements(become.given) as g where lower(trim(g ->> 'who')) = lower(trim(who))
     ) then
-        return refused('approved_twice', 'saga', entered.state);
+        return rejection('approved_twice', 'saga', entered.state);
     end if;
-    become.given := become.given || said;
+    become.given := become.given || decision;
     if jsonb_array_length(become.given) >= was.people then
         become.state := 'granted';
         become.until := in_seconds(was.lasts);
     end if;
-    return store_gate('approve', entered, entered, was, become, detail);
-end $$;
-
--- For version 3 and 4 workers.
-create or replace function decide(
-    saga_id text, caller_epoch int, effect_key text, seen_digest text, verdict text, who text, note text, word text
-) returns jsonb language plpgsql as $$
-begin
-    perform reject_unverified(saga_id);
-    return decide(saga_id, caller_epoch, effect_key, seen_digest, verdict, who, note, word, unverified(who));
+    return store_approval('approve', entered, entered, was, become, detail);
 end $$;
 
 -- Consume an approval for a run, which covers that run's retries of the same effect. Return the approvers, or null if
 -- there is no valid approval.
-create or replace function use_gate(effect_key text, begun_digest text, begun_run text) returns jsonb
+create or replace function consume_approval(effect_key text, begun_digest text, begun_run text) returns jsonb
 language plpgsql as $$
 declare
     was gate;
@@ -178,7 +149,7 @@ begin
         return null;
     elsif was.state = 'used' and was.run = begun_run then
         return was.given;
-    elsif was.state <> 'granted' or is_late(was) then
+    elsif was.state <> 'granted' or is_overdue(was) then
         return null;
     end if;
     update gate set state = 'used', run = begun_run where key = effect_key;
@@ -193,7 +164,7 @@ create or replace function gates(prefix text, row_limit int) returns jsonb langu
             (waiting_for(g.saga, false))[:20] as blocked
         from gate as g join saga as s on s.id = g.saga
         where starts_with(g.saga, prefix) and g.state = 'waiting' and g.until > clock_timestamp()
-          and may_be_asked(s, g.key)
+          and can_request_approval(s, g.key)
         order by g.asked
         limit row_limit
     ) as found

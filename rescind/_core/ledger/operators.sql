@@ -1,8 +1,8 @@
--- Unresolved effects and operator decisions.
+-- Unresolved effects, the operators' decisions on them, and the identity of those who decide.
 
 -- A saga's unresolved effects, newest first, each with its cause and the time it became unresolved.
-create or replace function open_saga(saga_id text, row_limit int) returns jsonb language sql stable as $$
-    with handed as (  -- the journal entries that escalated an effect to an operator
+create or replace function describe_unresolved(saga_id text, row_limit int) returns jsonb language sql stable as $$
+    with escalated as (  -- the journal entries that escalated an effect to an operator
         select body ->> 'key' as key, min(at) as since, (array_agg(body ->> 'outcome' order by n desc))[1] as outcome
         from journal
         where saga = saga_id and body -> 'effect' ->> 'state' in ('stuck', 'in_doubt')
@@ -10,12 +10,12 @@ create or replace function open_saga(saga_id text, row_limit int) returns jsonb 
     ), found as (
         select e.key, e.seq, e.tool, e.version, e.request, e.before, e.state, e.error, e.undo_try, e.origin,
             e.conflict_saga, is_conflict_cleared(e) as is_conflict_cleared,
-            e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, handed.since,
+            e.undo_try - coalesce(e.undo_unmade, 0) as undo_tries, escalated.since,
             case when e.state = 'in_doubt' then 'in_doubt'
-                 when handed.outcome in ('conflict', 'final') then handed.outcome
-                 when e.undo_try > 0 or handed.outcome in ('no_worker', 'failed') then 'failed'
+                 when escalated.outcome in ('conflict', 'final') then escalated.outcome
+                 when e.undo_try > 0 or escalated.outcome in ('no_worker', 'failed') then 'failed'
                  else 'untried' end as how
-        from effect as e join handed using (key)
+        from effect as e join escalated using (key)
         where e.saga = saga_id and e.state in ('stuck', 'in_doubt')
     )
     select jsonb_build_object(
@@ -33,19 +33,12 @@ $$;
 create or replace function open_effects(saga_id text, row_limit int, options jsonb) returns jsonb
 language sql stable as $$
     select admit_writer(saga_id, null);  -- the caller acts on the result
-    select jsonb_build_object('saga', open_saga(saga_id, row_limit))
+    select jsonb_build_object('saga', describe_unresolved(saga_id, row_limit))
 $$;
-
--- For version 3 and 4 workers, which call it before every operator decision.
-create or replace function open_effects(saga_id text, row_limit int) returns jsonb language plpgsql as $$
-begin
-    perform reject_old_worker(saga_id);
-    return open_effects(saga_id, row_limit, '{}');
-end $$;
 
 -- Sagas with unresolved effects, in one namespace or all, oldest first.
 create or replace function desk(prefix text, row_limit int) returns jsonb language sql stable as $$
-    select jsonb_build_object('sagas', coalesce(jsonb_agg(open_saga(id, row_limit) order by started), '[]'))
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(describe_unresolved(id, row_limit) order by started), '[]'))
     from (
         select s.id, s.started
         from (select distinct saga from effect
@@ -67,7 +60,7 @@ create or replace function resolved_state(state text, verdict text) returns text
 $$;
 
 -- Whether a decision ID (`word`) is already recorded. A resend after a lost response returns the current state.
-create or replace function word_taken(saga_id text, effect_key text, word text) returns boolean
+create or replace function is_decision_recorded(saga_id text, effect_key text, word text) returns boolean
 language sql stable as $$
     select exists (
         select from journal
@@ -84,12 +77,12 @@ declare
     become effect := was;
     disagrees boolean := coalesce((seen ->> 'disagrees')::boolean, false);
 begin
-    if word is not null and word_taken(saga_id, effect_key, word) then
+    if word is not null and is_decision_recorded(saga_id, effect_key, word) then
         return jsonb_build_object('answer', 'resolved', 'state', was.state);
     end if;
     become.state := resolved_state(was.state, verdict);
     if become.state is null then
-        return refused('not_fitting', 'effect', was.state);
+        return rejection('not_fitting', 'effect', was.state);
     elsif verdict = 'absent' and was.landing > clock_timestamp() then
         return jsonb_build_object('answer', 'wait', 'wait', seconds_until(was.landing));
     end if;
@@ -109,16 +102,6 @@ begin
     perform store('resolve', entered, entered, was, become,
         author || jsonb_build_object('verdict', verdict, 'note', note, 'word', word, 'seen', seen));
     return jsonb_build_object('answer', 'resolved', 'state', become.state);
-end $$;
-
--- For version 3 and 4 workers.
-create or replace function resolve(
-    saga_id text, caller_epoch int, effect_key text, verdict text, who text, note text, result_body jsonb,
-    word text, seen jsonb
-) returns jsonb language plpgsql as $$
-begin
-    perform reject_unverified(saga_id);
-    return resolve(saga_id, caller_epoch, effect_key, verdict, who, note, result_body, word, seen, unverified(who));
 end $$;
 
 -- Escalate a step whose settle or undo activity no worker has started. An unsettled step may have run.
@@ -145,4 +128,32 @@ begin
     return jsonb_build_object('state', become.state);
 end $$;
 
-select grant_to_workers('escalate_step');
+-- Verified identity ---------------------------------------------------------------------------------------------------
+
+-- Workers verify proofs. The ledger stores them, and reports which namespaces need them.
+
+-- A row outlasts its workers, so stopping them does not lift the requirement. Replacing them with workers that have no
+-- policy does.
+create or replace function renew_verification(namespace_id text, has_policy boolean) returns void
+language plpgsql as $$
+begin
+    if not has_policy then
+        delete from verified_namespace where namespace = namespace_id and renewed_at < now() - interval '10 seconds';
+    elsif not exists (
+        select from verified_namespace where namespace = namespace_id and renewed_at > now() - interval '3 seconds'
+    ) then
+        insert into verified_namespace values (namespace_id) on conflict (namespace) do update set renewed_at = now();
+    end if;
+end $$;
+
+create or replace function requires_proof(namespace_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object('required', exists (select from verified_namespace where namespace = namespace_id))
+$$;
+
+-- The author of the decision that consumed a proof.
+create or replace function find_proof(saga_id text, proof_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object('identity', (
+        select jsonb_build_object(
+            'name', body -> 'who', 'method', body -> 'identity', 'proof', body -> 'proof', 'policy', body -> 'policy')
+        from journal where saga = saga_id and body -> 'proof' ->> 'id' = proof_id order by n limit 1))
+$$;

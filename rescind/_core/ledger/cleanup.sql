@@ -1,0 +1,36 @@
+-- Drops the internal functions of Rescind 0.3.0 and earlier that were renamed or removed. No client calls them.
+--
+-- This needs a transaction of its own. A call that waited for the installation's locks continues in the old body of its
+-- function, which uses these names. The script locks no table. If it is interrupted, the next installation repeats it.
+
+do $$
+declare
+    retired name[] := array[
+        'add_column', 'enter_in_step', 'gate_answer', 'has_landed', 'in_short', 'is_late', 'is_left', 'landings_of',
+        'last_landing', 'line_hash', 'listed', 'may_be_asked', 'may_land', 'nothing_stands', 'open_saga',
+        'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'standing_keys_digest', 'store_gate',
+        'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on'];
+    deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
+    earlier text[];
+    signature regprocedure;
+begin
+    if not exists (select from pg_proc where pronamespace = 'rescind'::regnamespace and proname = any (retired)) then
+        return;
+    end if;
+    earlier := array(
+        select virtualxid from pg_locks join pg_stat_activity using (pid)
+        where locktype = 'virtualxid' and datname = current_database() and usesysid is not null
+          and pid <> pg_backend_pid());
+    while clock_timestamp() < deadline and exists (select from pg_locks where virtualxid = any (earlier)) loop
+        perform pg_sleep(0.02);
+    end loop;
+    perform pg_advisory_xact_lock({install_lock});
+    perform set_config('role', pg_get_userbyid(nspowner), true) from pg_namespace where nspname = 'rescind';
+    if {is_current} then  -- otherwise another release has been installed meanwhile, and may use them
+        for signature in
+            select oid from pg_proc where pronamespace = 'rescind'::regnamespace and proname = any (retired)
+        loop
+            execute format('drop function %s', signature);
+        end loop;
+    end if;
+end $$;

@@ -1,0 +1,243 @@
+-- Read functions for workers and the CLI, whose role cannot read the tables.
+
+-- The IDs of the newest sagas with this prefix. A workflow's few sagas are found by ID range and sorted before those of
+-- workflow IDs that continue after a slash. For a whole namespace, the start time index is used.
+create or replace function newest_ids(prefix text, row_limit int) returns setof text language plpgsql stable as $$
+begin
+    if prefix like '%/%/' then
+        return query
+            with of_one as materialized (select id, started from saga where id > prefix and id < left(prefix, -1) || '0')
+            select id from of_one
+            order by strpos(substr(id, length(prefix) + 1), '/') > 0, started desc limit row_limit;
+    else
+        return query select id from saga where starts_with(id, prefix) order by started desc limit row_limit;
+    end if;
+end $$;
+
+-- Summaries of the given sagas. The IDs are passed as an array, because the planner overestimates the rows of a
+-- set-returning function and would count the effects of every saga.
+create or replace function list_summaries(ids text[], row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.started desc), '[]'))
+    from (
+        select id, state, epoch, owner, effects, standing, left_standing, needs_person > 0 as has_unresolved_step, started
+        from sagas where id = any (ids) order by started desc limit row_limit
+    ) as found
+$$;
+
+create or replace function list_sagas(prefix text, row_limit int, options jsonb) returns jsonb language sql stable as $$
+    select list_summaries(array(select newest_ids(prefix, row_limit)), row_limit)
+$$;
+
+-- The sagas of one workflow ID in all namespaces, newest first. The index is read once per namespace.
+create or replace function sagas_of(workflow_id text, row_limit int) returns jsonb language sql stable as $$
+    with recursive spaces (space) as (
+        select (select split_part(id, '/', 1) from saga order by id limit 1)
+        union all
+        select (select split_part(id, '/', 1) from saga where id > (spaces.space || '0') collate "C" order by id limit 1)
+        from spaces where space is not null)
+    select list_summaries(array(
+        select newest_ids(space || '/' || workflow_id || '/', row_limit) from spaces where space is not null), row_limit)
+$$;
+
+-- The tools of unresolved effects and of unfinished sagas' outstanding effects. Each branch uses its own index.
+create or replace function open_tools(namespace_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object('tools', coalesce(jsonb_agg(found order by tool, version), '[]'))
+    from (
+        select e.tool, e.version
+        from effect as e
+        where e.saga > namespace_id || '/' and e.saga < (namespace_id || '0')
+          and e.state in ('stuck', 'in_doubt') and e.tool <> ''
+        union
+        select e.tool, e.version
+        from saga as s join effect as e on e.saga = s.id
+        where s.id > namespace_id || '/' and s.id < (namespace_id || '0')
+          and s.state in ('open', 'sealed', 'unwinding')
+          and e.state in ('intended', 'applied', 'undoing') and e.tool <> ''
+    ) as found
+$$;
+
+create or replace function show(saga_id text) returns jsonb language sql stable as $$
+    select jsonb_build_object(
+        'saga', (select to_jsonb(s) - 'n' - 'head' from saga as s where s.id = saga_id),
+        'effects', (select coalesce(jsonb_agg(e order by e.seq, e.key), '[]') from effect as e where e.saga = saga_id),
+        'journal', (select coalesce(jsonb_agg(jsonb_build_object('n', n, 'at', at, 'event', event, 'body', body)
+                        order by n), '[]') from journal where saga = saga_id))
+$$;
+
+-- Complete sagas with their journal text as it is hashed, including sagas that have journal entries but no row.
+create or replace function on_record(prefix text, after text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(found order by found.id collate "C"), '[]'))
+    from (
+        select chosen.id,
+            (select to_jsonb(s) || jsonb_build_object('head', encode(s.head, 'hex'))
+             from saga as s where s.id = chosen.id) as saga,
+            (select coalesce(jsonb_agg(e order by e.key), '[]') from effect as e where e.saga = chosen.id) as effects,
+            (select coalesce(jsonb_agg(jsonb_build_object(
+                'n', n, 'at', (extract(epoch from at) * 1000000)::bigint, 'event', event, 'body', body::text,
+                'hash', encode(hash, 'hex')) order by n), '[]') from journal where saga = chosen.id) as lines
+        from (
+            (select id from saga where starts_with(id, prefix) and id > after order by id limit row_limit)
+            union
+            (select distinct saga from journal where starts_with(saga, prefix) and saga > after
+             order by saga limit row_limit)
+            order by 1 limit row_limit
+        ) as chosen (id)
+    ) as found
+$$;
+
+-- History -------------------------------------------------------------------------------------------------------------
+
+-- Lists the sagas under an ID prefix as a history. A change's ID is the rest of the saga ID, up to the next slash.
+
+-- The IDs of the sagas that have effects, highest first. Each branch reads a range of the primary key.
+create or replace function change_ids(prefix text, ids text[], since text, before text, row_limit int)
+returns setof text language plpgsql stable as $$
+begin
+    if ids is null then
+        return query
+            select s.id from saga as s
+            where s.id > (prefix || coalesce(since, '')) collate "C"
+              and s.id < (prefix || coalesce(before, chr(127))) collate "C"
+              and split_part(substr(s.id, length(prefix) + 1), '/', 1) <> coalesce(since, '')
+              and (select true from effect where saga = s.id limit 1)  -- EXISTS could be planned as a hash join
+            order by s.id desc limit row_limit;
+    else
+        return query
+            select distinct s.id
+            from unnest(ids) as wanted
+            join saga as s on s.id >= (prefix || wanted) collate "C" and s.id < (prefix || wanted || '0') collate "C"
+            where split_part(substr(s.id, length(prefix) + 1), '/', 1) = wanted
+              and (select true from effect where saga = s.id limit 1)
+            order by s.id desc limit row_limit;
+    end if;
+end $$;
+
+-- Like `show` for each change, but without the journal, before-images, results and large requests.
+create or replace function list_changes(prefix text, ids text[], since text, before text, row_limit int)
+returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(jsonb_build_object(
+        'id', s.id, 'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part, 'report', s.report,
+        'started', s.started, 'min_version', s.min_version, 'journal', '[]'::jsonb,
+        'effects', (
+            select jsonb_agg(jsonb_build_object(
+                'key', key, 'seq', seq, 'tool', tool, 'version', version, 'repeat', repeat, 'digest', digest,
+                'request', if_small(request), 'state', e.state, 'fenced', fenced, 'attempt', attempt,
+                'unproven', unproven, 'before', null, 'result', null, 'changed', changed, 'found', e.found,
+                'undo_try', undo_try, 'dirty', dirty, 'restoration', restoration, 'error', error, 'origin', origin
+            ) order by seq, key)
+            from effect as e where e.saga = s.id)
+    ) order by s.id desc), '[]'))
+    from saga as s where s.id = any (array(select change_ids(prefix, ids, since, before, row_limit)))
+$$;
+
+-- Console -------------------------------------------------------------------------------------------------------------
+
+-- Each read costs the same however many sagas the ledger holds, and returns a bounded result.
+
+-- Summaries of the given sagas, in the given order. They contain nothing encrypted.
+create or replace function summarize_sagas(ids text[]) returns jsonb language sql stable as $$
+    select jsonb_build_object('sagas', coalesce(jsonb_agg(summary || jsonb_build_object(
+        'has_pending_approval', exists (
+            select from gate as g join saga as s on s.id = g.saga
+            where g.saga = summary ->> 'id' and g.state = 'waiting' and g.until > clock_timestamp()
+              and can_request_approval(s, g.key))
+    ) order by array_position(ids, summary ->> 'id')), '[]'))
+    from jsonb_array_elements(list_summaries(ids, cardinality(ids)) -> 'sagas') as summary
+$$;
+
+-- The oldest open cases of one kind. Each is in Base64, so that the client can decrypt it separately from the others.
+create or replace function pack_cases(kind text, prefix text, row_limit int) returns jsonb language sql stable as $$
+    select jsonb_build_object('cases', coalesce(jsonb_agg(jsonb_build_array(
+        coalesce(body ->> 'saga', body ->> 'id'), encode(convert_to(body::text, 'UTF8'), 'base64')) order by n), '[]'))
+    from jsonb_array_elements(case kind
+        when 'approvals' then gates(prefix, row_limit) -> 'gates'
+        when 'unresolved' then desk(prefix, row_limit) -> 'sagas'
+        when 'stalls' then list_stalls(prefix, row_limit) -> 'stalls' end) with ordinality as cases (body, n)
+$$;
+
+-- The newest sagas, starting after the one with the given start time and ID. `scope` is all, unfinished or closed.
+create or replace function page_sagas(scope text, last_started timestamptz, last_id text, row_limit int)
+returns jsonb language plpgsql stable as $$
+declare
+    ids text[];
+begin
+    execute format(
+        'with matching as %s (%s) '
+        'select array(select id from matching where started <= $1 and (started < $1 or id < $2) '
+        'order by started desc, id desc limit $3)',
+        -- The unfinished sagas are few, and a scan by start time could pass all the others to find them.
+        case scope when 'unfinished' then 'materialized' else 'not materialized' end,
+        'select id, started from saga ' || case scope
+            -- A committed saga has unresolved steps if the undo of some of its steps failed.
+            when 'unfinished' then $q$where state in ('open', 'unwinding') union select id, started from saga
+                where id = any (array(select saga from effect where state in ('stuck', 'in_doubt')))$q$
+            when 'closed' then $q$where state = 'closed'$q$ else '' end)
+    into ids using coalesce(last_started, 'infinity'), last_id, row_limit;
+    return summarize_sagas(ids);
+end $$;
+
+-- The sagas of all namespaces whose ID starts with `prefix`, in ID order, starting after `last_id`.
+create or replace function search_sagas(prefix text, last_id text, row_limit int) returns jsonb language sql stable as $$
+    with recursive spaces (space) as (
+        select (select split_part(id, '/', 1) from saga order by id limit 1)
+        union all
+        select (select split_part(id, '/', 1) from saga where id > (spaces.space || '0') collate "C" order by id limit 1)
+        from spaces where space is not null)
+    select summarize_sagas(array(
+        select id from spaces cross join lateral (
+            select id from saga
+            where id >= greatest((space || '/' || prefix) collate "C", last_id) order by id limit row_limit + 1) as next
+        where starts_with(id, space || '/' || prefix) and id <> last_id
+        order by id limit row_limit))
+$$;
+
+-- The sagas among the newest `scan_limit` whose ID contains `fragment`, in any case. No index could serve this for all.
+create or replace function search_recent_sagas(fragment text, scan_limit int, row_limit int) returns jsonb
+language sql stable as $$
+    select summarize_sagas(array(
+        select id from (select id, started from saga order by started desc limit scan_limit) as recent
+        where strpos(lower(substr(id, strpos(id, '/') + 1) collate "default"), lower(fragment)) > 0
+        order by started desc limit row_limit))
+$$;
+
+-- One page of a saga's steps and of its journal, with its unresolved steps, stall and locks. The journal has no payloads.
+create or replace function browse_saga(saga_id text, step_offset int, last_entry bigint, row_limit int) returns jsonb
+language sql stable as $$
+    with page as (
+        select key, seq from effect where saga = saga_id order by seq, key offset step_offset limit row_limit
+    ), residue as (
+        select key, seq from effect where saga = saga_id and restoration ->> 'grade' = 'residue'
+    ), chosen as (
+        select key from page
+        union (select key from residue order by seq, key limit row_limit)
+        -- One effect of each kind, so that the outcome is derived as it would be from all of them.
+        union select min(key) from effect where saga = saga_id group by state, changed, restoration ->> 'grade'
+    ), entries as (
+        select n, at, event,
+            body #- '{effect,request}' #- '{effect,before}' #- '{effect,result}' #- '{effect,origin}'
+                #- '{saga,report}' #- '{proof}' #- case event when 'ask' then '{approval}'::text[] else '{}' end as body
+        from journal where saga = saga_id and n <= coalesce(last_entry, 9223372036854775807)
+        order by n desc limit row_limit
+    )
+    select jsonb_build_object('saga', (
+        select jsonb_build_object(
+            'view', to_jsonb(s) - 'n' - 'head' || jsonb_build_object(
+                'effects', (
+                    select coalesce(jsonb_agg(to_jsonb(e) || '{"before": null}' order by e.seq, e.key), '[]')
+                    from effect as e where e.key = any (array(select key from chosen))),
+                'journal', (select coalesce(jsonb_agg(entries order by n), '[]') from entries)),
+            'summary', list_summaries(array[saga_id], 1) -> 'sagas' -> 0,
+            'page_keys', array(select key from page order by seq, key),
+            'entry_count', s.n,
+            'residue_count', (select count(*) from residue),
+            'unresolved', case when exists (select from effect where saga = saga_id and state in ('stuck', 'in_doubt'))
+                then describe_unresolved(saga_id, row_limit) end,
+            'stall', (select to_jsonb(stall) from stall where stall.saga = saga_id and is_unfinished(s)),
+            'locks', (
+                select coalesce(jsonb_agg(to_jsonb(l) || jsonb_build_object(
+                    'saga_state', s.state,
+                    'blocked_by', case when l.state = 'waiting'
+                        then find_holder(l.saga, array[l.path], l.ticket = 0) -> 'saga' end) order by l.path), '[]')
+                from (select * from locks where saga = saga_id order by path limit row_limit) as l))
+        from saga as s where s.id = saga_id))
+$$;

@@ -1,0 +1,323 @@
+-- The current tables, indexes, triggers and views. The script is repeatable, so an upgrade creates what is missing.
+-- A change to an existing table also needs a file in migrations/, and a new column goes last.
+
+-- Sagas, effects and the journal --------------------------------------------------------------------------------------
+
+create table if not exists saga (
+    id       text collate "C" primary key,  -- namespace id / workflow id / first run id
+    state    text        not null default 'open',
+    epoch    int         not null default 0,
+    owner    text,
+    report   jsonb,
+    started  timestamptz not null default clock_timestamp(),
+    n        bigint      not null default 0,          -- number of journal entries
+    head     bytea       not null default ''::bytea,  -- hash of the last entry
+    -- The effect keys of a partial undo in progress. `store` removes a key once its effect is no longer outstanding.
+    part     text[]      not null default '{}',
+    min_version int                                   -- workers of an earlier ledger version must not process the saga
+) with (fillfactor = 70);
+
+create index if not exists saga_unfinished on saga (id) where state in ('open', 'sealed', 'unwinding');
+create index if not exists saga_started on saga (started);
+create index if not exists saga_in_part on saga (id) where part <> '{}';
+-- Only a saga that closes is written to this index, by an update that already changes the other indexes.
+create index if not exists saga_closed on saga (started) where state = 'closed';
+
+create table if not exists effect (
+    key          text collate "C" primary key,
+    saga         text collate "C" not null references saga,
+    seq          int[]       not null,
+    tool         text        not null default '',
+    version      int         not null default 0,
+    repeat       text        check (repeat in ('deduplicated', 'looked_up', 'never')),
+    digest       text        not null default '',
+    request      jsonb,
+    state        text        not null,
+    fenced       boolean     not null default false,       -- new attempts are blocked
+    attempt      int         not null default 0,           -- number of the last attempt
+    unproven     int[]       not null default '{}',        -- attempts whose outcome is unknown
+    landing      timestamptz not null default '-infinity', -- their latest in-flight deadline
+    before       jsonb,                                    -- before-image; JSON null means that nothing existed
+    result       jsonb,
+    changed      boolean     not null default true,
+    found        boolean     not null default false,       -- found by a lookup; the attempt has not reported
+    undo_try     int         not null default 0,
+    undo_landing timestamptz not null default '-infinity',
+    dirty        boolean     not null default false,       -- applied twice, so it needs another undo
+    restoration  jsonb,
+    error        text,
+    -- The remaining columns are null in rows from older versions, so that those rows still match their journals.
+    landings          jsonb,    -- in-flight deadline of each attempt in `unproven`, by number
+    unmade            int,      -- attempts that started too late to make a call; not counted
+    undo_unmade       int,      -- the same for undo attempts
+    origin            jsonb,    -- where and how the step ran, for its compensation
+    permanent         boolean,  -- it is irreversible, or its request rules out an undo
+    resources         text[],   -- paths that the step changes or relies on
+    fields            text[],   -- hashed names of the fields that it sets; null for all
+    detects_conflicts boolean,  -- whether its compensation restores earlier state
+    fingerprint       text,     -- hash of a result that another call can share
+    first_turn        bigint,   -- when it began and ended, in the order of `turn`: see conflicts.sql
+    last_turn         bigint,
+    conflict_saga     text      -- the saga that the last undo attempt conflicted with
+) with (fillfactor = 70);
+
+create index if not exists effect_order on effect (saga, seq);
+create index if not exists effect_for_people on effect (saga) where state in ('stuck', 'in_doubt');
+
+create table if not exists journal (
+    saga  text collate "C" not null,
+    n     bigint      not null,
+    at    timestamptz not null,
+    event text        not null,
+    body  jsonb       not null,
+    hash  bytea       not null,
+    primary key (saga, n)
+);
+
+-- Approvals and operators ---------------------------------------------------------------------------------------------
+
+-- Approval requests.
+create table if not exists gate (
+    key     text collate "C" primary key,                  -- the effect key, or `undo_approval_key` for an undo
+    saga    text collate "C" not null references saga,
+    digest  text        not null,                          -- of the tool, request and key being approved
+    run     text        not null,                          -- the Temporal run that may use the approval
+    shown   jsonb       not null,                          -- step, workflow, tool and request, for approvers
+    people  int         not null,                          -- number of distinct approvers required
+    lasts   float8      not null,                          -- seconds to approve, and again to use the approval
+    asked   timestamptz not null,
+    until   timestamptz not null,
+    given   jsonb       not null default '[]',             -- approver, identity, note, time and ID (`word`) of each
+    refused jsonb,                                         -- the same for a rejection
+    state   text        not null check (state in ('waiting', 'granted', 'used', 'rejected', 'expired')),
+    past    text[]      not null default '{}'              -- decision IDs of earlier requests for this key
+);
+create index if not exists gate_waiting on gate (saga) where state = 'waiting';
+create index if not exists gate_saga on gate (saga);
+
+-- Namespaces in which a worker has an operator policy. Workers renew the rows, so the table needs no journal.
+create table if not exists verified_namespace (
+    namespace  text primary key,
+    renewed_at timestamptz not null default now()
+);
+
+-- Locks, conflicts and restarts ---------------------------------------------------------------------------------------
+
+-- Orders lock requests and the uses of a resource, independently of any clock.
+create sequence if not exists turn;
+
+-- Released locks are kept, because an undo takes them again.
+create table if not exists resource_lock (
+    saga  text collate "C" not null references saga on delete cascade,
+    path  text collate "C" not null,
+    name  text        not null,
+    state text        not null check (state in ('held', 'quarantined', 'draining', 'released')),
+    since timestamptz not null default clock_timestamp(),
+    until timestamptz,  -- while draining: the in-flight deadline of an attempt that the committed saga left behind
+    primary key (saga, path)
+);
+create index if not exists resource_lock_taken on resource_lock (path) where state <> 'released';
+create index if not exists resource_lock_past on resource_lock (path, since) where state <> 'held';
+
+create table if not exists lock_request (
+    saga    text collate "C" not null references saga on delete cascade,
+    request text collate "C" not null,  -- a step's effect key, a key for the declared locks, or 'undo'
+    path    text collate "C" not null,
+    name    text        not null,
+    ticket  bigint      not null,       -- the position in the queue; 0 for an undo, which goes first
+    since   timestamptz not null default clock_timestamp(),
+    expires timestamptz not null        -- afterwards the request blocks no other, until its waiter renews it
+);
+create index if not exists lock_request_saga on lock_request (saga);
+create index if not exists lock_request_path on lock_request (path, ticket);
+
+-- An index of `used_paths`. Here `last_turn` also covers the compensation, and is the largest possible value while
+-- a call is running.
+create table if not exists resource_use (
+    key       text collate "C" not null references effect on delete cascade,
+    path      text collate "C" not null,
+    last_turn bigint not null,
+    primary key (key, path)
+);
+create index if not exists resource_use_order on resource_use (path, last_turn);
+
+-- The execution that may act for each workflow ID, represented by one of its sagas.
+create table if not exists workflow_owner (
+    workflow text collate "C" primary key,
+    saga     text collate "C" not null unique references saga on delete cascade
+);
+
+-- Sealed sagas whose workflow Temporal no longer knows. Only an operator undoes them, so no restart waits for them.
+create table if not exists orphaned_saga (saga text collate "C" primary key references saga on delete cascade);
+
+-- Routing, recovery and failover --------------------------------------------------------------------------------------
+
+-- Which queue the workers of a task queue poll, and for which tools. Only task queues with a companion have rows, and
+-- identical workers share one. Workers renew their rows, so the table needs no journal and no repair after a failover.
+create table if not exists worker_route (
+    namespace  text not null,
+    id         uuid not null,  -- hash of `route`
+    task_queue text not null,
+    route      jsonb not null,
+    renewed_at timestamptz not null default now(),
+    primary key (namespace, id)
+);
+
+-- Sagas that the sweeper last found unable to make progress. The rows are derived, so they are not journaled.
+create table if not exists stall (
+    saga    text collate "C" primary key references saga on delete cascade,
+    since   timestamptz not null default clock_timestamp(),
+    kind    text not null,
+    problem text not null,
+    action  text not null
+);
+
+-- What detects lost writes in each namespace, and the state of their repair: see failover.sql.
+create table if not exists watermark (
+    namespace   text   collate "C" primary key,
+    n           bigint not null default 0,  -- number of sweeps
+    behind      bigint,                     -- Temporal's count, while the ledger is behind
+    said_by     text,                       -- who last marked the ledger as in sync, and when
+    said_at     timestamptz,
+    looked_at   timestamptz not null default clock_timestamp(),  -- the last sweep
+    timeline    text,                       -- the PostgreSQL timeline on which the ledger is complete
+    complete_at timestamptz,                -- no write before this time can be missing
+    paused_at   timestamptz,                -- when a worker noticed the failover
+    repairer    text,                       -- the worker that repairs, until `lease_until`
+    lease_until timestamptz
+);
+
+-- During a repair: the Temporal attempts of a forward activity that a worker has either restored or knows made no call.
+create table if not exists known_attempt (
+    saga      text collate "C" not null,
+    key       text collate "C" not null,
+    scheduled timestamptz not null,
+    attempt   int not null,
+    primary key (key, scheduled, attempt)
+);
+
+-- Rebuilt effects that lack the settings of their tool until a worker that has the tool adds them.
+create table if not exists incomplete_effect (key text collate "C" primary key references effect on delete cascade);
+
+-- Tombstones ----------------------------------------------------------------------------------------------------------
+
+-- What remains of a purged saga, so that it is never mistaken for one that did not run.
+create table if not exists purged_saga (
+    id          text collate "C" primary key,
+    state       text        not null,
+    has_effects boolean     not null,  -- a step was still applied, or resolved with residue
+    started     timestamptz not null,
+    purged      timestamptz not null default clock_timestamp(),
+    n           bigint      not null,  -- the length and last hash of the journal, which identify it in an export
+    head        bytea       not null
+);
+
+-- The hashes that conflict detection needs of each effect that was still applied: one row per resource, or one without.
+create table if not exists purged_effect (
+    saga        text collate "C" not null,
+    path        text collate "C",
+    last_turn   bigint,
+    changed     boolean not null,
+    fields      text[],
+    digest      text,  -- null unless another call can share the effect
+    fingerprint text
+);
+create index if not exists purged_effect_order on purged_effect (path, last_turn) where path is not null;
+create index if not exists purged_effect_shared on purged_effect (saga) where digest is not null;
+
+-- Triggers ------------------------------------------------------------------------------------------------------------
+
+-- The installer generates legal_effect_change and legal_saga_change from protocol/_states.py. The state ''
+-- means that the row did not exist.
+create or replace function check_transition() returns trigger language plpgsql as $$
+declare
+    before text := case when tg_op = 'UPDATE' then old.state else '' end;
+    legal boolean := case tg_table_name
+        when 'saga' then rescind.legal_saga_change(before, new.state)
+        else rescind.legal_effect_change(before, new.state)
+    end;
+begin
+    if not legal then
+        raise 'A % cannot go from "%" to "%". Nothing was changed.', tg_table_name, before, new.state
+            using errcode = 'RS003';
+    end if;
+    return new;
+end $$;
+
+drop trigger if exists transition on saga;
+create trigger transition before update of state on saga
+    for each row when (old.state is distinct from new.state) execute function check_transition();
+drop trigger if exists birth on saga;
+create trigger birth before insert on saga for each row execute function check_transition();
+
+drop trigger if exists transition on effect;
+create trigger transition before update of state on effect
+    for each row when (old.state is distinct from new.state) execute function check_transition();
+drop trigger if exists birth on effect;
+create trigger birth before insert on effect for each row execute function check_transition();
+
+-- Only a purge may delete entries. Disabling the trigger for it would block all writers.
+create or replace function reject_journal_change() returns trigger language plpgsql as $$
+begin
+    if tg_op = 'DELETE' and exists (select from rescind.purged_saga where id = old.saga) then
+        return old;
+    end if;
+    raise 'The journal is append-only; % is not allowed. Nothing was changed.', lower(tg_op)
+        using errcode = 'RS003';
+end $$;
+
+drop trigger if exists append_only on journal;
+create trigger append_only before update or delete on journal for each row execute function reject_journal_change();
+drop trigger if exists never_emptied on journal;
+create trigger never_emptied before truncate on journal for each statement execute function reject_journal_change();
+
+-- Workers of every version stop at this SQLSTATE, as after a takeover. The epoch -1 identifies a purge.
+create or replace function reject_purged_saga() returns trigger language plpgsql as $$
+begin
+    if exists (select from rescind.purged_saga where id = new.id) then
+        raise 'Saga % has finished and was purged. Nothing was changed.', new.id
+            using errcode = 'RS001', detail = '-1|rescind ledger purge|' || new.id;
+    end if;
+    return null;
+end $$;
+
+-- It runs after the insert, which waits for a concurrent purge of the saga.
+drop trigger if exists not_purged on saga;
+create trigger not_purged after insert on saga for each row execute function reject_purged_saga();
+
+-- Views, which readers may select from --------------------------------------------------------------------------------
+
+-- The lateral join counts effects per saga, so that a query for a few sagas does not scan the others.
+create or replace view sagas as
+select s.id, s.state, s.epoch, s.owner, s.started, s.report, counted.*
+from saga as s cross join lateral (
+    select count(*) as effects,
+        count(*) filter (where e.state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt')) as standing,
+        count(*) filter (where e.state in ('stuck', 'in_doubt')) as needs_person,
+        count(*) filter (where e.state = 'resolved' and e.restoration ->> 'grade' = 'residue') as left_standing
+    from effect as e where e.saga = s.id) as counted;
+
+create or replace view effects as
+select saga, seq, key, tool, version, state, fenced, attempt, unproven, landing, changed, dirty, undo_try,
+    request, before, result, restoration, error,
+    found as recovered_by_lookup  -- a lookup found the effect, and the attempt that applied it has not reported
+from effect;
+
+create or replace view standing as
+select e.saga, s.state as saga_state, e.seq, e.key, e.tool, e.state, e.result, e.error
+from effect as e join saga as s on s.id = e.saga
+where e.state in ('intended', 'applied', 'undoing', 'stuck', 'in_doubt');
+
+create or replace view history as
+select saga, n, at, event, body, encode(hash, 'hex') as hash,
+    coalesce((body -> 'effect' -> 'found')::boolean, false) as recovered_by_lookup
+from journal;
+
+create or replace view locks as
+select name as resource, path, saga, state, since, null::bigint as ticket
+from resource_lock where state <> 'released' and coalesce(until > now(), true)
+union all
+select name, path, saga, 'waiting', since, ticket from lock_request where expires > now();
+
+create or replace view purged_sagas as
+select id, state, has_effects, started, purged, n, encode(head, 'hex') as head from purged_saga;

@@ -1,0 +1,57 @@
+"""Describes a ledger's schema from PostgreSQL's catalogues, so that two ledgers can be compared."""
+
+import psycopg
+
+_PRIVILEGES = "array(select item::text from unnest({}) as item order by 1)"
+
+_RELATIONS = "(select * from pg_class where relnamespace = 'rescind'::regnamespace) as c"
+
+_QUERIES = {
+    "schema": f"""
+        select nspname, row(nspowner::regrole, {_PRIVILEGES.format("nspacl")})
+        from pg_namespace where nspname = 'rescind'""",
+    "relation": f"""
+        select relname, row(relkind, relpersistence, relowner::regrole, reloptions, relrowsecurity,
+            {_PRIVILEGES.format("relacl")})
+        from {_RELATIONS}""",
+    # The position counts, because some functions build rows without naming the columns.
+    "column": f"""
+        select relname || '.' || attname, row(
+            rank() over (partition by relname order by attnum), format_type(atttypid, atttypmod),
+            attcollation::regcollation, attnotnull, pg_get_expr(adbin, adrelid), attstorage, attoptions, attacl)
+        from {_RELATIONS} join pg_attribute on attrelid = c.oid
+        left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
+        where relkind in ('r', 'v') and attnum > 0 and not attisdropped""",
+    "constraint": f"""
+        select relname || '.' || conname, pg_get_constraintdef(k.oid)
+        from {_RELATIONS} join pg_constraint as k on conrelid = c.oid""",
+    "index": f"select relname, pg_get_indexdef(oid) from {_RELATIONS} where relkind = 'i'",
+    "view": f"select relname, pg_get_viewdef(oid) from {_RELATIONS} where relkind = 'v'",
+    "sequence": f"""
+        select relname, row(seqtypid, seqstart, seqincrement, seqmin, seqmax, seqcache, seqcycle)
+        from {_RELATIONS} join pg_sequence on seqrelid = c.oid""",
+    "trigger": f"""
+        select relname || '.' || tgname, row(pg_get_triggerdef(t.oid), tgenabled)
+        from {_RELATIONS} join pg_trigger as t on tgrelid = c.oid where not tgisinternal""",
+    "function": f"""
+        select oid::regprocedure, row(pg_get_functiondef(oid), proowner::regrole, {_PRIVILEGES.format("proacl")})
+        from pg_proc where pronamespace = 'rescind'::regnamespace""",
+}
+
+
+def describe_schema(dsn: str) -> dict[str, str]:
+    """Return the definition, owner and privileges of each object, by its kind and name."""
+    with psycopg.connect(dsn) as connection:
+        connection.execute("set search_path = rescind")
+        return {
+            f"{kind} {name}": definition
+            for kind, query in _QUERIES.items()
+            for name, definition in connection.execute(
+                f"select name::text, definition::text from ({query}) as object (name, definition)".encode()
+            )
+        }
+
+
+def list_differences(first: dict[str, str], second: dict[str, str]) -> list[str]:
+    """Return the objects that differ, or that only one of two schemas has."""
+    return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))

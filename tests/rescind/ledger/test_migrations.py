@@ -1,0 +1,174 @@
+"""A ledger that was upgraded from any release equals a newly installed one."""
+
+import asyncio
+import gzip
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from rescind._core.ledger import _install as installer
+from rescind._core.ledger._install import build_install_sql, load_sql_scripts
+from rescind.ledger import EffectAddress, Ledger, install
+from tests.compat.released.compare import FOLDER, list_releases
+from tests.rescind.ledger import version_3
+from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.schema import describe_schema, list_differences
+from tests.rescind.ledger.steps import applied, state_of
+from tests.rescind.sagas import eventually
+
+DATABASE = "migrated"
+
+DAMAGE = {
+    "alter table effect drop column fingerprint": "column effect.fingerprint",
+    "alter table effect alter column undo_unmade type bigint": "column effect.undo_unmade",
+    "alter table gate alter column past drop default": "column gate.past",
+    "alter table saga alter column part drop not null": "column saga.part",
+    "alter table effect drop constraint effect_repeat_check": "constraint effect.effect_repeat_check",
+    "alter table saga set (fillfactor = 100)": "relation saga",
+    "drop index saga_closed; create index saga_closed on saga (started)": "index saga_closed",
+    "alter table journal disable trigger append_only": "trigger journal.append_only",
+    "alter sequence turn cache 10": "sequence turn",
+    "alter view history rename column event to kind": "view history",
+    "create or replace function lost_before_image() returns jsonb language sql immutable as 'select null::jsonb'": (
+        "function lost_before_image()"
+    ),
+    "create function missing() returns int language sql as 'select 1'": "function missing()",
+    "alter function show reset search_path": "function show(text)",
+    "revoke execute on function show from rescind_worker": "function show(text)",
+    "grant select on saga to rescind_reader": "relation saga",
+    "revoke usage on schema rescind from rescind_reader": "schema rescind",
+}
+
+
+@pytest.fixture(scope="module")
+def fresh(server: Server) -> Iterator[dict[str, str]]:
+    dsn = server.create_database("fresh")
+    install(dsn, workers=["worker"])
+    yield describe_schema(dsn)
+    server.drop_database("fresh")
+
+
+@pytest.fixture
+def dsn(server: Server, fresh: dict[str, str]) -> Iterator[str]:
+    """An empty database. `fresh` creates the roles that the dumps refer to."""
+    assert fresh
+    yield server.create_database(DATABASE)
+    server.drop_database(DATABASE)
+
+
+def run_sql(dsn: str, statements: str) -> None:
+    with psycopg.connect(dsn, options="-c search_path=rescind") as connection:
+        connection.execute(statements.encode())
+
+
+def restore_release(dsn: str, release: str) -> None:
+    if release == "0.1.0":
+        version_3.install(dsn)
+    else:
+        run_sql(dsn, gzip.decompress((FOLDER / release / "ledger.sql.gz").read_bytes()).decode())
+
+
+def count_backends(dsn: str, condition: str) -> int:
+    with psycopg.connect(dsn) as connection:
+        query = f"select from pg_stat_activity where datname = current_database() and {condition}"
+        return connection.execute(query.encode()).rowcount
+
+
+@pytest.mark.parametrize("release", ["0.1.0", *list_releases("ledger.sql.gz")])
+def test_migrated_ledger_equals_fresh_ledger(dsn: str, fresh: dict[str, str], release: str) -> None:
+    restore_release(dsn, release)
+    assert list_differences(describe_schema(dsn), fresh)
+    install(dsn)
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+def test_migration_that_omits_a_column_is_detected(dsn: str, fresh: dict[str, str]) -> None:
+    restore_release(dsn, "0.2.0")
+    scripts = {
+        name: script.replace(",\n    add column if not exists lease_until timestamptz", "")
+        for name, script in load_sql_scripts().items()
+    }
+    run_sql(dsn, f"set check_function_bodies = off; {build_install_sql(scripts)}")
+    assert list_differences(describe_schema(dsn), fresh) == ["column watermark.lease_until"]
+
+
+def test_comparison_detects_each_kind_of_difference(dsn: str) -> None:
+    install(dsn)
+    for statement, name in DAMAGE.items():
+        before = describe_schema(dsn)
+        run_sql(dsn, statement)
+        assert name in list_differences(before, describe_schema(dsn)), statement
+
+
+def test_incomplete_ledger_of_the_same_version_is_completed(dsn: str, fresh: dict[str, str]) -> None:
+    """A development build records the version before the version has all its tables and columns."""
+    restore_release(dsn, "0.3.0")
+    run_sql(dsn, "alter table effect drop conflict_saga; drop table worker_route; drop index saga_closed")
+    install(dsn)
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+async def test_installer_of_0_3_0_works_on_current_ledger(
+    dsn: str, fresh: dict[str, str], server: Server, tmp_path: Path
+) -> None:
+    """Both releases use version 5, so either may replace the functions of the other."""
+    install(dsn)
+    release = FOLDER / "rescind-0.3.0.zip"
+    program = "import sys, rescind.ledger as ledger; ledger.install(sys.argv[1]); print(ledger.__file__)"
+    printed = await asyncio.to_thread(
+        subprocess.check_output,
+        [sys.executable, "-c", program, dsn],
+        env=os.environ | {"PYTHONPATH": str(release)},
+        cwd=tmp_path,
+    )
+    assert printed.decode().startswith(str(release))
+    async with Ledger(server.dsn(DATABASE, "worker"), connections=1) as ledger:
+        await applied(ledger, at := EffectAddress("n/w/run", 0, "w/run/a", (1,)))
+        assert await state_of(ledger, at) == ("applied", "open")
+    install(dsn)
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+async def test_call_that_waits_for_an_upgrade_can_use_renamed_functions(
+    dsn: str, fresh: dict[str, str], server: Server
+) -> None:
+    """The call is in the old body of `begin` when the installation commits, and continues only after that."""
+    restore_release(dsn, "0.3.0")
+    scripts = load_sql_scripts() | {"pause": "select pg_advisory_xact_lock(1);"}
+    run_sql(
+        dsn,
+        "create function public.pause() returns trigger language plpgsql as"
+        " $$ begin perform pg_advisory_xact_lock(2); return new; end $$;"
+        "create trigger pause before insert on saga for each row execute function public.pause()",
+    )
+    at = EffectAddress("n/w/run", 0, "w/run/a", (1,))
+    async with Ledger(server.dsn(DATABASE, "worker"), connections=1) as ledger:
+        with psycopg.connect(dsn, autocommit=True) as control:
+            control.execute("select pg_advisory_lock(1), pg_advisory_lock(2)")
+            installing = asyncio.create_task(asyncio.to_thread(run_sql, dsn, build_install_sql(scripts)))
+            await eventually(lambda: count_backends(dsn, "wait_event = 'advisory'"))
+            calling = asyncio.create_task(applied(ledger, at))
+            await eventually(lambda: count_backends(dsn, "wait_event = 'relation'"))
+            control.execute("select pg_advisory_unlock(1)")
+            await eventually(lambda: installing.done() or count_backends(dsn, "wait_event = 'PgSleep'"))
+        await asyncio.gather(calling, installing)
+    run_sql(dsn, "drop function public.pause cascade")
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+def test_installation_on_current_ledger_locks_no_table(dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(installer._LOCK_RETRY_OPTIONS, "attempts", 1)
+    install(dsn)
+    with psycopg.connect(dsn, options="-c search_path=rescind") as writer:
+        writer.execute("lock table watermark, saga, effect, gate, journal in row exclusive mode")
+        install(f"{dsn}?options=-c%20lock_timeout%3D100")
+
+
+def test_every_sql_file_is_installed() -> None:
+    folder = Path(installer.__file__).parent
+    assert {path.relative_to(folder).as_posix() for path in folder.rglob("*.sql")} == set(load_sql_scripts())
