@@ -15,7 +15,7 @@ from temporalio import activity
 from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._declaration import ErrorTypes, get_adapter
 from rescind._core.adapters._undoable import undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
 from rescind._core.contract._tool import AnyTool, Risk, ToolOptions
@@ -85,10 +85,8 @@ def undoable_tool(
         raise ToolRefused(
             function.name, ["providers reject this name; use up to 64 letters, digits, _ and -"]
         )
-    if isinstance(refused, str):
-        raise ToolRefused(function.name, [f"refused takes a list; pass refused=[{refused!r}]"])
     name = name or f"function.{function.name.lower().replace('-', '_').lstrip('_')}"
-    refusals = {error if isinstance(error, str) else error.__name__ for error in refused}
+    refusals = ErrorTypes.read(function.name, "refused", refused)
     do = _adapt(
         function, function.build_signature(), lambda arguments: _check_call(function, arguments, refusals)
     )
@@ -165,7 +163,7 @@ def _adapt(
 
 @contextmanager
 def _check_call(
-    function: FrameworkFunction, arguments: dict[str, Any], refusals: Collection[str]
+    function: FrameworkFunction, arguments: dict[str, Any], refusals: ErrorTypes
 ) -> Generator[dict[str, Any]]:
     """Validate the arguments, and convert the errors that guarantee no effect to `Refused`."""
     try:
@@ -179,6 +177,6 @@ def _check_call(
     except Exception as error:
         types = {base.__name__ for base in type(error).__mro__}
         is_own_rejection = types & _ERRORS_FOR_THE_MODEL and not (error.__cause__ or error.__context__)
-        if is_own_rejection or types.intersection(refusals):
+        if is_own_rejection or any(map(refusals.has_class, type(error).__mro__)):
             raise Refused(error_message(error) or type(error).__name__) from None
         raise

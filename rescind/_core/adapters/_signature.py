@@ -1,4 +1,4 @@
-"""Maps the arguments and result of an existing activity to a tool's request and result."""
+"""Maps the arguments and result of an existing activity to a tool's request and result, and to its undo's arguments."""
 
 from __future__ import annotations
 
@@ -36,6 +36,14 @@ from rescind._core.contract._models import Request, Result
 from rescind._core.contract._sensitive import DeclaredAs
 from rescind._temporal_compat import get_activity_definition
 
+AnyFunction = Callable[..., Any]
+
+_NO_DEFAULT: Any = inspect.Parameter.empty
+
+UndoArgs = Callable[[Any, Any], Sequence[Any]]
+
+_USAGE = "pass undo_args=lambda args, result: [...]"
+
 _PAYLOAD_WRAPPER_KEY = "rescind.payload"
 """Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
 
@@ -53,10 +61,10 @@ def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
             return None
         case _:
             pass
-    return wrap_payload(payload)
+    return _wrap_payload(payload)
 
 
-def wrap_payload(payload: Payload) -> JsonValue:
+def _wrap_payload(payload: Payload) -> JsonValue:
     """Encode a payload as an opaque JSON value."""
     return {_PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
 
@@ -85,7 +93,7 @@ def get_payload_converter() -> PayloadConverter:
     return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
 
 
-class DecodableAs:
+class _DecodableAs:
     """Annotates a field whose JSON value must be convertible to `hint`, an activity's parameter or return type."""
 
     def __init__(self, hint: Any) -> None:
@@ -119,14 +127,9 @@ class DecodableAs:
         return value
 
 
-AnyFunction = Callable[..., Any]
-
-NO_DEFAULT: Any = inspect.Parameter.empty
-
-
 @dataclass(frozen=True)
 class ActivityParameter:
-    """A parameter of an activity, with its type and its default or `NO_DEFAULT`. `*args` is variadic."""
+    """A parameter of an activity, with its type and its default or `_NO_DEFAULT`. `*args` is variadic."""
 
     name: str
     kind: Any
@@ -156,7 +159,7 @@ class AdaptedSignature:
         declared = list(inspect.signature(target).parameters.values())
         if declared and not inspect.ismethod(target) and declared[0].name == "self":
             del declared[0]
-        if any(item.kind is item.KEYWORD_ONLY and item.default is NO_DEFAULT for item in declared):
+        if any(item.kind is item.KEYWORD_ONLY and item.default is _NO_DEFAULT for item in declared):
             problem = f"{get_function_name(function)} requires a keyword-only argument; make it positional"
             raise ToolRefused(activity_name, [problem])
         self.returns: Any = hints.get("return", Any)
@@ -175,7 +178,7 @@ class AdaptedSignature:
         fields: dict[str, Any] = {
             item.field: (
                 self._annotate(item.name, list[Any] if item.is_variadic else item.kind),
-                ... if item.default is NO_DEFAULT else defaults.get(item.field),
+                ... if item.default is _NO_DEFAULT else defaults.get(item.field),
             )
             for item in self.parameters.values()
         }
@@ -190,7 +193,7 @@ class AdaptedSignature:
         return create_model(f"{name}_result", __base__=_Result, __doc__=f"The result of {name}.", value=value)
 
     def _annotate(self, name: str, kind: Any) -> Any:
-        return Annotated[Any, DecodableAs(kind), DeclaredAs(self._annotations.get(name))]
+        return Annotated[Any, _DecodableAs(kind), DeclaredAs(self._annotations.get(name))]
 
     def encode_arguments(self, args: Sequence[Any], converter: PayloadConverter) -> dict[str, Any] | None:
         """Return the request fields of a call, or None if it has too many arguments."""
@@ -206,7 +209,7 @@ class AdaptedSignature:
         """Return the defaults by field, except those that cannot be read back, such as a sentinel or a client."""
         defaults: dict[str, JsonValue] = {}
         for item in self.parameters.values():
-            if item.default is not NO_DEFAULT:
+            if item.default is not _NO_DEFAULT:
                 with suppress(Exception):
                     value = encode_value(item.default, converter)
                     decode_value(value, item.kind, converter)
@@ -251,7 +254,7 @@ class AdaptedSignature:
         try:
             return self.result_type(value=encode_value(value, converter))
         except ValueError:
-            return self.result_type(value=wrap_payload(converter.to_payload(value)))
+            return self.result_type(value=_wrap_payload(converter.to_payload(value)))
 
     def decode_result(self, value: JsonValue) -> Any:
         """Decode a stored return value, without its type if it contradicts the annotation."""
@@ -306,21 +309,37 @@ def is_async(function: AnyFunction) -> bool:
 
 
 def count_accepted_arguments(function: AnyFunction) -> range:
-    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable.
+    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable."""
+    return _count_positional(_read_parameters(function, follow_wrapped=True))
 
-    The range is empty if the function requires a keyword-only argument.
+
+def can_take_arguments(function: AnyFunction, counts: range) -> bool:
+    """Return whether a function can be called with one of these numbers of positional arguments.
+
+    A decorator may supply parameters of the function that it wraps, so its own signature counts too.
     """
+    for follow_wrapped in (True, False):
+        items = _read_parameters(function, follow_wrapped=follow_wrapped)
+        accepted = _count_positional(items)
+        needs_keyword = any(item.kind is item.KEYWORD_ONLY and item.default is _NO_DEFAULT for item in items)
+        if not needs_keyword and max(accepted.start, counts.start) < min(accepted.stop, counts.stop):
+            return True
+    return False
+
+
+def _read_parameters(function: AnyFunction, *, follow_wrapped: bool) -> list[inspect.Parameter]:
     try:
-        parameters = inspect.signature(_get_call_target(function)).parameters
+        signature = inspect.signature(_get_call_target(function), follow_wrapped=follow_wrapped)
     except ValueError:  # some built-in functions have no signature
-        return range(sys.maxsize)
-    items = [item for item in parameters.values() if item.name != "self"]
-    if any(item.kind is item.KEYWORD_ONLY and item.default is NO_DEFAULT for item in items):
-        return range(0)
+        return [inspect.Parameter("args", inspect.Parameter.VAR_POSITIONAL)]
+    return [item for item in signature.parameters.values() if item.name != "self"]
+
+
+def _count_positional(items: Sequence[inspect.Parameter]) -> range:
     positional = [item for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
     is_variadic = any(item.kind is item.VAR_POSITIONAL for item in items)
     return range(
-        sum(item.default is NO_DEFAULT for item in positional),
+        sum(item.default is _NO_DEFAULT for item in positional),
         sys.maxsize if is_variadic else len(positional) + 1,
     )
 
@@ -329,11 +348,6 @@ def _get_call_target(function: Any) -> Any:
     is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
     is_partial = type(cast("object", function)) is functools.partial
     return cast("Any", function) if is_function or is_partial else function.__call__
-
-
-UndoArgs = Callable[[Any, Any], Sequence[Any]]
-
-_USAGE = "pass undo_args=lambda args, result: [...]"
 
 
 class CallArguments(SimpleNamespace):
@@ -351,7 +365,7 @@ def match_by_name(activity_name: str, forward: AdaptedSignature, undo: AnyFuncti
     parameters = AdaptedSignature(undo, activity_name).parameters.values()
     for item in parameters:
         source = forward.parameters.get(item.name)
-        if source is None and (item.default is NO_DEFAULT or item.is_variadic):
+        if source is None and (item.default is _NO_DEFAULT or item.is_variadic):
             problem = "which the activity does not take"
         elif source and (
             source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)
@@ -377,7 +391,7 @@ def find_undo_args_problem(
     undo_args: UndoArgs, forward: AdaptedSignature, undo: AnyFunction | str
 ) -> str | None:
     """Check `undo_args` with placeholders. A function that uses outside names could have effects, and is not run."""
-    if inspect.iscoroutinefunction(undo_args) or 2 not in count_accepted_arguments(undo_args):
+    if inspect.iscoroutinefunction(undo_args) or not can_take_arguments(undo_args, range(2, 3)):
         return f"undo_args must be a synchronous function with two parameters; {_USAGE}"
     if not _is_self_contained(undo_args):
         return None
@@ -390,7 +404,7 @@ def find_undo_args_problem(
                 f"undo_args reads args.{error.name}, but the parameters are ({', '.join(forward.parameters)})"
             )
         return None
-    if isinstance(undo, str) or count in count_accepted_arguments(undo):
+    if isinstance(undo, str) or can_take_arguments(undo, range(count, count + 1)):
         return None
     return f"undo_args returns {count} arguments, which the undo {get_function_name(undo)} does not accept"
 

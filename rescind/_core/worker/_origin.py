@@ -28,7 +28,7 @@ from rescind._core.adapters._activity_context import (
     forward_activity_id,
     override_info,
 )
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.ledger._operator_calls import OpenEffect
@@ -199,7 +199,7 @@ def build_origin(
         undo=build_undo_spec(tool).model_copy(update={"queue": info.task_queue}),
         risk=tool.risk,
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
-        parameters=tuple(tool.request_type.model_fields) if get_adapter(tool) else (),
+        parameters=get_step_kind(tool).list_parameters(),
         may_duplicate=may_duplicate,
         concurrent_steps=concurrent_steps,
     )

@@ -16,9 +16,8 @@ from typing import Any, cast
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json, to_jsonable_python
 
-from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._lookup import Baseline, dump_baseline
-from rescind._core.adapters._signature import get_payload_converter, get_set_fields
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._sensitive import track_secrets
@@ -95,13 +94,11 @@ def rename_parameters(tool: AnyTool, request: JsonValue, stored_names: Sequence[
 
 def add_defaults(tool: AnyTool, params: ForwardInput, call: Call[Any]) -> JsonValue:
     """Return the request with the defaults that this worker applies, so that a later release undoes the same call."""
-    adapter, request = get_adapter(tool), rename_parameters(tool, params.request, params.parameters)
-    defaults = (
-        adapter.signature.encode_defaults(get_payload_converter()) if adapter else dump_request(call.request)
-    )
-    if adapter and isinstance(request, dict) and isinstance(defaults, dict):
+    request = rename_parameters(tool, params.request, params.parameters)
+    defaults = get_step_kind(tool).encode_defaults()
+    if defaults is not None and isinstance(request, dict):
         return defaults | request
-    return _add_missing_fields(request, defaults, call.request)
+    return _add_missing_fields(request, dump_request(call.request), call.request)
 
 
 def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) -> JsonValue:
@@ -123,9 +120,8 @@ async def record_baseline(
     tool: AnyTool, runtime: WorkerRuntime, call: Call[Any], attempt: AttemptContext, *, limit: timedelta
 ) -> None:
     """Store what an `undoable` lookup finds before the call, unless the lookup uses the idempotency key."""
-    adapter = get_adapter(tool)
-    lookup = adapter.lookup if adapter else None
-    if lookup is None or lookup.is_keyed:
+    lookup = get_step_kind(tool).unkeyed_lookup
+    if lookup is None:
         return
     observe = lookup.observe if lookup.is_async else lookup.observe_blocking
     limit = min(limit / 2, tool.undo_timeout)
@@ -272,8 +268,7 @@ def read_receipt(tool: AnyTool, stored: StoredStep) -> Receipt[Any, Any]:
     call = read_call(tool, stored)
     with _explain_failure(tool, "result", UnreadableResultError):
         result = _parse(tool.result_type, strip_computed_fields(tool.result_type, stored.result))
-        if (adapter := get_adapter(tool)) and adapter.declared.undo_args:
-            _reject_renames(stored.result, {"value": adapter.signature.decode_result(result.value)})
+        _reject_renames(stored.result, get_step_kind(tool).decode_result(result))
     return make_receipt(tool, call, stored.before, result)
 
 
@@ -303,8 +298,7 @@ def read_call(tool: AnyTool, stored: StoredStep) -> Call[Any]:
     request = rename_parameters(tool, stored.request, stored.origin.parameters if stored.origin else ())
     with _explain_failure(tool, "request"):
         parsed = _parse(tool.request_type, request)
-        if adapter := get_adapter(tool):  # its model keeps the arguments as JSON
-            _reject_renames(request, adapter.signature.decode_arguments(get_set_fields(parsed)))
+        _reject_renames(request, get_step_kind(tool).decode_request(parsed))
         return make_call(tool, stored.key, parsed)
 
 

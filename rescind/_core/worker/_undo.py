@@ -15,11 +15,10 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.adapters._declaration import (
     ExplicitUndoCall,
     explicit_undo_call,
-    get_adapter,
-    is_declared_rejection,
 )
 from rescind._core.adapters._lookup import EffectRemains
 from rescind._core.adapters._signature import encode_value, get_payload_converter
+from rescind._core.adapters._step_kind import can_duplicate, get_step_kind
 from rescind._core.contract._errors import error_if_serializable, truncate_and_escape
 from rescind._core.contract._models import Absent, Applied, Call, Grade, Receipt, Repeat, Restoration, Unknown
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
@@ -30,8 +29,8 @@ from rescind._core.protocol._payloads import ExplicitUndoResult, FailedAttempt, 
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker import _runtime, _tool_values
 from rescind._core.worker._attempt import AttemptContext, forbid_before_image
-from rescind._core.worker._existing_activities import POSSIBLE_DUPLICATE_MESSAGE, can_duplicate
 from rescind._core.worker._failures import (
+    POSSIBLE_DUPLICATE_MESSAGE,
     TooLate,
     attempt_in_flight_error,
     get_tool_error_type,
@@ -71,7 +70,7 @@ class _UndoAttempt:
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.before: JsonValue = None
         self.max_attempts = params.last_try or tool.undo_retries.tries
-        self._has_called = self._has_compensated = False
+        self._is_retry = self._has_called = self._has_compensated = False
 
     async def run(self) -> Restoration:
         explicit = None if self.params.arguments is None else ExplicitUndoCall(self.params.arguments)
@@ -106,6 +105,7 @@ class _UndoAttempt:
                 return await self._validate_and_compensate(admission)
 
     async def _validate_and_compensate(self, admission: UndoGo) -> Restoration:
+        self._is_retry = admission.tries > 1
         if admission.tries > self.max_attempts:
             reason = f"{self.max_attempts} attempts were started and none reported success"
             await self._mark_stuck_without_call(admission, reason, None)
@@ -172,7 +172,7 @@ class _UndoAttempt:
                 raise PossibleDuplicate
             if not isinstance(lookup_result, Applied):
                 return restoration
-            if (adapter := get_adapter(self.tool)) and adapter.lookup and not adapter.lookup.is_keyed:
+            if get_step_kind(self.tool).unkeyed_lookup:
                 raise PossibleDuplicate  # the remaining effect may belong to another saga
             receipt = receipt.model_copy(update={"result": lookup_result.result})
             explicit_undo_call.set(None)  # the workflow's arguments name the first effect
@@ -193,9 +193,18 @@ class _UndoAttempt:
     async def _call_compensation(self, receipt: Receipt[Any, Any]) -> Restoration:
         assert self.tool.compensate is not None  # noqa: S101  (registered only for tools with a compensation)
         compensate = _runtime.with_fault_injection(self.tool.compensate)
-        restoration = await self.runtime.run_tool_function(
-            compensate, receipt, self._build_context(), limit=self._next_call_timeout()
-        )
+        try:
+            restoration = await self.runtime.run_tool_function(
+                compensate, receipt, self._build_context(), limit=self._next_call_timeout()
+            )
+        except Exception as error:
+            # A rejection such as "already refunded" says nothing about an earlier attempt whose response was lost.
+            is_rejected = not isinstance(error, Conflict) and _is_non_retryable(self.tool, error)
+            if not (is_rejected and self._is_retry and await self._is_effect_absent(receipt.call)):
+                raise
+            restoration = Restoration.unverified(
+                "a retry of the undo was rejected, and the lookup no longer finds the effect"
+            )
         self._has_compensated = True
         if not isinstance(restoration, Restoration):
             actual = type(restoration).__name__
@@ -294,7 +303,7 @@ class PossibleDuplicate(Refused):
 def _is_non_retryable(tool: AnyTool, error: Exception) -> bool:
     """Return True if the tool explicitly ruled out a retry. Client library errors may be transient and do not."""
     leaves = list(iter_leaf_errors(error))
-    if any(is_declared_rejection(tool, leaf) for leaf in leaves):
+    if any(map(get_step_kind(tool).is_rejection, leaves)):
         return True
     explicit = [leaf for leaf in leaves if isinstance(leaf, StatedEvidence | ApplicationError)]
     return any(not classify_error(leaf, None).try_again for leaf in explicit)

@@ -1,6 +1,7 @@
 """`rejected=` ends a call without an effect and without a retry, and proves nothing about earlier attempts."""
 
 import asyncio
+import functools
 from typing import Any
 
 import pytest
@@ -146,3 +147,56 @@ async def test_refused_call_is_retried_and_show_counts_its_attempts(app: App, le
 def test_invalid_rejected_list_is_a_declaration_error(kind: str, options: dict[str, Any]) -> None:
     with pytest.raises(ToolRefused, match=r"rejected|refused"):
         declare(kind, **options)
+
+
+@pytest.mark.parametrize("option", ["rejected", "refused"])
+def test_listed_class_does_not_match_another_class_of_the_same_name(option: str) -> None:
+    listed = type("NameTaken", (Exception,), {"__module__": "provider"})
+    imported_again = type("NameTaken", (Exception,), {"__module__": "provider"})
+    tool = undoable(Tenants.insert, undo=Tenants.delete, **{option: [listed]})
+    assert tool.proves(NameTaken()) is None
+    for error in (listed(), imported_again(), ApplicationError("taken", type="NameTaken")):
+        assert tool.proves(error).nothing_happened
+
+
+@pytest.mark.parametrize(("is_deleted", "outcome"), [(True, "Later"), (False, "UndoIncomplete")])
+async def test_rejected_retry_of_an_undo_is_stuck_only_if_the_effect_remains(
+    app: App, is_deleted: bool, outcome: str
+) -> None:
+    tenants = Tenants("")
+
+    @activity.defn
+    async def delete_once(name: str) -> None:
+        tenants.undo_attempts += 1
+        if is_deleted:
+            tenants.rows.discard(name)
+        raise ConnectionError("response lost") if tenants.undo_attempts == 1 else NameTaken("already deleted")
+
+    undoable(Tenants.insert, undo=delete_once, lookup=Tenants.find, rejected=[NameTaken])
+    async with app.serve(*tenants.activities, delete_once):
+        assert await app.run(in_saga(insert, fail=True)) == outcome
+    assert tenants.undo_attempts == 2
+
+
+async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(app: App) -> None:
+    tenants = Tenants("response lost")
+
+    def with_rows(function: Any) -> Any:
+        @functools.wraps(function)
+        async def call_with_rows(*args: Any) -> Any:
+            return await function(*args, rows=tenants.rows)
+
+        return call_with_rows
+
+    @with_rows
+    async def find(name: str, rows: set[str]) -> str | None:
+        return name if name in rows else None
+
+    @with_rows
+    async def delete(name: str, *, rows: set[str]) -> None:
+        rows.discard(name)
+
+    undoable(Tenants.insert, undo=delete, undo_args=lambda _, result: [result], lookup=find, idempotent=True)
+    async with app.serve(*tenants.activities):
+        assert await app.run(in_saga(insert, fail=True)) == "Later"
+    assert (tenants.attempts, tenants.rows) == (1, set())
