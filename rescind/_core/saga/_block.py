@@ -1,4 +1,4 @@
-"""The ways in which a saga ends: by leaving its block, by `rollback`, or because its workflow closes."""
+"""Ends a saga when its block exits, on `rollback` or when its workflow closes, and raises the outcome."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import NoReturn
 from weakref import WeakSet
 
@@ -21,31 +22,31 @@ from rescind._core.contract._errors import (
     StepFailed,
     UndoIncomplete,
     error_if_serializable,
-    get_failure_type,
-    raise_if_taken_over,
 )
 from rescind._core.contract._models import Grade
 from rescind._core.protocol._checkpoint import SagaCheckpoint
-from rescind._core.protocol._keys import parse_saga_id, seal_digest
-from rescind._core.protocol._payloads import SealInput
-from rescind._core.protocol._report import Outcome, SagaReport, sort_newest_first
-from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
-from rescind._core.saga import _exit, _preconditions, _scheduling
+from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.saga import _exit, _preconditions
 from rescind._core.saga._agent_frameworks import is_agent_stop_error
 from rescind._core.saga._concurrency import (
+    is_cancellation_handled,
+    mark_cancellation_handled,
     raise_if_evicted,
     redeliver_cancellation,
     run_shielded,
     wait_shielded,
 )
+from rescind._core.saga._locks import acquire_declared_locks
 from rescind._core.saga._patches import Marker, Patch
-from rescind._core.saga._scheduling import are_quick_steps_enabled, start_internal_activity
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
-from rescind._core.saga._unwind import make_record_from_effect, undo_step, unwind_child_saga, unwind_saga
-from rescind._temporal_compat import has_runnable_tasks
+from rescind._core.saga._unwind import unwind_child_saga, unwind_saga
 
 _MAX_LISTED_STEPS = 10
+
+enclosing_blocks = ContextVar[tuple["SagaBlock", ...]]("rescind_blocks", default=())
+"""The blocks that the current task is in or was created in, innermost last."""
 
 
 def raise_unwind_outcome(report: SagaReport, error: BaseException, raised: BaseException | None) -> None:
@@ -69,9 +70,8 @@ def _raise_saga_failure(report: SagaReport, error: BaseException) -> NoReturn:
             report,
         ) from error_if_serializable(error)
     undone = f"{_format_undone_count(report.tally.undone)}{_format_residue(report)}{_format_untracked_calls(report)}"
-    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(
-        error
-    )  # a retry gets new sagas only with keys
+    # A retry of the workflow gets new sagas only if they have keys.
+    can_retry = bool(parse_saga_id(report.saga).key) and _is_retryable(error)
     raise SagaUndone(f"{message}. {undone}", report, non_retryable=not can_retry) from error_if_serializable(
         error
     )
@@ -124,109 +124,6 @@ def _format_residue(report: SagaReport) -> str:
     return f", but residue remains: {'; '.join(residue[:_MAX_LISTED_STEPS])}{suffix}"
 
 
-async def seal_saga(context: SagaContext) -> BaseException | None:
-    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
-
-    A child saga is sealed with its root.
-    """
-    if dropped := await find_dropped_steps(context):
-        return SagaRefused(
-            f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
-            "every step before `saga.commit()`"
-        )
-    if context.parent is not None:
-        context.set_headline("done, as a child saga")
-        return None
-    was_cancelled = workflow.cancellation_reason() is not None
-    context.has_recorded_seal = must_record_before_seal(context)
-    if not context.has_recorded_seal:
-        await context.local_activities.end_task_if_required()
-    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
-    is_provisional = context.has_recorded_seal and (context.local_activities.was_used or not context.final)
-    final = context.final and not is_provisional
-    error = await _run_seal(context, "seal", final=final)
-    if error and await _undo_unclaimed_steps(context, error):
-        error = await _run_seal(context, "seal-2", final=final)
-    if error or not is_provisional:
-        return error
-    if not was_cancelled and workflow.cancellation_reason() is not None:
-        return asyncio.CancelledError(workflow.cancellation_reason())
-    return context.abort_cause or (await _run_seal(context, "commit", final=True) if context.final else None)
-
-
-def must_record_before_seal(context: SagaContext) -> bool:
-    """Return whether the seal must be a regular activity, which runs only once the history has the decision.
-
-    A local seal saves a workflow task, but Temporal can discard the task in which it ran. That is harmless only if the
-    seal can still be undone, every step is in the history, and no new event can send a repeated task elsewhere.
-    """
-    if context.key:
-        return True
-    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
-    # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
-    return (is_needed or workflow.unsafe.is_replaying()) and Marker.RECORD_BEFORE_SEAL.is_active()
-
-
-async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
-    keys = context.get_applied_keys()
-    context.set_headline("done")
-    params = SealInput(
-        saga=context.saga,
-        epoch=context.epoch,
-        digest=seal_digest(keys),
-        table=context.render_table("done"),
-        final=final,
-        untracked_calls=tuple(context.untracked_calls) if context.key and final else (),
-    )
-    context.closed = True
-    summary = f"done: {len(keys)} steps applied"
-    try:
-        if context.has_recorded_seal:
-            await start_internal_activity(SEAL_ACTIVITY, params, activity_id, summary)
-        else:
-            await _scheduling.start_seal_activity(params, summary)
-    # A local activity's failure is not wrapped in an ActivityError.
-    except (ActivityError, ApplicationError) as error:
-        raise_if_taken_over(error)
-        cause = error.cause if context.has_recorded_seal else None
-        return cause if isinstance(cause, ApplicationError) else error
-    return None
-
-
-async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
-    """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
-    is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
-    if not is_possible or not Patch.UNDO_UNCLAIMED_QUICK_STEPS.is_active():
-        return False
-    summary = "find the steps of a discarded workflow task"
-    unclaimed = await start_internal_activity(
-        FIND_UNCLAIMED_STEPS_ACTIVITY, context.make_unwind_input(), "unclaimed", summary
-    )
-    known = {record.step for record in context.records}
-    origin = "from a discarded workflow task"
-    records = [
-        make_record_from_effect(effect, origin) for effect in unclaimed.standing if effect.step not in known
-    ]
-    context.records += records
-    for record in sort_newest_first(records):
-        await undo_step(context, record, whole=False)
-    return bool(records)
-
-
-async def find_dropped_steps(context: SagaContext) -> list[str]:
-    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
-
-    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
-    """
-    is_possible = (
-        workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
-    )
-    if not context.key and not (is_possible and Patch.REJECT_UNAWAITED_STEPS.is_active()):
-        return []
-    await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
-    return context.starting_steps.get_dropped()
-
-
 _TAKEN_OVER = "taken over by another workflow"
 
 _runs_without_declarations = WeakSet[asyncio.AbstractEventLoop]()
@@ -247,8 +144,14 @@ class SagaBlock:
         is_outcome_unreported: Whether the block exited before its unwind, and so could not raise the outcome.
     """
 
-    def __init__(self, context: SagaContext, on_failure: Sequence[_exit.FailureNotifier | str] = ()) -> None:
-        self.context, self.on_failure = context, on_failure
+    def __init__(
+        self,
+        context: SagaContext,
+        on_failure: Sequence[_exit.FailureNotifier | str] = (),
+        locks: tuple[str, ...] = (),
+    ) -> None:
+        self.context, self.on_failure, self._locks = context, on_failure, locks
+        self._outer_blocks, self._was_cancellation_handled = tuple[SagaBlock, ...](), False
         self.owner: object = None
         self.handler: object = None
         self.on_ended: list[Callable[[], None]] = []
@@ -273,8 +176,21 @@ class SagaBlock:
         self._handover_reason = reason
         self.context.set_headline(reason)
 
+    async def enter(self) -> None:
+        """Make this the current task's saga, and wait for its declared locks."""
+        self._outer_blocks, self._was_cancellation_handled = (
+            enclosing_blocks.get(),
+            is_cancellation_handled.get(),
+        )
+        if self.context.key and (caught := sys.exception()) is not None and is_cancelled_exception(caught):
+            mark_cancellation_handled()  # this saga cleans up after the cancellation
+        enclosing_blocks.set((*(block for block in self._outer_blocks if not block.has_exited), self))
+        await acquire_declared_locks(self.context, self._locks)
+
     async def exit(self, error: BaseException | None) -> None:
         """Seal a committed saga or unwind a failed one. Do nothing on an eviction or continue-as-new."""
+        enclosing_blocks.set(self._outer_blocks)
+        is_cancellation_handled.set(self._was_cancellation_handled)
         raise_if_evicted()
         context = self.context
         context.starting_steps.has_block_exited = True
@@ -315,7 +231,9 @@ class SagaBlock:
     ) -> None:
         with self._ending():
             cause = (
-                action if isinstance(action, BaseException) else await run_shielded(seal_saga(self.context))
+                action
+                if isinstance(action, BaseException)
+                else await run_shielded(_exit.seal_saga(self.context))
             )
             if cause is None:
                 self.is_sealed = True

@@ -36,8 +36,8 @@ from rescind._core.protocol._report import Record, SagaReport
 from rescind._core.protocol._saga_activities import HAS_CHILD_CLOSED_ACTIVITY
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._concurrency import await_shielded
-from rescind._core.saga._patches import Patch
-from rescind._core.saga._scheduling import start_internal_activity
+from rescind._core.saga._scheduling import choose_id, start_internal_activity
+from rescind._core.saga._stack import push_step
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
 from rescind._temporal_compat import get_workflow_name
@@ -69,10 +69,12 @@ async def run_child_saga(
 ) -> ChildResultT:
     """Run a child saga, given its run method or workflow type, as a step. See `Saga.child` for the errors."""
     workflow_type = run if isinstance(run, str) else get_workflow_name(run)
-    record = context.push_step(name or workflow_type, "", f"child saga {workflow_type}")
+    record = context.make_record(name or workflow_type, "", f"child saga {workflow_type}")
     record.is_saga = True
+    push_step(context, record)
     owner = parse_saga_id(context.saga).short_name if context.key else workflow.info().workflow_id
-    child_id = id or _shorten_child_id(f"{owner}/{record.step}")
+    default_id = f"{owner}/{record.step}"
+    child_id = id or choose_id(shorten_id(default_id), default_id)
     with context.mark_running(record):
         with context.throttle.count_running():
             child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
@@ -84,11 +86,6 @@ async def run_child_saga(
         result_type: Any = Any if isinstance(run, str) else get_type_hints(run).get("return", Any)
         result: ChildResultT = TypeAdapter(result_type).validate_json(to_json(child_result.result))
         return result
-
-
-def _shorten_child_id(full_id: str) -> str:
-    short_id = shorten_id(full_id)
-    return short_id if short_id == full_id or Patch.SHORT_IDS.is_active() else full_id
 
 
 async def _execute_child_step(

@@ -1,28 +1,39 @@
-"""Handles the exit from a saga block: chooses between seal and unwind, and sends failure notices."""
+"""The exit from a saga block: the choice between seal and unwind, the seal, and the failure notices."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from enum import Enum
 from typing import Any, TypeAlias, cast
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError, ApplicationError, FailureError
+from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ActivityCancellationType
 
 from rescind._core._timings import TIMINGS
-from rescind._core.contract._errors import SagaTakenOver, get_cause_message, truncate_and_escape
+from rescind._core.contract._errors import (
+    SagaRefused,
+    SagaTakenOver,
+    get_cause_message,
+    get_failure_type,
+    raise_if_taken_over,
+    truncate_and_escape,
+)
 from rescind._core.contract._models import FrozenModel
-from rescind._core.contract._sensitive import mask_text
-from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, provider_key
-from rescind._core.protocol._payloads import InternalName, truncate_summary
+from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, provider_key, seal_digest
+from rescind._core.protocol._payloads import InternalName, SealInput, truncate_summary
 from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
 from rescind._core.saga._agent_frameworks import is_agent_stop_error
-from rescind._core.saga._patches import Patch
-from rescind._temporal_compat import get_activity_name
+from rescind._core.saga._patches import Marker, Patch
+from rescind._core.saga._scheduling import are_quick_steps_enabled, start_internal_activity
+from rescind._core.saga._stack import undo_in_reverse
+from rescind._core.saga._state import SagaContext
+from rescind._core.saga._unwind import make_record_from_effect
+from rescind._temporal_compat import get_activity_name, has_runnable_tasks
 from rescind.evidence._exception_utils import iter_leaf_errors
 
 
@@ -104,6 +115,108 @@ _NOTICE_RETRY_POLICY = RetryPolicy(
 )
 
 
+async def seal_saga(context: SagaContext) -> BaseException | None:
+    """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
+
+    A child saga is sealed with its root.
+    """
+    if dropped := await find_dropped_steps(context):
+        return SagaRefused(
+            f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
+            "every step before `saga.commit()`"
+        )
+    if context.parent is not None:
+        context.set_headline("done, as a child saga")
+        return None
+    was_cancelled = workflow.cancellation_reason() is not None
+    context.has_recorded_seal = must_record_before_seal(context)
+    if not context.has_recorded_seal:
+        await context.local_activities.end_task_if_required()
+    # A cancellation that was sent during quick steps arrives only with the seal's result, and must still win.
+    is_provisional = context.has_recorded_seal and (context.local_activities.was_used or not context.final)
+    final = context.final and not is_provisional
+    error = await _run_seal(context, "seal", final=final)
+    if error and await _undo_unclaimed_steps(context, error):
+        error = await _run_seal(context, "seal-2", final=final)
+    if error or not is_provisional:
+        return error
+    if not was_cancelled and workflow.cancellation_reason() is not None:
+        return asyncio.CancelledError(workflow.cancellation_reason())
+    return context.abort_cause or (await _run_seal(context, "commit", final=True) if context.final else None)
+
+
+def must_record_before_seal(context: SagaContext) -> bool:
+    """Return whether the seal must be a regular activity, which runs only once the history has the decision.
+
+    A local seal saves a workflow task, but Temporal can discard the task in which it ran. That is harmless only if the
+    seal can still be undone, every step is in the history, and no new event can send a repeated task elsewhere.
+    """
+    if context.key:
+        return True
+    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
+    # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
+    return (is_needed or workflow.unsafe.is_replaying()) and Marker.RECORD_BEFORE_SEAL.is_active()
+
+
+async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
+    keys = context.get_applied_keys()
+    context.set_headline("done")
+    params = SealInput(
+        saga=context.saga,
+        epoch=context.epoch,
+        digest=seal_digest(keys),
+        table=context.render_table("done"),
+        final=final,
+        untracked_calls=tuple(context.untracked_calls) if context.key and final else (),
+    )
+    context.closed = True
+    summary = f"done: {len(keys)} steps applied"
+    local = not context.has_recorded_seal  # one event, in the workflow task that completes the workflow
+    try:
+        await start_internal_activity(
+            SEAL_ACTIVITY, params, "seal" if local else activity_id, summary, local=local
+        )
+    # A local activity's failure is not wrapped in an ActivityError.
+    except (ActivityError, ApplicationError) as error:
+        raise_if_taken_over(error)
+        cause = None if local else error.cause
+        return cause if isinstance(cause, ApplicationError) else error
+    return None
+
+
+async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
+    """Undo the quick steps of a discarded workflow task that this run did not repeat. Return whether there were any."""
+    is_possible = get_failure_type(error) == "SealRefused" and are_quick_steps_enabled()
+    if not is_possible or not Patch.UNDO_UNCLAIMED_QUICK_STEPS.is_active():
+        return False
+    summary = "find the steps of a discarded workflow task"
+    unclaimed = await start_internal_activity(
+        FIND_UNCLAIMED_STEPS_ACTIVITY, context.make_unwind_input(), "unclaimed", summary
+    )
+    known = {record.step for record in context.records}
+    origin = "from a discarded workflow task"
+    records = [
+        make_record_from_effect(effect, origin) for effect in unclaimed.standing if effect.step not in known
+    ]
+    context.records += records
+    await undo_in_reverse(context, records, whole=False)
+    return bool(records)
+
+
+async def find_dropped_steps(context: SagaContext) -> list[str]:
+    """Return the steps that were started in the block, but that the commit or continue-as-new has overtaken.
+
+    Call it once per saga and run. The SDK's state decides only whether the marker is written, and replay follows that.
+    """
+    is_possible = (
+        workflow.unsafe.is_replaying() or has_runnable_tasks() or context.starting_steps.get_dropped()
+    )
+    if not context.key and not (is_possible and Marker.REJECT_UNAWAITED_STEPS.is_active()):
+        return []
+    await workflow.wait_condition(lambda: True)  # conditions are checked once no task can run
+    return context.starting_steps.get_dropped()
+
+
 class FailureNotice(FrozenModel):
     """The input of a saga's `on_failure` activities.
 
@@ -154,28 +267,3 @@ async def _send_failure_notice(notifier: FailureNotifier | str, number: int, not
         )
     except ActivityError as error:
         workflow.logger.error(f"failure notice {notice.key} was not delivered: {get_cause_message(error)}")
-
-
-def mask_error(error: BaseException, secrets: Collection[str]) -> None:
-    """Mask the messages of an error and of those in its traceback. They change in place, to keep their types."""
-    for linked in _iter_linked_errors(error) if secrets else ():
-        args = tuple(mask_text(arg, secrets) if isinstance(arg, str) else arg for arg in linked.args)
-        if args == linked.args:
-            continue
-        if isinstance(linked, FailureError):  # `message` has no setter
-            FailureError.__init__(linked, mask_text(linked.message, secrets), exc_args=args)
-        else:
-            BaseException.__init__(linked, *args)  # also works for a frozen dataclass
-
-
-def _iter_linked_errors(error: BaseException) -> Iterator[BaseException]:
-    pending: list[BaseException | None] = [error]
-    seen = set[int]()
-    while pending:
-        if (linked := pending.pop()) is None or id(linked) in seen:
-            continue
-        seen.add(id(linked))
-        yield linked
-        pending += (linked.__cause__, linked.__context__)
-        if isinstance(linked, BaseExceptionGroup):
-            pending += cast("BaseExceptionGroup[BaseException]", linked).exceptions

@@ -94,12 +94,8 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
 
     async def _roll_back(self, scope: SavepointScope, cause: BaseException | None) -> None:
         rollback = _roll_back_steps(self._context, scope.records, unless=lambda: scope.is_outer_rolled_back)
-        unresolved = await run_shielded(rollback)
-        if unresolved:
-            states = {record.step: _format_unresolved_state(record) for record in unresolved}
-            failure = RollbackIncomplete(states)
-            self._context.stop_reason = failure.message
-            raise failure from cause
+        if unresolved := await run_shielded(rollback):
+            raise _stop_saga(self._context, unresolved) from cause
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,11 +108,8 @@ class Mark:
 async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
     records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
-    unresolved = await run_shielded(_roll_back_steps(context, records))
-    if unresolved:
-        failure = RollbackIncomplete({record.step: _format_unresolved_state(record) for record in unresolved})
-        context.stop_reason = failure.message
-        raise failure
+    if unresolved := await run_shielded(_roll_back_steps(context, records)):
+        raise _stop_saga(context, unresolved)
     raise_if_cancelled()
     return sort_newest_first(records)
 
@@ -173,6 +166,13 @@ async def _roll_back_steps(
             await _read_undo_order(context, [record for record in page if not _is_cleared(record)])
             await _unwind.undo_in_order(context, page, whole=False, skip=_is_cleared)
     return [record for record in records if not has_no_outstanding_effect(record)]
+
+
+def _stop_saga(context: SagaContext, unresolved: list[Record]) -> RollbackIncomplete:
+    """Reject further steps and the commit, and return the error to raise."""
+    failure = RollbackIncomplete({record.step: _format_unresolved_state(record) for record in unresolved})
+    context.stop_reason = failure.message
+    return failure
 
 
 def _is_cleared(record: Record) -> bool:

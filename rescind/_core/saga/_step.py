@@ -1,4 +1,4 @@
-"""Runs one step, and settles it (determines whether it took effect) if its activity fails ambiguously."""
+"""One step: runs it, settles it (finds out whether it took effect) after a failure, and prepares its undo."""
 
 from __future__ import annotations
 
@@ -30,9 +30,12 @@ from rescind._core.protocol._payloads import (
     ForwardInput,
     SettleInput,
     StepResult,
+    UndoInput,
+    UndoSpec,
 )
 from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY, UNREGISTERED_FAILURE_TYPES
-from rescind._core.protocol._report import Record
+from rescind._core.protocol._report import Record, has_no_outstanding_effect
+from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling
 from rescind._core.saga._concurrency import await_shielded, is_workflow_cancelled, raise_if_evicted
@@ -149,7 +152,7 @@ async def execute_step(
 
     async def run_forward() -> StepResult:
         local = context.local_activities.should_run_locally(tool)
-        handle = _scheduling.start_forward_activity(tool, record, params, local=local)
+        handle = _scheduling.start_forward_activity(tool, params, record.summary, local=local)
         return await context.local_activities.await_activity(
             context.in_flight.wait_for_step(record.step, handle), name=tool.name, local=local
         )
@@ -170,7 +173,10 @@ async def settle_step(context: SagaContext, record: Record, *, failed: bool = Fa
     record.settlings += 1
     reversal, ref = record.reversal or UNKNOWN_TOOL_UNDO_SPEC, context.make_step_ref(record)
     ref = SettleInput(**ref.model_dump(), failed=True) if failed else ref
-    handle = _scheduling.start_settle_activity(record, reversal, ref, record.settlings, context.task_queue)
+    activity_id, summary = f"{record.step}/settle-{record.settlings}", f"determine outcome: {record.summary}"
+    handle = _scheduling.start_activity_with_undo_options(
+        reversal.settle, ref, StepResult, activity_id, summary, reversal=reversal, queue=context.task_queue
+    )
     result = await context.in_flight.wait_for_step(f"{record.step}/settle", handle)
     context.local_activities.reset_task_counters()
     if result.state is RecordState.APPLIED:
@@ -244,3 +250,49 @@ def _is_contract_violation(error: ActivityError) -> bool:
 def get_default_step_name(tool: str) -> str:
     """Return the last component of a dotted tool name."""
     return tool.rpartition(".")[2]
+
+
+async def run_on_step_queue(
+    context: SagaContext, record: Record, work: Callable[[], Awaitable[None]]
+) -> None:
+    """Run `work`, which settles or undoes the step, or escalate the step if no worker of its task queue can."""
+
+    async def run_with(undo: UndoSpec) -> None:
+        record.reversal = undo
+        await work()
+
+    queues = context.step_queues
+    if record.reversal is None:
+        await work()
+    elif escalated := await queues.run_or_escalate(context.make_step_ref(record), record.reversal, run_with):
+        context.set_state(record, escalated.state, error=escalated.why)
+        if queues.is_unserved(context.task_queue):
+            context.task_queue = None  # store the report on this workflow's queue
+
+
+async def mark_not_undoable(context: SagaContext, record: Record, params: UndoInput) -> None:
+    """Mark a step that has no compensation as stuck, also in the ledger."""
+    activity_id, summary = f"{record.step}/give-up", f"can't be undone: {record.summary}"
+    await start_internal_activity(MARK_STUCK_ACTIVITY, params, activity_id, summary, queue=context.task_queue)
+    missing = f"no worker on the step's task queue has the tool {record.tool!r}"
+    context.set_state(
+        record, RecordState.STUCK, error="the step is irreversible" if record.reversal else missing
+    )
+
+
+def needs_undo(record: Record, *, whole: bool) -> bool:
+    """Return whether a settled step's compensation must run. A partial rollback also verifies no-ops."""
+    if record.state is RecordState.STUCK:
+        return not record.undoings  # after exhausted attempts or a conflict, an operator must decide
+    if record.state not in (RecordState.APPLIED, RecordState.UNDOING):
+        return False
+    must_verify_no_op = not whole and record.reversal is not None and record.reversal.compensate is not None
+    return not has_no_outstanding_effect(record) or must_verify_no_op
+
+
+def log_undo_result(record: Record) -> None:
+    """Log that a step was undone, or that it needs an operator."""
+    if not has_no_outstanding_effect(record):
+        workflow.logger.error(f"{record.step} is {record.state.value} and needs an operator: {record.error}")
+    elif record.restoration is not None:
+        workflow.logger.warning(f"{record.step} is undone, restoration {record.restoration.grade.value}")

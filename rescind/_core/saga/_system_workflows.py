@@ -34,7 +34,7 @@ from rescind._core.protocol._system_workflows import (
     undo_id,
 )
 from rescind._core.saga._child import wait_for_child
-from rescind._core.saga._patches import Patch
+from rescind._core.saga._scheduling import choose_id
 from rescind._core.saga._state import SagaContext
 
 _MAX_START_ATTEMPTS = 3
@@ -50,9 +50,7 @@ _LEGACY_MAX_ID_BYTES = 900
 
 
 def _choose_workflow_id(make_id: Callable[[str, int], str], saga: str) -> str:
-    """Return a system workflow's ID, keeping the longer legacy ID when replaying a run that used it."""
-    legacy_id, short_id = make_id(saga, _LEGACY_MAX_ID_BYTES), make_id(saga, MAX_ID_BYTES)
-    return short_id if short_id == legacy_id or Patch.SHORT_IDS.is_active() else legacy_id
+    return choose_id(make_id(saga, MAX_ID_BYTES), make_id(saga, _LEGACY_MAX_ID_BYTES))
 
 
 async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -> None:

@@ -23,15 +23,15 @@ from rescind._core.protocol._checkpoint import (
     SagaCheckpoint,
     encode_header,
 )
-from rescind._core.saga._block import SagaBlock, find_dropped_steps, raise_if_incomplete, wait_for_blocks
+from rescind._core.saga._block import SagaBlock, enclosing_blocks, raise_if_incomplete, wait_for_blocks
 from rescind._core.saga._child import ChildSagaResult
 from rescind._core.saga._concurrency import is_cancellation_handled, raise_if_evicted, wait_shielded
+from rescind._core.saga._exit import find_dropped_steps
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._preconditions import log_paused_saga, measure_json_bytes
 from rescind._core.saga._registry import (
     SagaRegistry,
     current_handler,
-    enclosing_blocks,
     ensure_registry,
     find_registry,
     find_unkeyed_block,

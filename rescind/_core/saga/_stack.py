@@ -1,0 +1,101 @@
+"""The saga pattern itself: a stack of steps, a `finally` around the block, and a loop that undoes them in reverse.
+
+The `finally` reaches the loop through `SagaBlock.exit` and `unwind_saga`. They first wait for the running steps and
+record the decision in the ledger, and afterwards store the report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError
+
+from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
+from rescind._core.contract._models import Restoration
+from rescind._core.protocol._payloads import UndoInput
+from rescind._core.protocol._report import Record, sort_newest_first
+from rescind._core.protocol._states import CLEARED_STATES, RecordState
+from rescind._core.saga import _scheduling, _step
+from rescind._core.saga._state import SagaContext
+
+if TYPE_CHECKING:
+    from rescind._core.saga._block import SagaBlock
+
+
+def push_step(context: SagaContext, record: Record) -> None:
+    """Push a step before its activity is scheduled, so that it is undone even if its response is lost."""
+    context.records.append(record)
+    context.announce_step(record)
+
+
+@asynccontextmanager
+async def run_block(block: SagaBlock) -> AsyncGenerator[None]:
+    """Run the body of `async with Saga()`."""
+    error: BaseException | None = None
+    try:
+        await block.enter()
+        yield
+    except BaseException as raised:  # `sys.exception()` would also return one that the caller is handling
+        error = raised
+        raise
+    finally:
+        if not isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
+            await block.exit(error)  # seals after a commit, and calls `undo_in_reverse` after a failure
+
+
+async def undo_in_reverse(context: SagaContext, stack: Iterable[Record], *, whole: bool) -> None:
+    """Undo the steps, last started first. `whole` is False if the saga stays open, as after a savepoint."""
+    for record in sort_newest_first(stack):
+        if record.state not in CLEARED_STATES:
+            await undo_step(context, record, whole=whole)
+
+
+async def undo_step(context: SagaContext, record: Record, *, whole: bool, allow_local: bool = True) -> None:
+    """Undo one step. If that fails, leave the step to an operator and return, so that the loop continues."""
+
+    async def settle_and_compensate() -> None:
+        if record.state is RecordState.INTENDED:  # the step may or may not have taken effect
+            await _step.settle_step(context, record)
+        if _step.needs_undo(record, whole=whole):
+            await _run_compensation(context, record, whole=whole, allow_local=allow_local)
+
+    try:
+        await _step.run_on_step_queue(context, record, settle_and_compensate)
+    except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
+        raise_if_taken_over(error)
+        state = RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
+        context.set_state(record, state, error=get_cause_message(error))
+    _step.log_undo_result(record)
+
+
+async def _run_compensation(context: SagaContext, record: Record, *, whole: bool, allow_local: bool) -> None:
+    undo, params = record.reversal, UndoInput(**context.make_step_ref(record).model_dump(), whole=whole)
+    if undo is None or undo.compensate is None:
+        await _step.mark_not_undoable(context, record, params)
+        return
+    record.undoings += 1
+    context.set_state(record, RecordState.UNDOING)
+    local = allow_local and context.local_activities.should_undo_locally(undo, context.task_queue)
+    handle = _scheduling.start_saga_activity(
+        undo.compensate,
+        params,
+        Restoration,
+        activity_id=f"{record.step}/undo" + (f"-{record.undoings}" if record.undoings > 1 else ""),
+        summary=f"undo: {record.summary}",
+        # The backoff is the tool's `undo_retries`. The ledger counts the attempts, so that its own outage uses none,
+        # and the activity fails as non-retryable after the last one.
+        retries=RetryPolicy(
+            initial_interval=timedelta(seconds=undo.first_wait),
+            maximum_interval=timedelta(seconds=undo.longest_wait),
+        ),
+        local=local,
+        **_scheduling.get_undo_options(undo, context.task_queue),
+    )
+    record.restoration = await context.local_activities.await_activity(
+        handle, name=undo.compensate, local=local
+    )
+    context.set_state(record, RecordState.UNDONE)
