@@ -1,4 +1,4 @@
-"""Resolves the encryption settings and applies them to a Temporal data converter."""
+"""Resolves the encryption settings and applies them to a data converter's payloads and failure messages."""
 
 from __future__ import annotations
 
@@ -26,60 +26,6 @@ from temporalio.converter import (
 )
 
 from rescind._core.encryption._keys import DIGEST_KEY_ID, EncryptionError, KeyRing, StrictKeyRing, parse_keys
-
-
-@functools.cache
-def with_encoded_messages(base: type[FailureConverter]) -> type[FailureConverter]:
-    """Return a failure converter class that behaves like `base` and leaves no message in plain text."""
-    if base in (DefaultFailureConverter, DefaultFailureConverterWithEncodedAttributes):
-        return DefaultFailureConverterWithEncodedAttributes
-    return base if issubclass(base, _EncodedMessages) else type(base.__name__, (_EncodedMessages, base), {})
-
-
-class _EncodedMessages:
-    """A mixin for an application's own failure converter, in the format of Temporal's encoding converter."""
-
-    def to_failure(
-        self, exception: BaseException, payload_converter: PayloadConverter, failure: Failure
-    ) -> None:
-        base: Any = super()
-        base.to_failure(exception, payload_converter, failure)
-        for cause in _iter_failures(failure):
-            if not cause.HasField("encoded_attributes"):
-                attributes = {"message": cause.message, "stack_trace": cause.stack_trace}
-                cause.encoded_attributes.CopyFrom(payload_converter.to_payload(attributes))
-            cause.message, cause.stack_trace = "Encoded failure", ""
-
-    def from_failure(self, failure: Failure, payload_converter: PayloadConverter) -> Any:
-        base: Any = super()
-        restored = Failure.FromString(failure.SerializeToString())
-        for cause in _iter_failures(restored):
-            with suppress(KeyError, TypeError):  # no attributes, or the application's own format
-                attributes = payload_converter.from_payload(cause.encoded_attributes)
-                cause.message, cause.stack_trace = attributes["message"], attributes["stack_trace"]
-        return base.from_failure(restored, payload_converter)
-
-
-async def decode_failure_messages(failure: Failure, converter: DataConverter) -> None:
-    """Restore, in place, the messages of a raw failure from a history or a description. Details stay encoded."""
-    for cause in _iter_failures(failure):
-        if cause.HasField("encoded_attributes"):
-            with suppress(Exception):  # without the key, the message stays "Encoded failure"
-                cause.message = (await converter.decode([cause.encoded_attributes]))[0]["message"]
-
-
-def _iter_failures(failure: Failure) -> Iterator[Failure]:
-    yield failure
-    while failure.HasField("cause"):
-        failure = failure.cause
-        yield failure
-
-
-def get_workflow_converter(client: Client, workflow_id: str) -> DataConverter:
-    """Return the client's data converter for the payloads of a workflow."""
-    context = WorkflowSerializationContext(namespace=client.namespace, workflow_id=workflow_id)
-    return client.data_converter.with_context(context)
-
 
 _SWITCH_VALUES = {"": None, "1": True, "true": True, "0": False, "false": False}
 
@@ -134,7 +80,7 @@ class EncryptionConfig:
         converter = converter or DataConverter.default
         codec = self.build_codec(converter.payload_codec)
         if self.is_enabled:
-            failures = with_encoded_messages(converter.failure_converter_class)
+            failures = _with_encoded_messages(converter.failure_converter_class)
             return replace(converter, payload_codec=codec, failure_converter_class=failures)
         return converter if codec is converter.payload_codec else replace(converter, payload_codec=codec)
 
@@ -143,11 +89,17 @@ class EncryptionConfig:
         if not self.is_enabled:
             return
         codec, failures = converter.payload_codec, converter.failure_converter_class
-        if self.build_codec(codec) != codec or with_encoded_messages(failures) is not failures:
+        if self.build_codec(codec) != codec or _with_encoded_messages(failures) is not failures:
             raise EncryptionError(
                 "A later plugin replaced the payload codec or the failure converter, so data would be stored in plain "
                 "text. Nothing was started. Put RescindPlugin last among the client's plugins."
             )
+
+
+def get_workflow_converter(client: Client, workflow_id: str) -> DataConverter:
+    """Return the client's data converter for the payloads of a workflow."""
+    context = WorkflowSerializationContext(namespace=client.namespace, workflow_id=workflow_id)
+    return client.data_converter.with_context(context)
 
 
 def get_key_fingerprints(codec: PayloadCodec | None) -> tuple[str, ...]:
@@ -206,3 +158,50 @@ class _ContextualCodec(_LayeredCodec, WithSerializationContext):
             if isinstance(inner, WithSerializationContext)
             else self
         )
+
+
+@functools.cache
+def _with_encoded_messages(base: type[FailureConverter]) -> type[FailureConverter]:
+    """Return a failure converter class that behaves like `base` and leaves no message in plain text."""
+    if base in (DefaultFailureConverter, DefaultFailureConverterWithEncodedAttributes):
+        return DefaultFailureConverterWithEncodedAttributes
+    return base if issubclass(base, _EncodedMessages) else type(base.__name__, (_EncodedMessages, base), {})
+
+
+class _EncodedMessages:
+    """A mixin for an application's own failure converter, in the format of Temporal's encoding converter."""
+
+    def to_failure(
+        self, exception: BaseException, payload_converter: PayloadConverter, failure: Failure
+    ) -> None:
+        base: Any = super()
+        base.to_failure(exception, payload_converter, failure)
+        for cause in _iter_failures(failure):
+            if not cause.HasField("encoded_attributes"):
+                attributes = {"message": cause.message, "stack_trace": cause.stack_trace}
+                cause.encoded_attributes.CopyFrom(payload_converter.to_payload(attributes))
+            cause.message, cause.stack_trace = "Encoded failure", ""
+
+    def from_failure(self, failure: Failure, payload_converter: PayloadConverter) -> Any:
+        base: Any = super()
+        restored = Failure.FromString(failure.SerializeToString())
+        for cause in _iter_failures(restored):
+            with suppress(KeyError, TypeError):  # no attributes, or the application's own format
+                attributes = payload_converter.from_payload(cause.encoded_attributes)
+                cause.message, cause.stack_trace = attributes["message"], attributes["stack_trace"]
+        return base.from_failure(restored, payload_converter)
+
+
+async def decode_failure_messages(failure: Failure, converter: DataConverter) -> None:
+    """Restore, in place, the messages of a raw failure from a history or a description. Details stay encoded."""
+    for cause in _iter_failures(failure):
+        if cause.HasField("encoded_attributes"):
+            with suppress(Exception):  # without the key, the message stays "Encoded failure"
+                cause.message = (await converter.decode([cause.encoded_attributes]))[0]["message"]
+
+
+def _iter_failures(failure: Failure) -> Iterator[Failure]:
+    yield failure
+    while failure.HasField("cause"):
+        failure = failure.cause
+        yield failure

@@ -1,4 +1,4 @@
-"""Named AES-256-GCM keys as a Temporal payload codec."""
+"""Named AES-256-GCM keys as Temporal payload codecs, and the errors for a missing or wrong key."""
 
 from __future__ import annotations
 
@@ -15,13 +15,18 @@ from temporalio.api.common.v1 import Payload
 from temporalio.converter import PayloadCodec, SerializationContext, WithSerializationContext
 
 DIGEST_KEY_ID = "digest"
-ENCRYPTED_ENCODING = b"binary/rescind-encrypted"
+_ENCRYPTED_ENCODING = b"binary/rescind-encrypted"
 
 _KEY_ENTRY = re.compile(r"([A-Za-z0-9._-]{1,32}):([A-Za-z0-9+/_-]{43})=?")
 _SALT_BYTES, _NONCE_BYTES = 16, 12
 
 _MESSAGES_PER_SALT = 2**24
 """Random nonces are safe for 2**32 messages per key, so payloads are encrypted under short-lived derived keys."""
+
+
+_REJECTED_ENCODING = b"binary/rescind-rejected"
+_SCOPE_KEY = "rescind-workflow"
+_SWEEP_PREFIX = "rescind-sweep"  # a schedule passes its input and last result to workflows with different IDs
 
 
 class EncryptionError(ValueError):
@@ -98,7 +103,7 @@ class KeyRing(PayloadCodec):
             self._salt, self._message_count = os.urandom(_SALT_BYTES), 0
         key_id, salt, nonce = self._current_id.encode(), self._salt, os.urandom(_NONCE_BYTES)
         data = self._derive_cipher(self._current_id, salt).encrypt(nonce, payload.SerializeToString(), key_id)
-        metadata = {"encoding": ENCRYPTED_ENCODING, "encryption-key-id": key_id}
+        metadata = {"encoding": _ENCRYPTED_ENCODING, "encryption-key-id": key_id}
         return Payload(metadata=metadata, data=salt + nonce + data)
 
     def _decrypt(self, payload: Payload) -> Payload:
@@ -113,45 +118,6 @@ class KeyRing(PayloadCodec):
                 f"The key {key_id!r} does not decrypt a value that carries its ID: the key differs or the value is "
                 "damaged. Nothing was changed. Restore the original key in RESCIND_KEYS or RescindPlugin(keys=...)."
             ) from None
-
-
-def is_encrypted(payload: Payload) -> bool:
-    """Return whether a `KeyRing` encrypted the payload."""
-    return payload.metadata.get("encoding") == ENCRYPTED_ENCODING
-
-
-def make_missing_key_error(payload: Payload) -> EncryptionError:
-    """Build the error for a payload that this process cannot decrypt."""
-    if is_encrypted(payload):
-        return EncryptionError(
-            f"A value is encrypted with the key {_get_key_id(payload)!r}, which this process does not have. Nothing "
-            "was lost. Add the key to RESCIND_KEYS or RescindPlugin(keys=...)."
-        )
-    return EncryptionError(
-        "A value is encrypted with the application's payload codec, which this process does not have. Nothing was "
-        "lost. Give the client that codec, or set RESCIND_CODEC=module:name."
-    )
-
-
-def explain_encryption_error(error: BaseException) -> str | None:
-    """Return a message for operators if a missing or invalid key caused the error."""
-    for cause in (error, error.__cause__):
-        if isinstance(cause, EncryptionError):
-            return str(cause)
-        if isinstance(cause, KeyError) and ENCRYPTED_ENCODING.decode() in str(
-            cause
-        ):  # a client without a codec
-            return "Temporal holds encrypted data, and this process has no keys. Nothing was lost. Set RESCIND_KEYS."
-    return None
-
-
-def _get_key_id(payload: Payload) -> str:
-    return payload.metadata.get("encryption-key-id", b"").decode(errors="replace")
-
-
-_REJECTED_ENCODING = b"binary/rescind-rejected"
-_SCOPE_KEY = "rescind-workflow"
-_SWEEP_PREFIX = "rescind-sweep"  # a schedule passes its input and last result to workflows with different IDs
 
 
 class StrictKeyRing(PayloadCodec, WithSerializationContext):
@@ -204,3 +170,36 @@ class StrictKeyRing(PayloadCodec, WithSerializationContext):
                 if scope is None or self._scope in (None, scope):
                     return plain
         return Payload(metadata={"encoding": _REJECTED_ENCODING})
+
+
+def is_encrypted(payload: Payload) -> bool:
+    """Return whether a `KeyRing` encrypted the payload."""
+    return payload.metadata.get("encoding") == _ENCRYPTED_ENCODING
+
+
+def make_missing_key_error(payload: Payload) -> EncryptionError:
+    """Build the error for a payload that this process cannot decrypt."""
+    if is_encrypted(payload):
+        return EncryptionError(
+            f"A value is encrypted with the key {_get_key_id(payload)!r}, which this process does not have. Nothing "
+            "was lost. Add the key to RESCIND_KEYS or RescindPlugin(keys=...)."
+        )
+    return EncryptionError(
+        "A value is encrypted with the application's payload codec, which this process does not have. Nothing was "
+        "lost. Give the client that codec, or set RESCIND_CODEC=module:name."
+    )
+
+
+def explain_encryption_error(error: BaseException) -> str | None:
+    """Return a message for operators if a missing or invalid key caused the error."""
+    for cause in (error, error.__cause__):
+        if isinstance(cause, EncryptionError):
+            return str(cause)
+        # A client without a codec finds no converter for the encoding.
+        if isinstance(cause, KeyError) and _ENCRYPTED_ENCODING.decode() in str(cause):
+            return "Temporal holds encrypted data, and this process has no keys. Nothing was lost. Set RESCIND_KEYS."
+    return None
+
+
+def _get_key_id(payload: Payload) -> str:
+    return payload.metadata.get("encryption-key-id", b"").decode(errors="replace")

@@ -155,11 +155,8 @@ class LoginVerifier:
                 configuration = (await client.get(url)).raise_for_status().json()
                 if configuration["issuer"] != self._login.issuer:
                     return f"it calls itself {configuration['issuer']!r}"
-                keys = (
-                    (await client.get(require_secure_url(configuration["jwks_uri"])))
-                    .raise_for_status()
-                    .json()
-                )
+                keys_url = require_secure_url(configuration["jwks_uri"])
+                keys = (await client.get(keys_url)).raise_for_status().json()
                 self._configuration, self._keys = configuration, [dict(key) for key in keys["keys"]]
         except (httpx.HTTPError, TimeoutError, ValueError, KeyError, TypeError) as error:
             return f"{type(error).__name__}: {str(error).partition(chr(10))[0]}"

@@ -22,7 +22,7 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import PolicyError, ProofRejected
 from rescind._core.protocol._operator_input import OperatorName
 
-POLICY_VARIABLE = "RESCIND_OPERATORS"
+_POLICY_VARIABLE = "RESCIND_OPERATORS"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         Raises:
             PolicyError: The file is unreadable or invalid.
         """
-        source = os.environ.get(POLICY_VARIABLE) or None if path is None else path
+        source = os.environ.get(_POLICY_VARIABLE) or None if path is None else path
         if source is None:
             return None
         try:

@@ -15,7 +15,7 @@ from rescind._core.identity._statement import Statement
 from rescind._core.protocol._operator_input import Proof
 
 SSH_SIGNATURE_PREFIX = "-----BEGIN SSH SIGNATURE-----"
-KEY_VARIABLE = "RESCIND_SSH_KEY"
+_KEY_VARIABLE = "RESCIND_SSH_KEY"
 
 _NAMESPACE = "rescind"
 """Separates these signatures from those that the same key makes for git or files."""
@@ -35,7 +35,7 @@ def sign_statement(statement: Statement, key: str | os.PathLike[str] | None = No
     Raises:
         SigningError: There is no key, or `ssh-keygen` failed.
     """
-    key_file = Path(key or os.environ.get(KEY_VARIABLE) or _find_default_key()).expanduser().absolute()
+    key_file = Path(key or os.environ.get(_KEY_VARIABLE) or _find_default_key()).expanduser().absolute()
     with tempfile.TemporaryDirectory() as folder:
         message = Path(folder, "statement")  # on standard input, it would prevent the passphrase prompt
         message.write_bytes(statement.text.encode())
@@ -55,7 +55,7 @@ def _find_default_key() -> Path:
         for path in (Path.home() / ".ssh" / name, Path.home() / ".ssh" / f"{name}.pub"):
             if path.is_file():
                 return path
-    raise SigningError(f"found no SSH key in ~/.ssh; pass --key or set {KEY_VARIABLE}")
+    raise SigningError(f"found no SSH key in ~/.ssh; pass --key or set {_KEY_VARIABLE}")
 
 
 def require_ssh_keygen() -> None:

@@ -16,7 +16,7 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import ProofRejected
 from rescind._core.protocol._system_workflows import UndoSagaInput
 
-PROOF_LIFETIME = timedelta(minutes=10)
+_PROOF_LIFETIME = timedelta(minutes=10)
 CLOCK_TOLERANCE = timedelta(minutes=1)
 
 
@@ -99,5 +99,5 @@ def require_fresh(statement: Statement, now: datetime) -> None:
     """Raise `ProofRejected` unless the statement was issued shortly before `now`."""
     if statement.issued_at - now > CLOCK_TOLERANCE:
         raise ProofRejected("the proof is dated in the future; correct the signer's clock")
-    if now - statement.issued_at > PROOF_LIFETIME:
+    if now - statement.issued_at > _PROOF_LIFETIME:
         raise ProofRejected("the proof has expired; submit the decision again")

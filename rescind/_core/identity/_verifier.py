@@ -31,6 +31,5 @@ class ProofVerifier:
             return await asyncio.to_thread(verify_ssh_signature, self.policy, proof), IdentityMethod.SSH
         if self._logins is None:
             raise ProofRejected("the proof is not an SSH signature, and the operator policy has no login")
-        return await self._logins.verify(
-            proof.signature, nonce=statement.nonce, now=now
-        ), IdentityMethod.LOGIN
+        operator = await self._logins.verify(proof.signature, nonce=statement.nonce, now=now)
+        return operator, IdentityMethod.LOGIN

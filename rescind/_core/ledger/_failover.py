@@ -1,4 +1,4 @@
-"""Ledger calls that notice a failover and restore the writes that it lost."""
+"""Ledger calls that detect a restored backup or a failover, and restore the writes that it lost."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -8,12 +8,7 @@ from typing import NamedTuple
 from pydantic import BaseModel, JsonValue
 
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    object_decoder,
-    single_value_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection
 from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import EffectAddress
@@ -101,93 +96,6 @@ class IncompleteEffect:
     request: StoredJson
 
 
-_DECODE_STATUS: ResultDecoder[TimelineStatus] = object_decoder(TimelineStatus)
-_DECODE_CHANGED: ResultDecoder[bool] = single_value_decoder(bool)
-_DECODE_STATES: ResultDecoder[dict[str, RecordState]] = object_decoder(dict[str, RecordState])
-_DECODE_INCOMPLETE: ResultDecoder[list[IncompleteEffect]] = single_value_decoder(list[IncompleteEffect])
-
-
-class FailoverCalls(LedgerConnection):
-    """Repairs a ledger after a failover. Each `restore_*` method returns whether a write was missing."""
-
-    async def watch_timeline(self, namespace_id: str, worker: str | None = None) -> TimelineStatus:
-        """Check for a failover. A `worker` also records the timeline, or competes for a ten-second repair lease."""
-        return await self._call_function(_DECODE_STATUS, "watch_timeline", namespace_id, worker)
-
-    async def force_repair(self, namespace_id: str, since: timedelta, who: str) -> None:
-        """Pause the sagas as if a failover had lost the writes of the last `since`, and take the repair lease."""
-        await self._call_function(_DECODE_CHANGED, "force_repair", namespace_id, since.total_seconds(), who)
-
-    async def finish_repair(self, namespace_id: str, timeline: str | None, who: str) -> bool:
-        """Resume the sagas. Return False if the database has failed over again since `timeline`."""
-        return await self._call_function(_DECODE_CHANGED, "finish_repair", namespace_id, timeline, who)
-
-    async def report_attempts(self, attempts: Sequence[ActivityAttempt]) -> None:
-        """Record attempts that the repair need not doubt, because they made no call or have been restored."""
-        if attempts:
-            await self._call_function(
-                _DECODE_CHANGED, "report_attempts", *map(list, zip(*attempts, strict=True))
-            )
-
-    async def effect_states(self, keys: Iterable[str]) -> dict[str, RecordState]:
-        """Return the states of those effects that have a row."""
-        return await self._call_function(_DECODE_STATES, "effect_states", list(keys))
-
-    async def restore_attempt(
-        self, at: EffectAddress, step: RestoredStep, before: Sequence[JsonValue]
-    ) -> bool:
-        """Restore an attempt that this worker ran. `before` holds its before-image, if it has one."""
-        image = encode_jsonb(before[0]) if before else None
-        return await self._call_function(_DECODE_CHANGED, "restore_attempt", *_encode_step(at, step), image)
-
-    async def restore_step(self, at: EffectAddress, step: RestoredStep) -> bool:
-        """Bring an effect up to the state that the histories show."""
-        result = encode_optional_jsonb(step.result)
-        return await self._call_function(_DECODE_CHANGED, "restore_step", *_encode_step(at, step), result)
-
-    async def restore_saga(
-        self,
-        saga: str,
-        state: SagaState,
-        *,
-        epoch: int = 0,
-        owner: str | None = None,
-        part: Iterable[str] = (),
-        requester: Identity | None = None,
-    ) -> bool:
-        """Restore a seal, a commit or the start of an unwind, or a claim by `owner`."""
-        return await self._call_function(
-            _DECODE_CHANGED,
-            "restore_saga",
-            saga,
-            state.value,
-            epoch,
-            owner,
-            list(part),
-            dump_author(requester) if requester else "{}",
-        )
-
-    async def list_incomplete(
-        self, namespace_id: str, task_queue: str, tools: Iterable[str]
-    ) -> list[IncompleteEffect]:
-        """Return up to 100 rebuilt effects that a worker with these tools can complete."""
-        return await self._call_function(
-            _DECODE_INCOMPLETE, "list_incomplete", namespace_id, task_queue, list(tools)
-        )
-
-    async def complete_effect(self, effect: IncompleteEffect, settings: JsonValue) -> None:
-        """Add a tool's settings to a rebuilt effect."""
-        await self._call_function(
-            _DECODE_CHANGED, "complete_effect", effect.saga, effect.key, JsonDocument(settings)
-        )
-
-
-def _encode_step(at: EffectAddress, step: RestoredStep) -> tuple[object, ...]:
-    fields = step.model_dump(mode="json", exclude={"request", "result"})
-    document = JsonDocument(fields, encrypt=["origin.headers", "error", "restoration.detail"])
-    return at.saga, at.key, list(at.seq), document, encode_optional_jsonb(step.request)
-
-
 @dataclass(frozen=True, slots=True)
 class _SweepCounts:
     """The ledger's sweep count `n`, and Temporal's count `behind` while that is higher."""
@@ -196,13 +104,8 @@ class _SweepCounts:
     behind: int | None
 
 
-_DECODE_WATERMARK: ResultDecoder[_SweepCounts] = object_decoder(_SweepCounts)
-_DECODE_OPTIONAL_STATE: ResultDecoder[RecordState | None] = single_value_decoder(RecordState | None)
-_DECODE_COUNT: ResultDecoder[int | None] = single_value_decoder(int | None)
-
-
-class RestoreCalls(FailoverCalls):
-    """Detects and repairs writes that a restored backup or a failover lost."""
+class RestoreCalls(LedgerConnection):
+    """Detects and repairs lost writes. Each `restore_*` method returns whether a write was missing."""
 
     async def compare(self, namespace_id: str, remembered: int | None, *, is_look: bool) -> int:
         """Compare the ledger's sweep count with Temporal's to detect a restored backup, and return the count.
@@ -215,8 +118,8 @@ class RestoreCalls(FailoverCalls):
         Raises:
             LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
         """
-        watermark = await self._call_function(
-            _DECODE_WATERMARK, "compare_watermark", namespace_id, remembered, is_look
+        watermark = await self._call_for_object(
+            _SweepCounts, "compare_watermark", namespace_id, remembered, is_look
         )
         if watermark.behind is not None:
             raise LedgerBehind(
@@ -236,10 +139,75 @@ class RestoreCalls(FailoverCalls):
             late: Seconds in which the lost attempt may still take effect.
             why: The reason to show to operators.
         """
-        return await self._call_function(
-            _DECODE_OPTIONAL_STATE, "mistrust", at.saga, at.key, list(at.seq), late, truncate_message(why)
+        return await self._call_for_value(
+            RecordState | None, "mistrust", at.saga, at.key, list(at.seq), late, truncate_message(why)
         )
 
     async def bring_in_step(self, namespace_id: str, who: str) -> bool:
         """Mark a restored ledger as in sync, so that attempts can start again. Return False if it was not behind."""
-        return await self._call_function(_DECODE_COUNT, "bring_in_step", namespace_id, who) is not None
+        return await self._call_for_value(int | None, "bring_in_step", namespace_id, who) is not None
+
+    async def watch_timeline(self, namespace_id: str, worker: str | None = None) -> TimelineStatus:
+        """Check for a failover. A `worker` also records the timeline, or competes for a ten-second repair lease."""
+        return await self._call_for_object(TimelineStatus, "watch_timeline", namespace_id, worker)
+
+    async def force_repair(self, namespace_id: str, since: timedelta, who: str) -> None:
+        """Pause the sagas as if a failover had lost the writes of the last `since`, and take the repair lease."""
+        await self._call_for_value(bool, "force_repair", namespace_id, since.total_seconds(), who)
+
+    async def finish_repair(self, namespace_id: str, timeline: str | None, who: str) -> bool:
+        """Resume the sagas. Return False if the database has failed over again since `timeline`."""
+        return await self._call_for_value(bool, "finish_repair", namespace_id, timeline, who)
+
+    async def report_attempts(self, attempts: Sequence[ActivityAttempt]) -> None:
+        """Record attempts that the repair need not doubt, because they made no call or have been restored."""
+        if attempts:
+            await self._call_for_value(bool, "report_attempts", *map(list, zip(*attempts, strict=True)))
+
+    async def effect_states(self, keys: Iterable[str]) -> dict[str, RecordState]:
+        """Return the states of those effects that have a row."""
+        return await self._call_for_object(dict[str, RecordState], "effect_states", list(keys))
+
+    async def restore_attempt(
+        self, at: EffectAddress, step: RestoredStep, before: Sequence[JsonValue]
+    ) -> bool:
+        """Restore an attempt that this worker ran. `before` holds its before-image, if it has one."""
+        image = encode_jsonb(before[0]) if before else None
+        return await self._call_for_value(bool, "restore_attempt", *_encode_step(at, step), image)
+
+    async def restore_step(self, at: EffectAddress, step: RestoredStep) -> bool:
+        """Bring an effect up to the state that the histories show."""
+        result = encode_optional_jsonb(step.result)
+        return await self._call_for_value(bool, "restore_step", *_encode_step(at, step), result)
+
+    async def restore_saga(
+        self,
+        saga: str,
+        state: SagaState,
+        *,
+        epoch: int = 0,
+        owner: str | None = None,
+        part: Iterable[str] = (),
+        requester: Identity | None = None,
+    ) -> bool:
+        """Restore a seal, a commit or the start of an unwind, or a claim by `owner`."""
+        args = (state.value, epoch, owner, list(part), dump_author(requester))
+        return await self._call_for_value(bool, "restore_saga", saga, *args)
+
+    async def list_incomplete(
+        self, namespace_id: str, task_queue: str, tools: Iterable[str]
+    ) -> list[IncompleteEffect]:
+        """Return up to 100 rebuilt effects that a worker with these tools can complete."""
+        return await self._call_for_value(
+            list[IncompleteEffect], "list_incomplete", namespace_id, task_queue, list(tools)
+        )
+
+    async def complete_effect(self, effect: IncompleteEffect, settings: JsonValue) -> None:
+        """Add a tool's settings to a rebuilt effect."""
+        await self._call_for_value(bool, "complete_effect", effect.saga, effect.key, JsonDocument(settings))
+
+
+def _encode_step(at: EffectAddress, step: RestoredStep) -> tuple[object, ...]:
+    fields = step.model_dump(mode="json", exclude={"request", "result"})
+    document = JsonDocument(fields, encrypt=["origin.headers", "error", "restoration.detail"])
+    return at.saga, at.key, list(at.seq), document, encode_optional_jsonb(step.request)

@@ -7,12 +7,7 @@ from typing import Literal
 
 from pydantic import JsonValue
 
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    object_decoder,
-    single_value_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import Blocked, EffectAddress, StepIsolation
 from rescind._core.ledger._values import JsonDocument, index_by_path, to_resource_path, truncate_message
@@ -41,13 +36,6 @@ class EarlierOutcome:
     completed: bool
 
 
-_DECODE_BLOCKER: ResultDecoder[Blocked | None] = object_decoder(Blocked | None)
-_DECODE_FLAG: ResultDecoder[bool] = single_value_decoder(bool)
-_DECODE_LOCKS: ResultDecoder[list[LockEntry]] = single_value_decoder(list[LockEntry])
-_DECODE_OUTCOMES: ResultDecoder[list[EarlierOutcome]] = single_value_decoder(list[EarlierOutcome])
-_DECODE_SAGA: ResultDecoder[str | None] = single_value_decoder(str | None)
-
-
 class LockCalls(LedgerConnection):
     """The part of `Ledger` that isolates sagas from each other. An address's key identifies a lock request."""
 
@@ -64,55 +52,55 @@ class LockCalls(LedgerConnection):
         """
         locks = index_by_path(at.saga, names)
         options = JsonDocument({"locks": {**locks}, "take": take, "replaces": replaces}, encrypt=["locks.*"])
-        return await self._call_function(_DECODE_BLOCKER, "acquire", at.saga, at.epoch, at.key, options)
+        return await self._call_for_object(Blocked | None, "acquire", at.saga, at.epoch, at.key, options)
 
     async def poll_request(self, at: EffectAddress) -> Blocked | None:
         """Return what a request still waits for, without writing anything."""
-        return await self._call_function(_DECODE_BLOCKER, "poll_request", at.saga, at.key)
+        return await self._call_for_object(Blocked | None, "poll_request", at.saga, at.key)
 
     async def withdraw_request(self, at: EffectAddress) -> None:
         """Remove a request from the queue."""
-        await self._call_function(_DECODE_FLAG, "withdraw_request", at.saga, at.key)
+        await self._call_for_value(bool, "withdraw_request", at.saga, at.key)
 
     async def restore_locks(self, at: EffectAddress, isolation: StepIsolation) -> None:
         """Record the locks and resources that a restore or failover lost. Call it for steps in the order they ran."""
         options = JsonDocument(dump_isolation(at, isolation), encrypt=["locks.*"])
-        await self._call_function(_DECODE_FLAG, "restore_locks", at.saga, at.key, options)
+        await self._call_for_value(bool, "restore_locks", at.saga, at.key, options)
 
     async def locks(
         self, namespace_id: str = "", name: str | None = None, limit: int = 1000
     ) -> list[LockEntry]:
         """Return holders, then waiters in queue order: of one namespace or all, or of resources that overlap `name`."""
         path = name and to_resource_path(namespace_id, name)
-        return await self._call_function(
-            _DECODE_LOCKS, "list_locks", namespace_id and f"{namespace_id}/", path, limit
+        return await self._call_for_value(
+            list[LockEntry], "list_locks", namespace_id and f"{namespace_id}/", path, limit
         )
 
     async def force_release(self, lock: LockEntry, *, who: str | Identity, why: str) -> bool:
         """Take a lock from its holder and journal that. Return False if the saga no longer holds it."""
-        return await self._call_function(
-            _DECODE_FLAG, "force_release", lock.saga, lock.path, dump_author(who), truncate_message(why)
+        return await self._call_for_value(
+            bool, "force_release", lock.saga, lock.path, dump_author(who), truncate_message(why)
         )
 
     async def earlier_outcomes(self, saga: str) -> list[EarlierOutcome]:
         """Return the newest predecessors with the same key whose effects remain."""
-        return await self._call_function(_DECODE_OUTCOMES, "earlier_outcomes", saga)
+        return await self._call_for_value(list[EarlierOutcome], "earlier_outcomes", saga)
 
     async def mark_orphaned(self, saga: str) -> None:
         """Stop restarts from waiting for a sealed saga whose workflow Temporal no longer knows."""
-        await self._call_function(_DECODE_FLAG, "mark_orphaned", saga)
+        await self._call_for_value(bool, "mark_orphaned", saga)
 
     async def conflict_of(self, key: str) -> str | None:
         """Return the ledger ID of the saga that an undo of the effect would conflict with."""
-        return await self._call_function(_DECODE_SAGA, "conflict_of", key)
+        return await self._call_for_value(str | None, "conflict_of", key)
 
     async def find_undo_lock_holder(self, saga: str) -> str | None:
         """Return the ledger ID of a saga that holds a lock for which an undo of this saga would wait."""
-        return await self._call_function(_DECODE_SAGA, "undo_lock_holder", saga)
+        return await self._call_for_value(str | None, "undo_lock_holder", saga)
 
     async def record_conflict(self, at: EffectAddress, call_key: str) -> str | None:
         """Record that the running undo conflicts with this call, and return its saga if that is another one."""
-        return await self._call_function(_DECODE_SAGA, "record_conflict", at.saga, at.key, call_key)
+        return await self._call_for_value(str | None, "record_conflict", at.saga, at.key, call_key)
 
 
 def dump_isolation(at: EffectAddress, isolation: StepIsolation) -> JsonValue:

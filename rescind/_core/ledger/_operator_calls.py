@@ -1,4 +1,4 @@
-"""The ledger client's methods for approval requests."""
+"""Ledger calls for approvals, unresolved steps and the identity of the operators who decide on them."""
 
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -6,12 +6,7 @@ from enum import StrEnum
 
 from pydantic import JsonValue
 
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    single_value_decoder,
-    tagged_union_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
 from rescind._core.ledger._results import (
     EffectAddress,
     GateAnswer,
@@ -30,102 +25,6 @@ from rescind._core.ledger._values import (
 )
 from rescind._core.protocol._operator_input import Identity
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState
-
-_DECODE_FLAG: ResultDecoder[bool] = single_value_decoder(bool)
-_DECODE_IDENTITY: ResultDecoder[Identity | None] = single_value_decoder(Identity | None)
-
-
-class IdentityCalls(LedgerConnection):
-    """The part of `Ledger` that supports verified identity."""
-
-    async def requires_proof(self, namespace_id: str) -> bool:
-        """Return whether the namespace's workers have an operator policy, so that decisions need a proof."""
-        return await self._call_function(_DECODE_FLAG, "requires_proof", namespace_id)
-
-    async def find_proof(self, saga: str, proof_id: str) -> Identity | None:
-        """Return the author of the decision that consumed a proof, or None if the proof is unused."""
-        return await self._call_function(_DECODE_IDENTITY, "find_proof", saga, proof_id)
-
-
-def to_identity(who: str | Identity) -> Identity:
-    """Treat a plain name as unverified."""
-    return Identity(name=who[:10_000]) if isinstance(who, str) else who
-
-
-def dump_author(who: str | Identity) -> JsonDocument:
-    """Return the journal fields `who`, `identity`, `proof` and `policy` of a decision."""
-    author = to_identity(who)
-    fields: dict[str, JsonValue] = {
-        "who": author.name,
-        "identity": author.method.value,
-        "proof": author.proof.model_dump() if author.proof else None,
-        "policy": author.policy,
-    }
-    return JsonDocument(fields, encrypt=["proof.statement", "proof.signature"])
-
-
-_DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
-    gate=GateAnswer, refused=LedgerRefusal
-)
-_DECODE_PENDING_APPROVALS: ResultDecoder[list[OpenGate]] = single_value_decoder(list[OpenGate])
-
-
-class ApprovalMethods(LedgerConnection):
-    """Requests, decides and lists approvals."""
-
-    async def ask(
-        self, at: EffectAddress, *, run: str, digest: str, people: int, seconds: float, shown: JsonValue
-    ) -> GateAnswer | LedgerRefusal:
-        """Record an approval request for a step. Repeating the same request returns its current status.
-
-        Args:
-            at: The effect's address.
-            run: The ID of the requesting Temporal run.
-            digest: A digest of the tool, request and key.
-            people: The number of distinct approvers required.
-            seconds: The time allowed for approval, and again for using the approval once it is granted.
-            shown: The details to show to approvers.
-        """
-        args = (run, digest, people, seconds, encode_jsonb(shown))
-        return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)
-
-    async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
-        """Return the status of an approval request, marking it expired if its deadline has passed."""
-        return await self._call_function(_DECODE_APPROVAL, "look_at_gate", at.saga, at.epoch, at.key)
-
-    async def decide(
-        self,
-        at: EffectAddress,
-        *,
-        digest: str,
-        verdict: str,
-        who: str | Identity,
-        note: str | None,
-        word: str,
-    ) -> GateAnswer | LedgerRefusal:
-        """Record an approver's decision.
-
-        Args:
-            at: The effect's address.
-            digest: The digest of the request that the approver reviewed.
-            verdict: `approve` or `reject`.
-            who: The approver. A plain name is recorded as unverified.
-            note: The reason for the decision.
-            word: The decision ID. A decision that is resent with the same ID is applied only once.
-        """
-        args = (digest, verdict, to_identity(who).name, truncate_message(note), word, dump_author(who))
-        return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
-
-    async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
-        """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
-        pending = await self._call_function(_DECODE_PENDING_APPROVALS, "gates", prefix, limit)
-        return [_with_plain_digest(approval) for approval in pending]
-
-
-def _with_plain_digest(approval: OpenGate) -> OpenGate:
-    """Replace a keyed digest with the one that the workflow expects in a decision."""
-    digest = approval.shown.get("digest") if isinstance(approval.shown, dict) else None
-    return replace(approval, digest=digest) if isinstance(digest, str) else approval
 
 
 class UnresolvedReason(StrEnum):
@@ -193,12 +92,64 @@ class LookupFinding:
     disagrees: bool = False
 
 
-_DECODE_UNRESOLVED_SAGA: ResultDecoder[OpenSaga | None] = single_value_decoder(OpenSaga | None)
-_DECODE_UNRESOLVED_SAGAS: ResultDecoder[list[OpenSaga]] = single_value_decoder(list[OpenSaga])
-_DECODE_STATE: ResultDecoder[RecordState] = single_value_decoder(RecordState)
+_DECODE_APPROVAL: ResultDecoder[GateAnswer | LedgerRefusal] = tagged_union_decoder(
+    gate=GateAnswer, refused=LedgerRefusal
+)
 _DECODE_RESOLVE: ResultDecoder[SettleResult | Wait | LedgerRefusal] = tagged_union_decoder(
     resolved=SettleResult, wait=Wait, refused=LedgerRefusal
 )
+
+
+class ApprovalMethods(LedgerConnection):
+    """Requests, decides and lists approvals."""
+
+    async def ask(
+        self, at: EffectAddress, *, run: str, digest: str, people: int, seconds: float, shown: JsonValue
+    ) -> GateAnswer | LedgerRefusal:
+        """Record an approval request for a step. Repeating the same request returns its current status.
+
+        Args:
+            at: The effect's address.
+            run: The ID of the requesting Temporal run.
+            digest: A digest of the tool, request and key.
+            people: The number of distinct approvers required.
+            seconds: The time allowed for approval, and again for using the approval once it is granted.
+            shown: The details to show to approvers.
+        """
+        args = (run, digest, people, seconds, encode_jsonb(shown))
+        return await self._call_function(_DECODE_APPROVAL, "ask", at.saga, at.epoch, at.key, *args)
+
+    async def look_at_gate(self, at: EffectAddress) -> GateAnswer | LedgerRefusal:
+        """Return the status of an approval request, marking it expired if its deadline has passed."""
+        return await self._call_function(_DECODE_APPROVAL, "look_at_gate", at.saga, at.epoch, at.key)
+
+    async def decide(
+        self,
+        at: EffectAddress,
+        *,
+        digest: str,
+        verdict: str,
+        who: str | Identity,
+        note: str | None,
+        word: str,
+    ) -> GateAnswer | LedgerRefusal:
+        """Record an approver's decision.
+
+        Args:
+            at: The effect's address.
+            digest: The digest of the request that the approver reviewed.
+            verdict: `approve` or `reject`.
+            who: The approver. A plain name is recorded as unverified.
+            note: The reason for the decision.
+            word: The decision ID. A decision that is resent with the same ID is applied only once.
+        """
+        args = (digest, verdict, _to_identity(who).name, truncate_message(note), word, dump_author(who))
+        return await self._call_function(_DECODE_APPROVAL, "decide", at.saga, at.epoch, at.key, *args)
+
+    async def gates(self, prefix: str = "", limit: int = 100) -> list[OpenGate]:
+        """Return the pending approval requests of sagas whose ID starts with `prefix`, oldest first."""
+        pending = await self._call_for_value(list[OpenGate], "gates", prefix, limit)
+        return [with_plain_digest(approval) for approval in pending]
 
 
 class UnresolvedCalls(LedgerConnection):
@@ -206,11 +157,11 @@ class UnresolvedCalls(LedgerConnection):
 
     async def open_effects(self, saga: str, limit: int = 100) -> OpenSaga | None:
         """Return a saga's stuck and in-doubt effects, or None if the saga does not exist."""
-        return await self._call_function(_DECODE_UNRESOLVED_SAGA, "open_effects", saga, limit, "{}")
+        return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, "{}")
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
         """Return the sagas with unresolved steps whose ID starts with `prefix`, oldest first."""
-        return await self._call_function(_DECODE_UNRESOLVED_SAGAS, "desk", prefix, limit)
+        return await self._call_for_value(list[OpenSaga], "desk", prefix, limit)
 
     async def resolve(
         self,
@@ -237,30 +188,60 @@ class UnresolvedCalls(LedgerConnection):
         lookup: JsonValue = (
             None if seen is None else {"words": seen.words[:10_000], "disagrees": seen.disagrees}
         )
-        args = (
+        decision = (
             verdict.value,
-            to_identity(who).name,
+            _to_identity(who).name,
             truncate_message(note),
             encode_optional_jsonb(result),
-            word,
         )
+        evidence = (JsonDocument(lookup, encrypt=["words"]), dump_author(who))
         response = await self._call_function(
-            _DECODE_RESOLVE,
-            "resolve",
-            at.saga,
-            at.epoch,
-            at.key,
-            *args,
-            JsonDocument(lookup, encrypt=["words"]),
-            dump_author(who),
+            _DECODE_RESOLVE, "resolve", at.saga, at.epoch, at.key, *decision, word, *evidence
         )
         return response.state if isinstance(response, SettleResult) else response
 
     async def escalate_step(self, at: EffectAddress, why: str) -> RecordState:
         """Mark a step that no worker will process as stuck, or as in doubt if it is unsettled. Return its state."""
         args = (at.saga, at.epoch, at.key, list(at.seq), truncate_message(why))
-        return await self._call_function(_DECODE_STATE, "escalate_step", *args)
+        return await self._call_for_value(RecordState, "escalate_step", *args)
 
     async def record_explicit_undo(self, at: EffectAddress) -> RecordState:
         """Record that the workflow compensated a step itself after the seal. Return the step's state."""
-        return await self._call_function(_DECODE_STATE, "record_explicit_undo", at.saga, at.key)
+        return await self._call_for_value(RecordState, "record_explicit_undo", at.saga, at.key)
+
+
+class IdentityCalls(LedgerConnection):
+    """The part of `Ledger` that supports verified identity."""
+
+    async def requires_proof(self, namespace_id: str) -> bool:
+        """Return whether the namespace's workers have an operator policy, so that decisions need a proof."""
+        return await self._call_for_value(bool, "requires_proof", namespace_id)
+
+    async def find_proof(self, saga: str, proof_id: str) -> Identity | None:
+        """Return the author of the decision that consumed a proof, or None if the proof is unused."""
+        return await self._call_for_value(Identity | None, "find_proof", saga, proof_id)
+
+
+def _to_identity(who: str | Identity) -> Identity:
+    """Treat a plain name as unverified."""
+    return Identity(name=who[:10_000]) if isinstance(who, str) else who
+
+
+def dump_author(who: str | Identity | None) -> JsonDocument:
+    """Return the journal fields `who`, `identity`, `proof` and `policy` of a decision. An automatic one has none."""
+    if who is None:
+        return JsonDocument({})
+    author = _to_identity(who)
+    fields: dict[str, JsonValue] = {
+        "who": author.name,
+        "identity": author.method.value,
+        "proof": author.proof.model_dump() if author.proof else None,
+        "policy": author.policy,
+    }
+    return JsonDocument(fields, encrypt=["proof.statement", "proof.signature"])
+
+
+def with_plain_digest(approval: OpenGate) -> OpenGate:
+    """Replace a keyed digest with the one that the workflow expects in a decision."""
+    digest = approval.shown.get("digest") if isinstance(approval.shown, dict) else None
+    return replace(approval, digest=digest) if isinstance(digest, str) else approval

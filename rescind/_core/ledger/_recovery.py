@@ -5,13 +5,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    object_decoder,
-    single_value_decoder,
-    tagged_union_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, tagged_union_decoder
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import Blocked, LedgerRefusal, OutstandingEffectRow
 from rescind._core.ledger._values import StoredJson, truncate_message
@@ -129,15 +123,9 @@ class SagaOutline:
     untracked_calls: tuple[str, ...] = ()
 
 
-_DECODE_PROMOTE: ResultDecoder[SagaState | None] = single_value_decoder(SagaState | None)
-_DECODE_COUNT: ResultDecoder[int] = single_value_decoder(int)
-_DECODE_STALLS: ResultDecoder[list[StalledSaga]] = single_value_decoder(list[StalledSaga])
 _DECODE_CLAIM: ResultDecoder[Claimed | LedgerRefusal | Blocked] = tagged_union_decoder(
     claimed=Claimed, refused=LedgerRefusal, blocked=Blocked
 )
-_DECODE_STRINGS: ResultDecoder[list[str]] = single_value_decoder(list[str])
-_DECODE_OUTLINE: ResultDecoder[SagaOutline | None] = object_decoder(SagaOutline | None)
-_DECODE_UNFINISHED: ResultDecoder[list[Unfinished]] = single_value_decoder(list[Unfinished])
 
 
 class RecoveryCalls(LedgerConnection):
@@ -145,7 +133,7 @@ class RecoveryCalls(LedgerConnection):
 
     async def promote(self, saga: str) -> SagaState | None:
         """Commit a sealed saga whose workflow has completed. Return its state, or None if it does not exist."""
-        return await self._call_function(_DECODE_PROMOTE, "promote", saga)
+        return await self._call_for_value(SagaState | None, "promote", saga)
 
     async def claim(
         self,
@@ -175,48 +163,40 @@ class RecoveryCalls(LedgerConnection):
             agreed: The digest of the approval that the claim consumes, or None if no approval is required.
             requester: Who requested the undo, or None if it is automatic.
         """
-        args = (
-            extent.value,
-            truncate_message(why),
-            list(part),
-            agreed,
-            dump_author(requester) if requester else "{}",
-        )
+        args = (extent.value, truncate_message(why), list(part), agreed, dump_author(requester))
         return await self._call_function(_DECODE_CLAIM, "claim", saga, epoch, owner, *args)
 
     async def unattended(self, namespace_id: str, within: timedelta) -> list[str]:
         """Return the IDs of other namespaces that have unfinished sagas and were not swept in the last `within`."""
-        return await self._call_function(_DECODE_STRINGS, "unattended", namespace_id, within.total_seconds())
+        return await self._call_for_value(list[str], "unattended", namespace_id, within.total_seconds())
 
     async def outline(self, saga: str) -> SagaOutline | None:
         """Return a saga with its effects in order, or None if it does not exist."""
-        return await self._call_function(_DECODE_OUTLINE, "outline", saga, "{}")
+        return await self._call_for_object(SagaOutline | None, "outline", saga, "{}")
 
     async def sweep(self, namespace_id: str, limit: int = 1000, *, after: str = "") -> list[Unfinished]:
         """Return up to `limit` unfinished sagas of a namespace, ordered by ID and starting after the ID `after`.
 
         The ledger does not know whether their workflows are still running; query Temporal for that.
         """
-        return await self._call_function(_DECODE_UNFINISHED, "sweep", namespace_id, after, limit, "{}")
+        return await self._call_for_value(list[Unfinished], "sweep", namespace_id, after, limit, "{}")
 
     async def look_again(self, sagas: Iterable[str]) -> list[Unfinished]:
         """Return current `sweep` rows for the given sagas, even if they have finished since."""
-        return await self._call_function(_DECODE_UNFINISHED, "looked_at", list(sagas), "{}")
+        return await self._call_for_value(list[Unfinished], "looked_at", list(sagas), "{}")
 
     async def cleared_conflicts(self, saga: str) -> list[str]:
         """Return the sagas that were stuck on a conflict with this one and can be retried now."""
-        return await self._call_function(_DECODE_STRINGS, "cleared_conflicts", saga)
+        return await self._call_for_value(list[str], "cleared_conflicts", saga)
 
     async def record_stall(self, saga: str, *, kind: str, problem: str, action: str) -> None:
         """Record why a saga makes no progress, replacing an earlier reason."""
-        await self._call_function(
-            _DECODE_COUNT, "record_stall", saga, kind, truncate_message(problem), action
-        )
+        await self._call_for_value(int, "record_stall", saga, kind, truncate_message(problem), action)
 
     async def clear_stalls(self, sagas: Iterable[str]) -> None:
         """Delete the stalls of the given sagas and of all sagas that have finished."""
-        await self._call_function(_DECODE_COUNT, "clear_stalls", list(sagas))
+        await self._call_for_value(int, "clear_stalls", list(sagas))
 
     async def list_stalls(self, prefix: str = "", limit: int = 100) -> list[StalledSaga]:
         """Return the stalled sagas whose ID starts with `prefix`, oldest first."""
-        return await self._call_function(_DECODE_STALLS, "list_stalls", prefix, limit)
+        return await self._call_for_value(list[StalledSaga], "list_stalls", prefix, limit)

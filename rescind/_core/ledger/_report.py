@@ -1,6 +1,8 @@
-"""Builds a saga's current report from the ledger."""
+"""Finds a workflow's sagas in the ledger, and builds a saga's current report from its rows."""
 
-from pydantic import JsonValue, ValidationError
+from typing import TypeVar
+
+from pydantic import BaseModel, JsonValue, ValidationError
 
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.ledger._client import Ledger
@@ -16,7 +18,10 @@ from rescind._core.protocol._report import (
 )
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 
+ModelT = TypeVar("ModelT", bound=BaseModel)
+
 _UNRESOLVED_STATES = (RecordState.STUCK, RecordState.IN_DOUBT)
+_MAX_SAGAS_PER_WORKFLOW_ID = 1_000
 
 
 def strip_namespace(saga: str) -> str:
@@ -27,9 +32,6 @@ def strip_namespace(saga: str) -> str:
 def workflow_id_from_ledger_id(saga: str) -> str:
     """Return the workflow ID contained in a saga's ledger ID."""
     return split_saga_id(strip_namespace(saga))[0]
-
-
-_MAX_SAGAS_PER_WORKFLOW_ID = 1_000
 
 
 async def list_workflow_sagas(ledger: Ledger, namespace_id: str, workflow_id: str) -> list[SagaSummary]:
@@ -45,7 +47,7 @@ def has_committed_effects(saga: SagaSummary) -> bool:
 
 def build_report_from_ledger(view: SagaView) -> SagaReport:
     """Combine the report that the workflow last stored with the current state of each effect."""
-    stored_report = _parse_stored_report(view.report)
+    stored_report = _parse_if_valid(SagaReport, view.report)
     by_step = {step.step: step for step in stored_report.steps} if stored_report else {}
     failed = view.state in (SagaState.UNWINDING, SagaState.CLOSED)
     key = f"{strip_namespace(view.id)}/"
@@ -102,7 +104,7 @@ def _build_step_report(
         else format_step_summary(effect.tool, mask_stored_request(effect.request, effect.origin)),
         state=effect.state,
         compensation=_derive_compensation_status(effect) if failed else None,
-        restoration=_parse_restoration(effect.restoration),
+        restoration=_parse_if_valid(Restoration, effect.restoration),
         changed=effect.changed,
         recovered_by_lookup=effect.found,
         result=effect.result,
@@ -118,7 +120,7 @@ def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | No
 
 
 def _is_resolved_with_residue(effect: EffectView) -> bool:
-    restoration = _parse_restoration(effect.restoration)
+    restoration = _parse_if_valid(Restoration, effect.restoration)
     has_residue = restoration is not None and restoration.grade is Grade.RESIDUE
     return has_residue and effect.state is RecordState.RESOLVED
 
@@ -128,15 +130,8 @@ def _derive_compensation_status(effect: EffectView) -> CompensationStatus:
     return get_step_undo_status(effect.state, changed=effect.changed, remains=remains)
 
 
-def _parse_stored_report(report: JsonValue) -> SagaReport | None:
+def _parse_if_valid(model: type[ModelT], stored: JsonValue) -> ModelT | None:
     try:
-        return SagaReport.model_validate(report)
-    except ValidationError:
-        return None
-
-
-def _parse_restoration(stored: JsonValue) -> Restoration | None:
-    try:
-        return Restoration.model_validate(stored)
+        return model.model_validate(stored)
     except ValidationError:
         return None

@@ -1,4 +1,4 @@
-"""Exports and purges sagas, a page at a time."""
+"""Exports and purges sagas a page at a time, and writes and verifies the export file."""
 
 import asyncio
 import hashlib
@@ -9,18 +9,15 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import IO
 
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    object_decoder,
-    single_value_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection, object_decoder
 from rescind._core.ledger._verify import Difference, StoredSagaRows, Verified
 from rescind._core.protocol._states import SagaState
 
-_HEADER = {"type": "rescind-export", "format": 1}
+DEFAULT_BATCH_SIZE = 200
+MAX_BATCH_SIZE = 10_000
 
-_DECODE_SAGA: ResultDecoder[StoredSagaRows] = object_decoder(StoredSagaRows)
+_UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
+_HEADER = {"type": "rescind-export", "format": 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +26,134 @@ class ExportResult:
 
     sagas: int
     sha256: str
+
+
+@dataclass(frozen=True, slots=True)
+class PurgedSaga:
+    """The tombstone of a purged saga. `has_effects` is True if a step was still applied or had left residue."""
+
+    id: str
+    state: SagaState
+    has_effects: bool
+    started: datetime
+    purged: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class PurgeResult:
+    """Counts of the sagas that last changed before `cutoff`: those purged, and those kept by reason."""
+
+    cutoff: datetime
+    purged: int = 0
+    kept: Counter[str] = field(default_factory=Counter[str])
+
+
+@dataclass(frozen=True, slots=True)
+class _ExportPage:
+    lines: list[str]
+    after: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class _PurgeBatch:
+    purged: int
+    kept: list[str]
+    after: tuple[str, str] | None
+
+
+class RetentionCalls(LedgerConnection):
+    """Exports and purges sagas while workers keep running."""
+
+    async def export(
+        self,
+        file: IO[bytes],
+        *,
+        older_than: timedelta | datetime | None = None,
+        prefix: str = "",
+        progress: Callable[[int], None] | None = None,
+    ) -> ExportResult:
+        """Write sagas and their journals as JSON Lines for `verify_export`. Encrypted values stay encrypted.
+
+        Args:
+            file: A file opened in binary mode.
+            older_than: Export only sagas whose last change is older than this age or time, and no tombstones.
+            prefix: Export only sagas whose ID starts with this.
+            progress: Called after each page with the number of sagas written so far.
+
+        Raises:
+            ValueError: `older_than` is negative, in the future, or has no time zone.
+        """
+        cutoff = None if older_than is None else (await self._resolve_cutoff(older_than)).isoformat()
+        now = await self._call_for_value(datetime, "database_time")
+        writer = ExportWriter(file, started=now.isoformat(), prefix=prefix, older_than=cutoff)
+        page = _ExportPage([], after="")
+        while page.after is not None:
+            page = await self._call_for_object(_ExportPage, "export_page", prefix, page.after, cutoff)
+            await asyncio.to_thread(writer.write_sagas, page.lines)
+            if progress:
+                progress(writer.sagas)
+        return writer.finish()
+
+    async def purge(
+        self,
+        *,
+        older_than: timedelta | datetime,
+        prefix: str = "",
+        dry_run: bool = False,
+        batch_size: int = DEFAULT_BATCH_SIZE,
+        progress: Callable[[PurgeResult], None] | None = None,
+    ) -> PurgeResult:
+        """Replace finished sagas with tombstones, after which they cannot be undone. Needs the administrator's DSN.
+
+        Each batch is a transaction, so an interrupted purge is safe to repeat.
+
+        Args:
+            older_than: Purge only sagas whose last change is older than this age or time.
+            prefix: Purge only sagas whose ID starts with this.
+            dry_run: Count the sagas and change nothing.
+            batch_size: The maximum number of sagas per transaction.
+            progress: Called after each batch with the totals so far.
+
+        Raises:
+            ValueError: `older_than` is negative, in the future, or has no time zone, or `batch_size` is out of range.
+        """
+        if not 1 <= batch_size <= MAX_BATCH_SIZE:
+            raise ValueError(f"batch_size must be from 1 to {MAX_BATCH_SIZE}, not {batch_size}")
+        cutoff = await self._resolve_cutoff(older_than)
+        result, batch = PurgeResult(cutoff), _PurgeBatch(0, [], after=("-infinity", ""))
+        while batch.after is not None:
+            batch = await self._call_for_object(
+                _PurgeBatch, "purge_batch", cutoff.isoformat(), prefix, *batch.after, batch_size, dry_run
+            )
+            result = PurgeResult(cutoff, result.purged + batch.purged, result.kept + Counter(batch.kept))
+            if progress and batch.after:
+                progress(result)
+        return result
+
+    async def find_purged(
+        self,
+        name: str,
+        namespace_id: str | None = None,
+        *,
+        key: str | None = None,
+        only_applied: bool = False,
+    ) -> PurgedSaga | None:
+        """Return the newest purged saga whose full ID, saga ID or workflow ID is `name`, or None.
+
+        `key` is a saga key as it appears in IDs. `only_applied` selects committed sagas whose effects remain.
+        """
+        return await self._call_for_object(
+            PurgedSaga | None, "find_purged", name, namespace_id, key, only_applied
+        )
+
+    async def _resolve_cutoff(self, older_than: timedelta | datetime) -> datetime:
+        now = await self._call_for_value(datetime, "database_time")
+        if isinstance(older_than, datetime) and older_than.utcoffset() is None:
+            raise ValueError(f"the time {older_than} needs a time zone")
+        age = now - older_than if isinstance(older_than, datetime) else older_than
+        if age < timedelta():
+            raise ValueError(f"expected a positive age or a time in the past, not {older_than}")
+        return now - min(age, now - _UNIX_EPOCH)
 
 
 class ExportWriter:
@@ -81,7 +206,7 @@ def _verify_lines(file: Iterable[bytes], verified: Verified) -> str | None:
             if number == 1 and not _HEADER.items() <= record.items():
                 return "the first line is not the header of an export that this release can read"
             if record["type"] == "saga":
-                verified.add(_DECODE_SAGA(line))
+                verified.add(object_decoder(StoredSagaRows)(line))
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return f"line {number} is truncated or malformed"
         if record["type"] == "end":
@@ -90,143 +215,3 @@ def _verify_lines(file: Iterable[bytes], verified: Verified) -> str | None:
             return "data follows the trailer" if any(lines) else None
         digest.update(line)
     return "the trailer is missing, so the file is truncated"
-
-
-DEFAULT_BATCH_SIZE = 200
-MAX_BATCH_SIZE = 10_000
-
-_UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
-
-
-@dataclass(frozen=True, slots=True)
-class PurgedSaga:
-    """The tombstone of a purged saga. `has_effects` is True if a step was still applied or had left residue."""
-
-    id: str
-    state: SagaState
-    has_effects: bool
-    started: datetime
-    purged: datetime
-
-
-@dataclass(frozen=True, slots=True)
-class PurgeResult:
-    """Counts of the sagas that last changed before `cutoff`: those purged, and those kept by reason."""
-
-    cutoff: datetime
-    purged: int = 0
-    kept: Counter[str] = field(default_factory=Counter[str])
-
-
-@dataclass(frozen=True, slots=True)
-class _ExportPage:
-    lines: list[str]
-    after: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class _PurgeBatch:
-    purged: int
-    kept: list[str]
-    after: tuple[str, str] | None
-
-
-_DECODE_TIME: ResultDecoder[datetime] = single_value_decoder(datetime)
-_DECODE_PAGE: ResultDecoder[_ExportPage] = object_decoder(_ExportPage)
-_DECODE_BATCH: ResultDecoder[_PurgeBatch] = object_decoder(_PurgeBatch)
-_DECODE_TOMBSTONE: ResultDecoder[PurgedSaga | None] = object_decoder(PurgedSaga | None)
-
-
-class RetentionCalls(LedgerConnection):
-    """Exports and purges sagas while workers keep running."""
-
-    async def export(
-        self,
-        file: IO[bytes],
-        *,
-        older_than: timedelta | datetime | None = None,
-        prefix: str = "",
-        progress: Callable[[int], None] | None = None,
-    ) -> ExportResult:
-        """Write sagas and their journals as JSON Lines for `verify_export`. Encrypted values stay encrypted.
-
-        Args:
-            file: A file opened in binary mode.
-            older_than: Export only sagas whose last change is older than this age or time, and no tombstones.
-            prefix: Export only sagas whose ID starts with this.
-            progress: Called after each page with the number of sagas written so far.
-
-        Raises:
-            ValueError: `older_than` is negative, in the future, or has no time zone.
-        """
-        cutoff = None if older_than is None else (await self._resolve_cutoff(older_than)).isoformat()
-        now = await self._call_function(_DECODE_TIME, "database_time")
-        writer = ExportWriter(file, started=now.isoformat(), prefix=prefix, older_than=cutoff)
-        page = _ExportPage([], after="")
-        while page.after is not None:
-            page = await self._call_function(_DECODE_PAGE, "export_page", prefix, page.after, cutoff)
-            await asyncio.to_thread(writer.write_sagas, page.lines)
-            if progress:
-                progress(writer.sagas)
-        return writer.finish()
-
-    async def purge(
-        self,
-        *,
-        older_than: timedelta | datetime,
-        prefix: str = "",
-        dry_run: bool = False,
-        batch_size: int = DEFAULT_BATCH_SIZE,
-        progress: Callable[[PurgeResult], None] | None = None,
-    ) -> PurgeResult:
-        """Replace finished sagas with tombstones, after which they cannot be undone. Needs the administrator's DSN.
-
-        Each batch is a transaction, so an interrupted purge is safe to repeat.
-
-        Args:
-            older_than: Purge only sagas whose last change is older than this age or time.
-            prefix: Purge only sagas whose ID starts with this.
-            dry_run: Count the sagas and change nothing.
-            batch_size: The maximum number of sagas per transaction.
-            progress: Called after each batch with the totals so far.
-
-        Raises:
-            ValueError: `older_than` is negative, in the future, or has no time zone, or `batch_size` is out of range.
-        """
-        if not 1 <= batch_size <= MAX_BATCH_SIZE:
-            raise ValueError(f"batch_size must be from 1 to {MAX_BATCH_SIZE}, not {batch_size}")
-        cutoff = await self._resolve_cutoff(older_than)
-        result, batch = PurgeResult(cutoff), _PurgeBatch(0, [], after=("-infinity", ""))
-        while batch.after is not None:
-            batch = await self._call_function(
-                _DECODE_BATCH, "purge_batch", cutoff.isoformat(), prefix, *batch.after, batch_size, dry_run
-            )
-            result = PurgeResult(cutoff, result.purged + batch.purged, result.kept + Counter(batch.kept))
-            if progress and batch.after:
-                progress(result)
-        return result
-
-    async def find_purged(
-        self,
-        name: str,
-        namespace_id: str | None = None,
-        *,
-        key: str | None = None,
-        only_applied: bool = False,
-    ) -> PurgedSaga | None:
-        """Return the newest purged saga whose full ID, saga ID or workflow ID is `name`, or None.
-
-        `key` is a saga key as it appears in IDs. `only_applied` selects committed sagas whose effects remain.
-        """
-        return await self._call_function(
-            _DECODE_TOMBSTONE, "find_purged", name, namespace_id, key, only_applied
-        )
-
-    async def _resolve_cutoff(self, older_than: timedelta | datetime) -> datetime:
-        now = await self._call_function(_DECODE_TIME, "database_time")
-        if isinstance(older_than, datetime) and older_than.utcoffset() is None:
-            raise ValueError(f"the time {older_than} needs a time zone")
-        age = now - older_than if isinstance(older_than, datetime) else older_than
-        if age < timedelta():
-            raise ValueError(f"expected a positive age or a time in the past, not {older_than}")
-        return now - min(age, now - _UNIX_EPOCH)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from pydantic import BaseModel
 
-from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, single_value_decoder
+from rescind._core.ledger._connection import LedgerConnection
 from rescind._core.ledger._values import JsonDocument
 
 
@@ -35,13 +35,10 @@ class WorkerRoute(BaseModel, frozen=True):
         return self.polled_queue != self.task_queue
 
 
-_DECODE_ROUTES: ResultDecoder[list[WorkerRoute]] = single_value_decoder(list[WorkerRoute])
-
-
 class RouteCalls(LedgerConnection):
     """The methods of `Ledger` for worker routes."""
 
     async def exchange_routes(self, namespace_id: str, own: Iterable[WorkerRoute]) -> list[WorkerRoute]:
         """Renew this process's routes, and return those of all task queues with a companion, newest first."""
         routes = JsonDocument([route.model_dump(mode="json", exclude={"is_live"}) for route in own])
-        return await self._call_function(_DECODE_ROUTES, "exchange_routes", namespace_id, routes)
+        return await self._call_for_value(list[WorkerRoute], "exchange_routes", namespace_id, routes)

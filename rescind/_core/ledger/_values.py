@@ -1,4 +1,4 @@
-"""Encodes the parameters of ledger functions, and marks those that are encrypted if encryption is on."""
+"""The stored forms of ledger values: jsonb that holds any JSON value, hashed resource paths, and ciphertexts."""
 
 import base64
 import contextvars
@@ -17,14 +17,34 @@ from rescind._core.encryption._config import get_key_fingerprints
 from rescind._core.encryption._keys import EncryptionError, make_missing_key_error
 from rescind._core.ledger._errors import LedgerKeyUnavailable
 
+_JSON_WRAPPER_KEY = "$json"
 
-class EncryptableJson(str):
+_LARGE_FLOAT = re.compile(r"\de\+\d")
+
+_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+_PREFIX = "<rescind-encrypted:"
+
+_ESCAPED_PREFIX = f"{_PREFIX}!"
+"""How the prefix is stored if it occurs in plain text, so that no input can pose as a ciphertext."""
+
+_CIPHERTEXT = re.compile(
+    rf'"{_PREFIX}json:\w+:([\w=-]+)>"|{_PREFIX}text:\w+:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
+)
+
+_JSON_ENCODING = b"json/plain"
+
+resource_scope = contextvars.ContextVar("rescind_resource_scope", default="")
+"""Separates equal names. Set only by tests whose runs share a ledger but start from fresh external state."""
+
+
+class _EncryptableJson(str):
     """JSON text that SQL may store and return, but not inspect."""
 
     __slots__ = ()
 
 
-class EncryptableText(str):
+class _EncryptableText(str):
     """A message that SQL may store, return and concatenate, but not inspect or truncate."""
 
     __slots__ = ()
@@ -38,13 +58,6 @@ class JsonDocument:
     encrypt: Sequence[str] = ()
 
 
-_JSON_WRAPPER_KEY = "$json"
-
-_LARGE_FLOAT = re.compile(r"\de\+\d")
-
-_encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
-
-
 def encode_jsonb(value: JsonValue) -> str:
     """Encode any JSON value as text that jsonb accepts, so that no outcome is lost because of its content.
 
@@ -52,7 +65,7 @@ def encode_jsonb(value: JsonValue) -> str:
     Such values are stored as JSON text in an object with the single key `$json`. So is None, which is a real value
     ("nothing existed before") and must stay distinct from SQL NULL.
     """
-    return EncryptableJson(_encode_json(value))
+    return _EncryptableJson(_encode_json(value))
 
 
 def _encode_json(value: JsonValue) -> str:
@@ -74,28 +87,24 @@ def encode_optional_jsonb(value: JsonValue) -> str | None:
     return None if value is None else encode_jsonb(value)
 
 
-def decode_jsonb(value: JsonValue) -> JsonValue:
+def _decode_jsonb(value: JsonValue) -> JsonValue:
     """Reverse `encode_jsonb`."""
     if isinstance(value, dict) and len(value) == 1 and isinstance(text := value.get(_JSON_WRAPPER_KEY), str):
         return cast("JsonValue", json.loads(text))
     return value
 
 
-StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(decode_jsonb)]
+StoredJson: TypeAlias = Annotated[JsonValue, AfterValidator(_decode_jsonb)]
 """A field of a ledger result that was written with `encode_jsonb`."""
 
 
 def truncate_message(text: str | None) -> str | None:
     """Truncate a message to 10,000 characters and mark it for encryption."""
-    return None if text is None else EncryptableText(text[:10_000])
+    return None if text is None else _EncryptableText(text[:10_000])
 
 
 def _wrap_as_json_text(value: JsonValue) -> str:
     return json.dumps({_JSON_WRAPPER_KEY: json.dumps(value)}, separators=(",", ":"))
-
-
-resource_scope = contextvars.ContextVar("rescind_resource_scope", default="")
-"""Separates equal names. Set only by tests whose runs share a ledger but start from fresh external state."""
 
 
 def hash_text(text: str) -> str:
@@ -115,18 +124,6 @@ def to_resource_path(namespace_id: str, name: str) -> str:
 def index_by_path(saga: str, names: Iterable[str]) -> dict[str, str]:
     """Map the path of each name, in the namespace of the saga's ledger ID, to the name."""
     return {to_resource_path(saga.partition("/")[0], name): name for name in names}
-
-
-_PREFIX = "<rescind-encrypted:"
-
-_ESCAPED_PREFIX = f"{_PREFIX}!"
-"""How the prefix is stored if it occurs in plain text, so that no input can pose as a ciphertext."""
-
-_CIPHERTEXT = re.compile(
-    rf'"{_PREFIX}json:\w+:([\w=-]+)>"|{_PREFIX}text:\w+:([\w=-]+)>|{_ESCAPED_PREFIX}'.encode()
-)
-
-_JSON_ENCODING = b"json/plain"
 
 
 def encode_parameter(value: object) -> str | None:
@@ -158,9 +155,9 @@ def _encode_array_element(value: object) -> str:
 async def encrypt_parameter(codec: PayloadCodec, value: object) -> str | None:
     """Encode a parameter, encrypting the parts that are marked for it."""
     match value:
-        case EncryptableJson():
+        case _EncryptableJson():
             return f'"{await _encrypt(codec, "json", value)}"'
-        case EncryptableText():
+        case _EncryptableText():
             return await _encrypt(codec, "text", json.dumps(_sanitize_text(value)))
         case JsonDocument() if value.encrypt and value.value is not None:
             return await _encrypt_members(codec, value.value, [path.split(".") for path in value.encrypt])
@@ -171,7 +168,7 @@ async def encrypt_parameter(codec: PayloadCodec, value: object) -> str | None:
 async def _encrypt_members(codec: PayloadCodec, value: JsonValue, paths: Sequence[Sequence[str]]) -> str:
     """Return the JSON text of a value whose non-empty members at `paths` are encrypted. `*` matches any name."""
     if isinstance(value, str):
-        return f'"{await encrypt_parameter(codec, EncryptableText(value))}"'
+        return f'"{await encrypt_parameter(codec, _EncryptableText(value))}"'
     if not isinstance(value, dict) or not all(paths):
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
         return f'"{await _encrypt(codec, "json", text)}"'

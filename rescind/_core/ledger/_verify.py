@@ -14,27 +14,18 @@ LedgerRow = dict[str, Any]
 _DEFAULT_EFFECT_ROW: LedgerRow = {
     "tool": "",
     "version": 0,
-    "repeat": None,
     "digest": "",
-    "request": None,
     "fenced": False,
     "attempt": 0,
     "unproven": [],
     "landing": "-infinity",
-    "before": None,
-    "result": None,
     "changed": True,
     "found": False,
     "undo_try": 0,
     "undo_landing": "-infinity",
     "dirty": False,
-    "restoration": None,
-    "error": None,
-    "landings": None,
-    "unmade": None,
-    "undo_unmade": None,
 }
-"""Values of the columns that an effect's first journal entry omits."""
+"""Values of the columns that an effect's first journal entry omits. Any other omitted column is null."""
 
 _DEFAULT_SAGA_ROW: LedgerRow = {"state": "open", "epoch": 0, "owner": None, "report": None, "part": []}
 """The row of a saga without journal entries, created by a statement that locked it and then changed nothing."""
@@ -109,7 +100,7 @@ class Verified:
         self.sagas += saga.saga is not None
         self.effects += len(saga.effects)
         self.lines += len(saga.lines)
-        self.differences += [Difference(saga.id, message) for message in find_inconsistencies(saga)]
+        self.differences += [Difference(saga.id, message) for message in _find_inconsistencies(saga)]
 
 
 def replay_journal(saga: str, entries: Sequence[HashedJournalEntry]) -> ReplayedSaga:
@@ -124,7 +115,7 @@ def replay_journal(saga: str, entries: Sequence[HashedJournalEntry]) -> Replayed
     return rebuilt
 
 
-def find_inconsistencies(recorded: StoredSagaRows) -> Iterator[str]:
+def _find_inconsistencies(recorded: StoredSagaRows) -> Iterator[str]:
     """Describe a break in the hash chain or, if it is intact, each difference between the journal and the rows."""
     chain_error = _find_hash_chain_error(recorded)
     if chain_error:

@@ -1,4 +1,4 @@
-"""Read-only ledger queries."""
+"""Read-only ledger calls for workers, the CLI and the console, and the facts that `rescind doctor` checks."""
 
 from __future__ import annotations
 
@@ -12,20 +12,19 @@ import psycopg
 from pydantic import BeforeValidator, JsonValue
 
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._connection import (
-    LedgerConnection,
-    ResultDecoder,
-    object_decoder,
-    single_value_decoder,
-)
+from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, object_decoder
 from rescind._core.ledger._errors import LedgerKeyUnavailable, LedgerUnavailable
 from rescind._core.ledger._locks import LockEntry
-from rescind._core.ledger._operator_calls import OpenSaga, _with_plain_digest
+from rescind._core.ledger._operator_calls import OpenSaga, with_plain_digest
 from rescind._core.ledger._pool import ConnectionPool, PooledConnection
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._results import OpenGate, StoredOrigin
 from rescind._core.ledger._values import StoredJson, decrypt_result
 from rescind._core.protocol._states import RecordState, SagaState
+
+T = TypeVar("T")
+
+SagaScope: TypeAlias = Literal["all", "unfinished", "closed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,92 +109,6 @@ class SagaView:
         )
 
 
-def _flatten_saga_view(response: dict[str, Any]) -> dict[str, Any] | None:
-    """Merge a saga's row with its effects and journal."""
-    row: dict[str, Any] | None = response["saga"]
-    return row and response | row
-
-
-_DECODE_SAGA_VIEW: ResultDecoder[SagaView | None] = object_decoder(
-    Annotated[SagaView | None, BeforeValidator(_flatten_saga_view)]
-)
-_DECODE_SUMMARIES: ResultDecoder[list[SagaSummary]] = single_value_decoder(list[SagaSummary])
-_DECODE_SAGA_VIEWS: ResultDecoder[list[SagaView]] = single_value_decoder(list[SagaView])
-_DECODE_TOOLS: ResultDecoder[list[OpenTool]] = single_value_decoder(list[OpenTool])
-
-
-class ViewCalls(LedgerConnection):
-    """Reads sagas without changing them."""
-
-    async def show(self, saga: str) -> SagaView | None:
-        """Return a saga with its effects and journal, or None if it does not exist."""
-        return await self._call_function(_DECODE_SAGA_VIEW, "show", saga)
-
-    async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
-        """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
-        return await self._call_function(_DECODE_SUMMARIES, "list_sagas", prefix, limit, "{}")
-
-    async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
-        """Return the newest sagas of a workflow ID in all namespaces, including IDs of the form `<workflow_id>/...`."""
-        return await self._call_function(_DECODE_SUMMARIES, "sagas_of", workflow_id, limit)
-
-    async def list_changes(
-        self,
-        prefix: str,
-        limit: int,
-        *,
-        ids: Sequence[str] | None = None,
-        since: str | None = None,
-        before: str | None = None,
-    ) -> list[SagaView]:
-        """Return the sagas of a history, without journals, results and before-images. See `rescind.history`."""
-        chosen = None if ids is None else list(ids)
-        return await self._call_function(
-            _DECODE_SAGA_VIEWS, "list_changes", prefix, chosen, since, before, limit
-        )
-
-    async def open_tools(self, namespace_id: str) -> list[OpenTool]:
-        """Return the tool versions that a namespace's unfinished sagas and unresolved effects still need."""
-        return await self._call_function(_DECODE_TOOLS, "open_tools", namespace_id)
-
-
-@dataclass(frozen=True, slots=True)
-class DatabaseSessionInfo:
-    """The role that a DSN logs in as, and the database's current time and durability settings."""
-
-    name: str
-    is_superuser: bool
-    now: datetime
-    standbys: int
-    is_synchronous: bool
-
-
-async def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
-    """Connect and describe the login. Raise LedgerUnavailable if the database is unreachable."""
-    # Without pg_monitor a role cannot read a standby's state, but it can count the standbys.
-    query = (
-        "select rolname, rolsuper, clock_timestamp(),"
-        " greatest((select count(*) from pg_stat_replication),"
-        "  (select count(*) from pg_replication_slots where slot_type = 'physical')),"
-        " current_setting('synchronous_standby_names') <> ''"
-        " from pg_roles where rolname = current_user"
-    )
-
-    async def fetch(connection: PooledConnection) -> list[tuple[Any, ...]]:
-        return await (await connection.execute(query)).fetchall()
-
-    try:
-        [row] = await ConnectionPool(dsn, 1).run(fetch)
-    except psycopg.Error as error:
-        raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
-    return DatabaseSessionInfo(*row)
-
-
-T = TypeVar("T")
-
-SagaScope: TypeAlias = Literal["all", "unfinished", "closed"]
-
-
 @dataclass(frozen=True, slots=True)
 class ListedSaga(SagaSummary):
     """A saga's summary, and whether it waits for an operator."""
@@ -237,12 +150,50 @@ class SagaExcerpt:
     locks: tuple[LockEntry, ...]
 
 
-_DECODE_LISTED_SAGAS: ResultDecoder[list[ListedSaga]] = single_value_decoder(list[ListedSaga])
-_DECODE_EXCERPT: ResultDecoder[SagaExcerpt | None] = single_value_decoder(SagaExcerpt | None)
-_DECODE_PACKED_CASES: ResultDecoder[list[tuple[str, str]]] = single_value_decoder(list[tuple[str, str]])
-_DECODE_APPROVAL: ResultDecoder[OpenGate] = object_decoder(OpenGate)
-_DECODE_UNRESOLVED: ResultDecoder[OpenSaga] = object_decoder(OpenSaga)
-_DECODE_STALL: ResultDecoder[StalledSaga] = object_decoder(StalledSaga)
+def _flatten_saga_view(response: dict[str, Any]) -> dict[str, Any] | None:
+    """Merge a saga's row with its effects and journal."""
+    row: dict[str, Any] | None = response["saga"]
+    return row and response | row
+
+
+_DECODE_SAGA_VIEW: ResultDecoder[SagaView | None] = object_decoder(
+    Annotated[SagaView | None, BeforeValidator(_flatten_saga_view)]
+)
+
+
+class ViewCalls(LedgerConnection):
+    """Reads sagas without changing them."""
+
+    async def show(self, saga: str) -> SagaView | None:
+        """Return a saga with its effects and journal, or None if it does not exist."""
+        return await self._call_function(_DECODE_SAGA_VIEW, "show", saga)
+
+    async def sagas(self, prefix: str = "", limit: int = 100) -> list[SagaSummary]:
+        """Return the newest sagas whose ID (`<namespace ID>/<workflow ID>/<first run ID>`) starts with `prefix`."""
+        return await self._call_for_value(list[SagaSummary], "list_sagas", prefix, limit, "{}")
+
+    async def sagas_of(self, workflow_id: str, limit: int = 100) -> list[SagaSummary]:
+        """Return the newest sagas of a workflow ID in all namespaces, including IDs of the form `<workflow_id>/...`."""
+        return await self._call_for_value(list[SagaSummary], "sagas_of", workflow_id, limit)
+
+    async def list_changes(
+        self,
+        prefix: str,
+        limit: int,
+        *,
+        ids: Sequence[str] | None = None,
+        since: str | None = None,
+        before: str | None = None,
+    ) -> list[SagaView]:
+        """Return the sagas of a history, without journals, results and before-images. See `rescind.history`."""
+        chosen = None if ids is None else list(ids)
+        return await self._call_for_value(
+            list[SagaView], "list_changes", prefix, chosen, since, before, limit
+        )
+
+    async def open_tools(self, namespace_id: str) -> list[OpenTool]:
+        """Return the tool versions that a namespace's unfinished sagas and unresolved effects still need."""
+        return await self._call_for_value(list[OpenTool], "open_tools", namespace_id)
 
 
 class BrowseCalls(LedgerConnection):
@@ -250,26 +201,28 @@ class BrowseCalls(LedgerConnection):
 
     async def browse_approvals(self, prefix: str, limit: int) -> list[OpenGate | UnreadableCase]:
         """Return what `gates` returns, except that a missing key affects only its own cases."""
-        cases = await self._browse_cases(_DECODE_APPROVAL, "approvals", prefix, limit)
-        return [_with_plain_digest(case) if isinstance(case, OpenGate) else case for case in cases]
+        cases = await self._browse_cases(OpenGate, "approvals", prefix, limit)
+        return [with_plain_digest(case) if isinstance(case, OpenGate) else case for case in cases]
 
     async def browse_unresolved(self, limit: int) -> list[OpenSaga | UnreadableCase]:
         """Return what `desk` returns, except that a missing key affects only its own cases."""
-        return await self._browse_cases(_DECODE_UNRESOLVED, "unresolved", "", limit)
+        return await self._browse_cases(OpenSaga, "unresolved", "", limit)
 
     async def browse_stalls(self, limit: int) -> list[StalledSaga | UnreadableCase]:
         """Return what `list_stalls` returns, except that a missing key affects only its own cases."""
-        return await self._browse_cases(_DECODE_STALL, "stalls", "", limit)
+        return await self._browse_cases(StalledSaga, "stalls", "", limit)
 
     async def _browse_cases(
-        self, decoder: ResultDecoder[T], kind: str, prefix: str, limit: int
+        self, case_type: type[T], kind: str, prefix: str, limit: int
     ) -> list[T | UnreadableCase]:
         cases: list[T | UnreadableCase] = []
-        for saga, packed in await self._call_function(
-            _DECODE_PACKED_CASES, "pack_cases", kind, prefix, limit
+        for saga, packed in await self._call_for_value(
+            list[tuple[str, str]], "pack_cases", kind, prefix, limit
         ):
             try:
-                cases.append(decoder(await decrypt_result(self._codec, base64.b64decode(packed))))
+                cases.append(
+                    object_decoder(case_type)(await decrypt_result(self._codec, base64.b64decode(packed)))
+                )
             except LedgerKeyUnavailable as error:
                 cases.append(UnreadableCase(saga, str(error)))
         return cases
@@ -278,20 +231,52 @@ class BrowseCalls(LedgerConnection):
         self, scope: SagaScope, limit: int, *, last_started: datetime | None = None, last_id: str = ""
     ) -> list[ListedSaga]:
         """Return the newest sagas, or those that follow the last saga of the previous page."""
-        return await self._call_function(
-            _DECODE_LISTED_SAGAS, "page_sagas", scope, last_started, last_id, limit
-        )
+        return await self._call_for_value(list[ListedSaga], "page_sagas", scope, last_started, last_id, limit)
 
     async def search_sagas(self, prefix: str, limit: int, *, last_id: str = "") -> list[ListedSaga]:
         """Return the sagas whose saga ID starts with `prefix`, in the order of their ledger IDs."""
-        return await self._call_function(_DECODE_LISTED_SAGAS, "search_sagas", prefix, last_id, limit)
+        return await self._call_for_value(list[ListedSaga], "search_sagas", prefix, last_id, limit)
 
     async def search_recent_sagas(self, fragment: str, limit: int, *, among: int) -> list[ListedSaga]:
         """Return those of the `among` newest sagas whose saga ID contains `fragment`, ignoring case."""
-        return await self._call_function(_DECODE_LISTED_SAGAS, "search_recent_sagas", fragment, among, limit)
+        return await self._call_for_value(list[ListedSaga], "search_recent_sagas", fragment, among, limit)
 
     async def browse_saga(
         self, saga: str, limit: int, *, step_offset: int = 0, last_entry: int | None = None
     ) -> SagaExcerpt | None:
         """Return `limit` steps from `step_offset` and `limit` journal entries up to `last_entry`, or None."""
-        return await self._call_function(_DECODE_EXCERPT, "browse_saga", saga, step_offset, last_entry, limit)
+        return await self._call_for_value(
+            SagaExcerpt | None, "browse_saga", saga, step_offset, last_entry, limit
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseSessionInfo:
+    """The role that a DSN logs in as, and the database's current time and durability settings."""
+
+    name: str
+    is_superuser: bool
+    now: datetime
+    standbys: int
+    is_synchronous: bool
+
+
+async def fetch_session_info(dsn: str) -> DatabaseSessionInfo:
+    """Connect and describe the login. Raise LedgerUnavailable if the database is unreachable."""
+    # Without pg_monitor a role cannot read a standby's state, but it can count the standbys.
+    query = (
+        "select rolname, rolsuper, clock_timestamp(),"
+        " greatest((select count(*) from pg_stat_replication),"
+        "  (select count(*) from pg_replication_slots where slot_type = 'physical')),"
+        " current_setting('synchronous_standby_names') <> ''"
+        " from pg_roles where rolname = current_user"
+    )
+
+    async def fetch(connection: PooledConnection) -> list[tuple[Any, ...]]:
+        return await (await connection.execute(query)).fetchall()
+
+    try:
+        [row] = await ConnectionPool(dsn, 1).run(fetch)
+    except psycopg.Error as error:
+        raise LedgerUnavailable(f"The ledger's database cannot be reached: {error}.", ran=False) from error
+    return DatabaseSessionInfo(*row)
