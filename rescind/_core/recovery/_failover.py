@@ -19,8 +19,7 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._failover import REPAIR_EPOCH
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
-from rescind._core.recovery._history_scan import scan_histories
-from rescind._core.recovery._ledger_rebuild import LedgerRebuilder
+from rescind._core.recovery._ledger_rebuild import LedgerRebuilder, scan_histories
 from rescind._core.recovery._sweep_workflow import fetch_sweep_count
 from rescind._core.worker._existing_activities import can_duplicate, choose_repeat
 from rescind._core.worker._isolation import build_step_isolation

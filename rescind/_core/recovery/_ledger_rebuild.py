@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 from pydantic import JsonValue
-from temporalio.client import Client
+from temporalio.api.enums.v1 import PendingActivityState
+from temporalio.client import Client, WorkflowExecution
+from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.approvals._payloads import (
     RECORD_DECISION_ACTIVITY,
@@ -24,34 +27,107 @@ from rescind._core.ledger._failover import REPAIR_EPOCH, RestoredStep
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._results import EffectAddress, StepIsolation
 from rescind._core.protocol import _saga_activities
-from rescind._core.protocol._keys import get_application_queue, make_effect_key
+from rescind._core.protocol._keys import get_application_queue, get_foreign_namespace_id, make_effect_key
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE, WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._payloads import (
-    GENERIC_SETTLE_ACTIVITY,
     UNKNOWN_TOOL_UNDO_SPEC,
     StepOrigin,
     UsedResources,
 )
-from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
 from rescind._core.protocol._states import CLEARED_STATES, RecordState, SagaState
 from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.reconciliation._activities import VERDICT_BY_ACTION
-from rescind._core.reconciliation._payloads import OperatorActionInput, OperatorActionResult
-from rescind._core.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
-from rescind._core.recovery._history import root_failure_message
-from rescind._core.recovery._history_scan import SagaActivity, scan_histories
+from rescind._core.reconciliation._payloads import (
+    OPERATOR_ACTION_ACTIVITY,
+    OperatorActionInput,
+    OperatorActionResult,
+)
+from rescind._core.recovery._history import (
+    Role,
+    SagaActivity,
+    UnreadableHistoryError,
+    read_run,
+    root_failure_message,
+)
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
+from rescind._core.recovery._sweep_workflow import SWEEP_WORKFLOW
 from rescind._core.worker._approvals import record_approval_request
 
-_INTERNAL_STEP_ACTIVITIES = (
-    GENERIC_SETTLE_ACTIVITY,
-    _saga_activities.MARK_STUCK_ACTIVITY.name,
-    FINISH_REMOTE_ACTIVITY.name,
+_MAX_CONCURRENT_READS = 10
+
+_MAX_CLOCK_SKEW = timedelta(minutes=10)
+"""Assumed upper bound on the skew between Temporal's clock and the ledger's."""
+
+_RESTORED_LEDGER_MESSAGE = (
+    "the ledger was restored from an older backup; this step may have run after the backup was taken"
 )
 
 _StepWrite = tuple[EffectAddress, RestoredStep, JsonValue]
 """A step to restore, with the result of its forward activity."""
+
+
+async def scan_histories(
+    client: Client, since: datetime, *, skip_unreadable: bool = False
+) -> list[SagaActivity]:
+    """Return the activities of the steps and sagas that were active after `since`, in the order in which they ended.
+
+    Raises:
+        UnreadableHistoryError: The client lacks a codec or key, and `skip_unreadable` is not set.
+        temporalio.service.RPCError: The server is unavailable.
+    """
+    runs: dict[str, WorkflowExecution] = {}
+    # In this order, a workflow that closes between the queries is still listed.
+    for query in (
+        "ExecutionStatus = 'Running'",
+        f"CloseTime >= '{since.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}'",
+    ):
+        runs |= {
+            run.run_id: run
+            async for run in client.list_workflows(query)
+            if run.workflow_type != SWEEP_WORKFLOW
+        }
+    found: list[SagaActivity] = []
+
+    async def read_runs() -> None:
+        while runs:
+            try:
+                found.extend(_select_recent(await _read_activities(client, runs.popitem()[1]), since))
+            except UnreadableHistoryError:
+                if not skip_unreadable:
+                    raise
+            except RPCError as error:
+                if error.status is not RPCStatusCode.NOT_FOUND:  # deleted since it was listed
+                    raise
+
+    try:
+        await asyncio.gather(*(read_runs() for _ in range(_MAX_CONCURRENT_READS)))
+    finally:
+        runs.clear()
+    return sorted(found, key=lambda activity: activity.last_active)
+
+
+async def _read_activities(client: Client, execution: WorkflowExecution) -> list[SagaActivity]:
+    """Return a run's activities that name a saga. The history lacks the attempts of those that are pending."""
+    run = await read_run(client, execution.id, execution.run_id, is_strict=True)
+    run.close_time = execution.close_time
+    activities = [item for item in run.activities if item.saga]
+    unclosed = {item.scheduled.activity_id: item for item in activities if item.closed_at is None}
+    handle = client.get_workflow_handle(execution.id, run_id=execution.run_id)
+    for pending in (await handle.describe()).raw_description.pending_activities if unclosed else ():
+        if activity := unclosed.get(pending.activity_id):
+            is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
+            activity.attempts = pending.attempt - is_waiting
+    return activities
+
+
+def _select_recent(activities: Sequence[SagaActivity], since: datetime) -> list[SagaActivity]:
+    recent = {
+        (item.saga, item.params.get("step"))
+        for item in activities
+        if item.last_active >= since and not get_foreign_namespace_id(item.saga)
+    }
+    return [item for item in activities if (item.saga, item.params.get("step")) in recent]
 
 
 class LedgerRebuilder:
@@ -96,7 +172,7 @@ class LedgerRebuilder:
             address = self._address(activity)
             known = steps.get(address)
             if known is None or (
-                "request" in activity.params and known.state in (RecordState.INTENDED, RecordState.ABSENT)
+                activity.role is Role.FORWARD and known.state in (RecordState.INTENDED, RecordState.ABSENT)
             ):
                 known = steps[address] = _start_step(activity)
             _advance_step(known, activity)
@@ -127,7 +203,7 @@ class LedgerRebuilder:
         calls: dict[EffectAddress, SagaActivity] = {}
         for activity in filter(_is_step_activity, activities):
             known = calls.get(address := self._address(activity))
-            if known is None or ("request" in activity.params and not known.has_succeeded):
+            if known is None or (activity.role is Role.FORWARD and not known.has_succeeded):
                 calls[address] = activity
         writes: list[tuple[datetime, _StepWrite]] = []
         for address, step in steps.items():
@@ -155,7 +231,7 @@ class LedgerRebuilder:
             seconds = max(0, activity.params["seconds"] - elapsed_seconds)
             request = RequestApprovalInput.model_validate(activity.params | {"seconds": seconds})
             await record_approval_request(
-                self._ledger, address, request, workflow_id=run.id, run_id=run.run_id
+                self._ledger, address, request, workflow_id=run.workflow_id, run_id=run.run_id
             )
         elif activity.name == RECORD_DECISION_ACTIVITY.name and not activity.result["refused"]:
             vote = RecordDecisionInput.model_validate(activity.params)
@@ -226,18 +302,17 @@ def _seconds_since(moment: datetime) -> float:
 
 
 def _is_step_activity(activity: SagaActivity) -> bool:
-    """Return whether the activity runs, settles or undoes a step. Read-only steps have no position."""
-    is_internal = activity.name.startswith("rescind.") and activity.name not in _INTERNAL_STEP_ACTIVITIES
-    return bool(activity.params.get("seq")) and ("asked" in activity.params or not is_internal)
+    """Return whether the activity runs, settles or undoes a step."""
+    return activity.role not in (None, Role.RECORD)
 
 
 def _start_step(activity: SagaActivity) -> RestoredStep:
     """Describe a step from its first activity. A worker that has the tool replaces the placeholders later."""
-    scheduled, run, is_forward = activity.scheduled, activity.run, "request" in activity.params
+    scheduled, run, is_forward = activity.scheduled, activity.run, activity.role is Role.FORWARD
     queue = get_application_queue(scheduled.task_queue.name)
     origin = StepOrigin(
         task_queue=queue,
-        workflow_id=run.id,
+        workflow_id=run.workflow_id,
         run_id=run.run_id,
         workflow_type=run.workflow_type,
         activity_id=scheduled.activity_id,
@@ -269,38 +344,32 @@ def _list_fields(activity: SagaActivity) -> tuple[str, ...]:
 
 def _advance_step(step: RestoredStep, activity: SagaActivity) -> None:
     """Apply what an activity's result or failure proves. A timeout or a cancellation proves nothing."""
-    failure, is_undo = activity.failure, "whole" in activity.params
-    match activity.result:
-        case _ if activity.name == _saga_activities.MARK_STUCK_ACTIVITY.name and activity.has_succeeded:
-            step.state, step.error = RecordState.STUCK, f"{step.tool} cannot be undone and needs an operator"
-        case {"grade": _} if is_undo:
-            step.state, step.restoration = RecordState.UNDONE, activity.result
-        case {"state": RecordState.STUCK} if failure:
-            step.state, step.error = RecordState.STUCK, truncate_and_escape(failure.message)
+    failure, role, state = activity.failure, activity.role, activity.reported_state
+    match state:
+        case RecordState.STUCK if failure:
+            step.state, step.error = state, truncate_and_escape(failure.message)
             outcomes = {"Conflict": "conflict", "Stuck": "failed"}
             step.undo_outcome = outcomes.get(failure.application_failure_info.type, "final")
-        case {"state": RecordState.APPLIED, "changed": bool(changed)} if not failure:
-            step.state, step.result, step.changed = RecordState.APPLIED, activity.result["result"], changed
-        case {
-            "state": RecordState.INTENDED,
-            "attempt": int(attempt),
-        }:  # the number that a remote outcome will name
-            step.attempt = attempt
-        case {"state": RecordState.ABSENT | RecordState.IN_DOUBT as state} if not is_undo:
-            step.state = RecordState(state)
+        case RecordState.STUCK if role is Role.MARK_STUCK:
+            step.state, step.error = state, f"{step.tool} cannot be undone and needs an operator"
+        case RecordState.UNDONE if role is Role.UNDO and not failure:
+            step.state, step.restoration = state, activity.result
+        case RecordState.APPLIED if not failure:
+            step.state, step.result, step.changed = (
+                state,
+                activity.result["result"],
+                activity.result["changed"],
+            )
+        case RecordState.INTENDED if role is Role.FORWARD and not failure:
+            # The number that a remote outcome will name.
+            step.attempt = activity.result.get("attempt", step.attempt)
+        case RecordState.ABSENT | RecordState.IN_DOUBT if role in (Role.FORWARD, Role.SETTLE):
+            step.state = state
             step.error = (
                 truncate_and_escape(root_failure_message(failure)) if failure else activity.result["why"]
             )
         case _:
             pass
-
-
-_MAX_CLOCK_SKEW = timedelta(minutes=10)
-"""Assumed upper bound on the skew between Temporal's clock and the ledger's."""
-
-_RESTORED_LEDGER_MESSAGE = (
-    "the ledger was restored from an older backup; this step may have run after the backup was taken"
-)
 
 
 async def reconcile_restored_ledger(

@@ -8,8 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from pydantic import JsonValue, ValidationError
-from temporalio.api.common.v1 import Payload
+from pydantic import JsonValue
 from temporalio.api.enums.v1 import ContinueAsNewInitiator, EventType
 from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import HistoryEvent
@@ -21,13 +20,20 @@ from rescind._core.encryption._config import decode_failure_messages, get_workfl
 from rescind._core.encryption._keys import EncryptionError
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._keys import SagaId, parse_saga_id
+from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id, prefix_with_saga_key
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._report import Outcome, SagaReport, with_undo_status
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
-from rescind._core.recovery._history import HistoryParser, root_failure_message
+from rescind._core.recovery._history import (
+    HistoryStep,
+    RunHistory,
+    SagaActivity,
+    list_steps,
+    parse_or_none,
+    read_run,
+    root_failure_message,
+)
 from rescind._core.saga._registry import QUERY
-from rescind._core.worker._workflow_status import LOCAL_ACTIVITY_MARKER
 from rescind._temporal_compat import get_handle_client
 
 _ENTRY_CHECKS = (CHECK_ONCE_ACTIVITY.name, activities.IS_KEY_USED_ACTIVITY.name)
@@ -36,12 +42,14 @@ _ENTRY_CHECKS = (CHECK_ONCE_ACTIVITY.name, activities.IS_KEY_USED_ACTIVITY.name)
 _UNWIND_ACTIVITIES = (activities.BEGIN_UNWIND_ACTIVITY.name, activities.BEGIN_CHILD_UNWIND_ACTIVITY.name)
 _REPORT_ACTIVITIES = (activities.STORE_REPORT_ACTIVITY.name, activities.STORE_REPORT_LOCALLY_ACTIVITY.name)
 
+FAILURE_TYPES_WITH_REPORT = ("SagaUndone", "UndoIncomplete")
 _ROLLBACK_OUTCOMES = (Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE)
 
 _COMPLETED = EventType.EVENT_TYPE_WORKFLOW_EXECUTION_COMPLETED
 _CONTINUED = EventType.EVENT_TYPE_WORKFLOW_EXECUTION_CONTINUED_AS_NEW
+_TERMINATED = EventType.EVENT_TYPE_WORKFLOW_EXECUTION_TERMINATED
 _FORCED_ENDS = {
-    EventType.EVENT_TYPE_WORKFLOW_EXECUTION_TERMINATED: "the workflow was terminated",
+    _TERMINATED: "the workflow was terminated",
     EventType.EVENT_TYPE_WORKFLOW_EXECUTION_TIMED_OUT: "the workflow timed out",
 }
 _ENDS = {
@@ -51,8 +59,13 @@ _ENDS = {
     _COMPLETED: "the workflow completed before its saga had ended",
 }
 
+_MAX_NAMED_SAGAS = 5
 
-async def get_saga_report(handle: WorkflowHandle[Any, Any]) -> SagaReport | None:
+_TimedReport = tuple[int, SagaReport]
+"""A saga's report, after the time of its last event in nanoseconds."""
+
+
+async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None = None) -> SagaReport | None:
     """Return the report of a workflow's saga as the workflow left it, however the workflow ended.
 
     ```python
@@ -67,50 +80,80 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any]) -> SagaReport | None
     timeout or a failure after the block, for example, which the sweeper has yet to undo. `rescind show` has what
     happened later.
 
-    Of several sagas, including those of earlier runs and of child workflows, the report is of one that is `INCOMPLETE`
-    or `RUNNING` if there is one, and otherwise of the last to end.
+    Several sagas, including those of earlier runs and of child workflows, are `UNDONE` or `CANCELED` only if all were
+    undone, and `COMPLETED` only if all committed. If one is `INCOMPLETE` or `RUNNING`, the report is of that one. If
+    some committed and the others were undone, the outcome is `INCOMPLETE`, and `error` names them.
 
     Args:
         handle: The workflow. This function does not wait for it to close. With encryption, its client needs the keys.
+        key: Report only the workflow's saga with this key. Runs before that saga's are not read, so they may have
+            expired.
 
     Returns:
-        The report, or None if the workflow is known to have opened no saga.
+        The report, or None if the workflow is known to have opened no such saga.
 
     Raises:
         temporalio.service.RPCError: The workflow does not exist, or the server is unavailable.
     """
+    client = get_handle_client(handle)
     run_id = handle.result_run_id or handle.run_id or (await handle.describe()).run_id
-    reports = await _list_reports(get_handle_client(handle), handle.id, run_id, is_child=False)
-    if not reports:
-        return None
-    _, report = max(
-        reports,
-        key=lambda item: (item[1].outcome is Outcome.INCOMPLETE, item[1].outcome is Outcome.RUNNING, item[0]),
+    reports = await _list_reports(client, handle.id, run_id, key and escape_saga_key(key), is_child=False)
+    return _combine_reports([report for _, report in sorted(reports, key=lambda item: item[0])])
+
+
+def _combine_reports(reports: Sequence[SagaReport]) -> SagaReport | None:
+    """Reduce sagas, in the order in which they ended, to one report that is clean only if all have the same end."""
+    for outcome in (Outcome.INCOMPLETE, Outcome.RUNNING):
+        if unfinished := [report for report in reports if report.outcome is outcome]:
+            return unfinished[-1]
+    committed = [report for report in reports if report.outcome is Outcome.COMPLETED]
+    undone = [report for report in reports if report.outcome is not Outcome.COMPLETED]
+    if not undone:
+        return committed[-1] if committed else None
+    last = undone[-1].model_copy(update={"beside": [call for report in undone for call in report.beside]})
+    if not committed:
+        return last
+    error = f"{_name_sagas(committed)} committed, but {_name_sagas(undone)} rolled back: {last.error}"
+    steps = [
+        with_undo_status(step).model_copy(update={"step": prefix_with_saga_key(report.saga, step.step)})
+        for report in reports
+        for step in report.steps
+    ]
+    return last.model_copy(
+        update={"outcome": Outcome.INCOMPLETE, "error": error, "steps": steps, "counts": None}
     )
-    return report
+
+
+def _name_sagas(reports: Sequence[SagaReport]) -> str:
+    names = ", ".join(parse_saga_id(report.saga).short_name for report in reports[-_MAX_NAMED_SAGAS:])
+    return f"{names} and {len(reports) - _MAX_NAMED_SAGAS} more" if len(reports) > _MAX_NAMED_SAGAS else names
 
 
 async def _list_reports(
-    client: Client, workflow_id: str, run_id: str, *, is_child: bool
-) -> list[tuple[int, SagaReport]]:
-    """Return the sagas of a workflow and its descendants, each with the time of its last event."""
+    client: Client, workflow_id: str, run_id: str, key: str | None, *, is_child: bool
+) -> list[_TimedReport]:
+    """Return the sagas of a workflow and its descendants, or only the workflow's sagas with the escaped `key`."""
     # A missing workflow is the caller's mistake, unlike a missing earlier run or child.
     previous = "" if is_child else await _fetch_previous_run(client, workflow_id, run_id)
-    reports: list[tuple[int, SagaReport]] = []
+    reports: list[_TimedReport] = []
     try:
-        while previous:
+        while previous and not (key and await _has_saga(client, workflow_id, run_id, key)):
             run_id, previous = previous, await _fetch_previous_run(client, workflow_id, previous)
         async for execution in _read_executions(client, workflow_id, run_id):
-            reports += await execution.build_reports(is_child=is_child)
-            for child_id, child_run_id in execution.children:
-                reports += await _list_reports(client, child_id, child_run_id, is_child=True)
+            reports += await execution.build_reports(key, is_child=is_child)
+            for child_run_id, child_id in () if key else execution.children.items():
+                reports += await _list_reports(client, child_id, child_run_id, None, is_child=True)
     except (RPCError, EncryptionError) as error:
         if isinstance(error, RPCError) and error.status is not RPCStatusCode.NOT_FOUND:
             raise
         reason = f"the outcome is unknown, because the history is unreadable: {error}; `rescind show` has it"
-        saga = str(SagaId(workflow_id, run_id))
+        saga = str(SagaId(workflow_id, run_id, key=key or ""))
         reports.append((0, SagaReport(saga=saga, outcome=Outcome.INCOMPLETE, error=reason)))
     return reports
+
+
+async def _has_saga(client: Client, workflow_id: str, run_id: str, key: str) -> bool:
+    return key in _Execution(client, [await read_run(client, workflow_id, run_id)]).traces
 
 
 async def _fetch_previous_run(client: Client, workflow_id: str, run_id: str) -> str:
@@ -125,15 +168,20 @@ def _get_previous_run(first: HistoryEvent) -> str:
 
 
 async def _read_executions(client: Client, workflow_id: str, run_id: str) -> AsyncIterator[_Execution]:
-    """Follow the runs as `WorkflowHandle.result` does."""
-    execution = _Execution(client, workflow_id)
+    """Follow the runs as `WorkflowHandle.result` does, and from a run that a reset terminated to its replacement."""
+    runs: list[RunHistory] = []
     while run_id:
-        await execution.read_run(run_id)
-        last = execution.last_event
+        run = await read_run(client, workflow_id, run_id)
+        last = run.last_event
+        if last.event_type == _TERMINATED:
+            description = await client.get_workflow_handle(workflow_id, run_id=run_id).describe()
+            if run_id := description.raw_description.workflow_extended_info.reset_run_id:
+                continue
+        runs.append(run)
         run_id = getattr(getattr(last, last.WhichOneof("attributes") or ""), "new_execution_run_id", "")
         if last.event_type != _CONTINUED:
-            yield execution
-            execution = _Execution(client, workflow_id)
+            yield _Execution(client, runs)
+            runs = []
 
 
 @dataclass(slots=True)
@@ -151,116 +199,82 @@ class _SagaTrace:
 class _Execution:
     """The runs that continue one another. A workflow retry or a cron run begins a new execution, with new sagas."""
 
-    def __init__(self, client: Client, workflow_id: str) -> None:
-        self._client, self._handle = client, client.get_workflow_handle(workflow_id)
-        self._converter = get_workflow_converter(client, workflow_id)
-        self._parser = HistoryParser(self._converter)
-        self._traces: dict[str, _SagaTrace] = {}
-        self._scheduled: dict[int, tuple[str, _SagaTrace, dict[str, JsonValue]]] = {}
-        self._first_run_id = ""
-        self._has_started = self._has_open_task = self._is_child_saga = False
-        self.children: list[tuple[str, str]] = []
-        self.last_event = HistoryEvent()
+    def __init__(self, client: Client, runs: Sequence[RunHistory]) -> None:
+        self._client, self._runs, self._last_run = client, runs, runs[-1]
+        self._handle = client.get_workflow_handle(runs[-1].workflow_id, run_id=runs[-1].run_id)
+        self._end = runs[-1].last_event.event_type
+        first = runs[0].first_event
+        has_saga_header = SAGA_HEADER in first.workflow_execution_started_event_attributes.header.fields
+        self._is_child_saga = has_saga_header and not _get_previous_run(first)
+        self._activities = [activity for run in runs for activity in run.activities]
+        self._steps: list[HistoryStep] = []
+        self.traces: dict[str, _SagaTrace] = {}
+        self.children: dict[str, str] = {}  # workflow IDs by run ID
+        for activity in self._activities:
+            self._trace_activity(activity)
+        for event in (event for run in runs for event in run.child_starts):
+            self._trace_child(event)
 
-    async def read_run(self, run_id: str) -> None:
-        self._handle = self._client.get_workflow_handle(self._handle.id, run_id=run_id)
-        self._scheduled.clear()
-        async for event in self._handle.fetch_history_events():
-            self.last_event = event
-            await self._parser.process_event(event)
-            await self._process_event(event)
-
-    async def _process_event(self, event: HistoryEvent) -> None:
-        match event.WhichOneof("attributes"):
-            case "workflow_execution_started_event_attributes":
-                started = event.workflow_execution_started_event_attributes
-                self._first_run_id = started.first_execution_run_id
-                self._is_child_saga |= SAGA_HEADER in started.header.fields and not _get_previous_run(event)
-            case "workflow_task_started_event_attributes":
-                self._has_started = self._has_open_task = True
-            case "workflow_task_completed_event_attributes":
-                self._has_open_task = False
-            case "activity_task_scheduled_event_attributes":
-                await self._on_scheduled(event)
-            case "activity_task_completed_event_attributes":
-                if scheduled := self._scheduled.get(
-                    event.activity_task_completed_event_attributes.scheduled_event_id
-                ):
-                    self._on_completed(*scheduled)
-            case "marker_recorded_event_attributes":
-                await self._on_marker(event)
-            case "child_workflow_execution_started_event_attributes":
-                self._on_child_started(event)
-            case _:
-                return
-
-    async def _on_scheduled(self, event: HistoryEvent) -> None:
-        scheduled = event.activity_task_scheduled_event_attributes
-        name = scheduled.activity_type.name
-        if not name.startswith("rescind.") or name in _ENTRY_CHECKS:
+    def _trace_activity(self, activity: SagaActivity) -> None:
+        name, is_seal = activity.name, activity.name == activities.SEAL_ACTIVITY_NAME
+        if name in _ENTRY_CHECKS or not (activity.has_succeeded or activity.scheduled_at):
             return
-        params = await self._decode_object(scheduled.input.payloads)
-        if {"saga", "epoch"} <= params.keys():
-            trace = self._trace_saga(str(params["saga"]))
-        elif name in _UNWIND_ACTIVITIES or name == activities.SEAL_ACTIVITY_NAME:  # an unknown codec
-            trace = self._trace_key(scheduled.activity_id.rpartition("~")[0])
+        if activity.saga and "epoch" in activity.params:
+            trace = self._trace_saga(activity.saga)
+        elif is_seal or name in _UNWIND_ACTIVITIES:  # a local seal, or an unknown codec
+            trace = self._trace_key(activity.scheduled.activity_id.rpartition("~")[0])
         else:
             return
+        trace.time = activity.event.event_time.ToNanoseconds()
         trace.is_unwinding |= name in _UNWIND_ACTIVITIES
-        self._scheduled[event.event_id] = (name, trace, params)
+        if activity.has_succeeded and is_seal:
+            trace.is_sealed, trace.is_final = True, bool(activity.params.get("final"))
+        elif activity.has_succeeded and name in _REPORT_ACTIVITIES:
+            trace.report = _parse_rollback_report(activity.params.get("report"))
 
-    async def _on_marker(self, event: HistoryEvent) -> None:
-        marker = event.marker_recorded_event_attributes
-        if marker.marker_name != LOCAL_ACTIVITY_MARKER or "result" not in marker.details:
-            return
-        data = json.loads(marker.details["data"].payloads[0].data)
-        if (name := data["activity_type"]) in (activities.SEAL_ACTIVITY_NAME, *_REPORT_ACTIVITIES):
-            trace = self._trace_key(data["activity_id"].rpartition("~")[0])
-            self._on_completed(name, trace, await self._decode_object(marker.details["result"].payloads))
-
-    def _on_completed(self, name: str, trace: _SagaTrace, params: dict[str, JsonValue]) -> None:
-        trace.time = self.last_event.event_time.ToNanoseconds()
-        if name == activities.SEAL_ACTIVITY_NAME:
-            trace.is_sealed, trace.is_final = True, bool(params.get("final"))
-        elif name in _REPORT_ACTIVITIES:
-            trace.report = _parse_rollback_report(params.get("report"))
-
-    def _on_child_started(self, event: HistoryEvent) -> None:
+    def _trace_child(self, event: HistoryEvent) -> None:
         child = event.child_workflow_execution_started_event_attributes
         if SAGA_HEADER in child.header.fields:  # its steps belong to a saga of this workflow
             with suppress(ValueError, KeyError):  # a codec may cover headers
                 self._trace_saga(json.loads(child.header.fields[SAGA_HEADER].data)["under"]["saga"])
         elif child.workflow_type.name not in (UNDO_SAGA_WORKFLOW, RECONCILE_WORKFLOW):
-            self.children.append((child.workflow_execution.workflow_id, child.workflow_execution.run_id))
-
-    async def _decode_object(self, payloads: Sequence[Payload]) -> dict[str, JsonValue]:
-        value = await self._parser.decode_json(payloads)
-        return value if isinstance(value, dict) else {}
+            self.children[child.workflow_execution.run_id] = child.workflow_execution.workflow_id
 
     def _trace_key(self, key: str) -> _SagaTrace:
-        saga = str(SagaId(self._handle.id, self._first_run_id, key=key))
-        return self._traces.setdefault(key, _SagaTrace(saga, self.last_event.event_time.ToNanoseconds()))
+        return self.traces.setdefault(key, self._make_trace(key))
+
+    def _make_trace(self, key: str) -> _SagaTrace:
+        return _SagaTrace(str(SagaId(self._handle.id, self._last_run.first_run_id, key=key)))
 
     def _trace_saga(self, saga: str) -> _SagaTrace:
         trace = self._trace_key(parse_saga_id(saga).key)
         trace.saga = saga
         return trace
 
-    async def build_reports(self, *, is_child: bool) -> list[tuple[int, SagaReport]]:
-        for step in self._parser.steps.values():
-            if step.params.saga:
-                self._trace_saga(step.params.saga)
-        reports = [(trace.time, await self._build_report(trace)) for trace in self._traces.values()]
-        end = self.last_event.event_type
-        if end in _ENDS and end not in _FORCED_ENDS:  # the workflow's own end leaves a trace of every saga
+    async def _add_discarded_run(self, run_id: str) -> None:
+        """Add the sagas and children of a run that a reset replaced. Their effects outlive the reset."""
+        discarded = _Execution(self._client, [await read_run(self._client, self._handle.id, run_id)])
+        sagas = {trace.saga for key, trace in discarded.traces.items() if key not in self.traces}
+        for saga in sagas:
+            self._trace_saga(saga)
+        self._steps += [step for step in await list_steps(discarded._activities) if step.saga in sagas]
+        self.children |= discarded.children
+        for earlier_run_id in discarded._last_run.reset_run_ids:
+            await self._add_discarded_run(earlier_run_id)
+
+    async def build_reports(self, key: str | None, *, is_child: bool) -> list[_TimedReport]:
+        self._steps = await list_steps(self._activities)
+        reset_run_ids = [run_id for run in self._runs for run_id in run.reset_run_ids]
+        for run_id in reset_run_ids:
+            await self._add_discarded_run(run_id)
+        traces = [trace for name, trace in self.traces.items() if not key or name == key]
+        reports = [(trace.time, await self._build_report(trace)) for trace in traces]
+        # An interrupted workflow task may have run quick steps.
+        is_interrupted = self._last_run.has_open_task and self._end in _FORCED_ENDS
+        if reports and (key or not is_interrupted):
             return reports
-        # An interrupted workflow task may have run quick steps, and a saga without steps leaves no trace.
-        is_interrupted = self._has_open_task and end in _FORCED_ENDS
-        if is_interrupted or (
-            not (reports or is_child) and self._has_started and await self._may_have_saga()
-        ):
-            unknown = _SagaTrace(str(SagaId(self._handle.id, self._first_run_id)))
-            reports.append((0, await self._build_unfinished_report(unknown)))
+        if is_interrupted or reset_run_ids or (not is_child and await self._may_have_untraced_saga()):
+            reports.append((0, await self._build_unfinished_report(self._make_trace(key or ""))))
         return reports
 
     async def _build_report(self, trace: _SagaTrace) -> SagaReport:
@@ -273,22 +287,22 @@ class _Execution:
 
     @property
     def _has_completed(self) -> bool:
-        return self.last_event.event_type == _COMPLETED
+        return self._end == _COMPLETED
 
     @property
     def _failure(self) -> Failure:
-        return self.last_event.workflow_execution_failed_event_attributes.failure
+        return self._last_run.last_event.workflow_execution_failed_event_attributes.failure
 
     def _build_step_list(self, trace: _SagaTrace, outcome: Outcome) -> SagaReport:
-        steps = [step.report for step in self._parser.steps.values() if step.params.saga == trace.saga]
+        steps = [step.report for step in self._steps if step.saga == trace.saga]
         return SagaReport(saga=trace.saga, outcome=outcome, steps=steps)
 
     async def _build_unfinished_report(self, trace: _SagaTrace) -> SagaReport:
-        end = _ENDS.get(self.last_event.event_type)
+        end = _ENDS.get(self._end)
         if end is None or (self._is_child_saga and self._has_completed):
             return self._build_step_list(trace, Outcome.RUNNING)
         report = self._build_step_list(trace, Outcome.INCOMPLETE)
-        await decode_failure_messages(self._failure, self._converter)
+        await decode_failure_messages(self._failure, get_workflow_converter(self._client, self._handle.id))
         report.error = root_failure_message(self._failure) or end
         report.steps = [with_undo_status(step) for step in report.steps]
         return report
@@ -298,8 +312,8 @@ class _Execution:
         failure = self._failure
         while failure.ByteSize() and not failure.HasField("child_workflow_execution_failure_info"):
             info = failure.application_failure_info
-            if info.type in ("SagaUndone", "UndoIncomplete"):
-                report = _parse_rollback_report(await self._parser.decode_json(info.details.payloads))
+            if info.type in FAILURE_TYPES_WITH_REPORT:
+                report = _parse_rollback_report(await self._last_run.decode(info.details.payloads))
                 if report and report.saga == trace.saga:
                     return report
             failure = failure.cause
@@ -307,7 +321,7 @@ class _Execution:
 
     async def _query_report(self, trace: _SagaTrace) -> SagaReport | None:
         """Ask a worker for a report that the history lacks, as it does after quick steps and in a child saga."""
-        if self.last_event.event_type in _FORCED_ENDS:
+        if self._end in _FORCED_ENDS:
             return None
         key = None if self._is_child_saga else parse_saga_id(trace.saga).key or None
         with suppress(RPCError, WorkflowQueryFailedError, WorkflowQueryRejectedError):
@@ -317,8 +331,13 @@ class _Execution:
             return report if report and report.saga == trace.saga else None
         return None
 
-    async def _may_have_saga(self) -> bool:
-        """Return False only if a worker confirms that the run has no report query, which every saga registers."""
+    async def _may_have_untraced_saga(self) -> bool:
+        """Return whether a saga without steps may be open. It leaves a trace only when the workflow itself ends.
+
+        A worker can rule it out by confirming that the run has no report query, which every saga registers.
+        """
+        if self._end in _ENDS.keys() - _FORCED_ENDS or not any(run.has_started for run in self._runs):
+            return False
         try:
             await self._handle.query(QUERY, rpc_timeout=TIMINGS.caller_query_timeout)
         except WorkflowQueryFailedError as error:
@@ -329,8 +348,5 @@ class _Execution:
 
 
 def _parse_rollback_report(value: JsonValue) -> SagaReport | None:
-    try:
-        report = SagaReport.model_validate(value)
-    except ValidationError:
-        return None
-    return report if report.outcome in _ROLLBACK_OUTCOMES else None
+    report = parse_or_none(value, SagaReport)
+    return report if report and report.outcome in _ROLLBACK_OUTCOMES else None

@@ -37,8 +37,12 @@ from rescind._core.protocol._system_workflows import (
     UNDO_SAGA_WORKFLOW,
     UndoSagaInput,
 )
-from rescind._core.reconciliation._payloads import Action, OperatorActionInput, OperatorInput
-from rescind._core.reconciliation._reconciler import OPERATOR_ACTION_ACTIVITY
+from rescind._core.reconciliation._payloads import (
+    OPERATOR_ACTION_ACTIVITY,
+    Action,
+    OperatorActionInput,
+    OperatorInput,
+)
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
 from rescind._core.saga._approvals import ApprovalCoordinator
 from rescind._core.saga._block import raise_unwind_outcome

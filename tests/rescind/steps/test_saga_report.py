@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import uuid
 from contextlib import suppress
 from typing import Any
 
@@ -23,7 +24,8 @@ from rescind import (
     get_saga_report,
 )
 from rescind.evidence import Refused
-from tests.rescind.sagas import Handle
+from rescind.ledger import Ledger
+from tests.rescind.sagas import Handle, Sagas
 from tests.rescind.steps.app import BODIES, SECOND, App, Body, RunBody, call, get_outcome, in_saga, pause
 from tests.rescind.steps.bank import Bank
 
@@ -177,7 +179,6 @@ ENDINGS = [
     (failure_of_child, Outcome.UNDONE, "declined", []),
     (failure_of_child_saga, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
     (stuck_saga_before_undone_saga, Outcome.INCOMPLETE, "out of stock", ["create#1"]),
-    (undone_saga_after_committed_saga, Outcome.UNDONE, "declined", []),
     (continued_inside_block, Outcome.UNDONE, "declined", []),
     (continued_after_block, Outcome.INCOMPLETE, "out of stock", ["charge#1"]),
 ]
@@ -193,6 +194,99 @@ async def test_report_of_closed_workflow_needs_only_the_history(
     assert (report.outcome, report.error, [step.step for step in report.left]) == (outcome, error, left)
     assert report.steps
     assert await read_as_stranger(app, handle) == report
+
+
+async def committed_saga_after_undone_saga() -> None:
+    with suppress(ApplicationError):
+        async with Saga(key="a") as saga:
+            await saga.step(CREATE, Item())
+            fail()
+    async with Saga(key="b") as saga:
+        await charge()
+        await saga.commit()
+    fail()
+
+
+async def undone_saga_around_committed_child() -> None:
+    async with Saga():
+        await start_child(in_saga(charge))
+        await charge()
+
+
+@pytest.mark.parametrize(
+    ("body", "committed"),
+    [
+        (undone_saga_after_committed_saga, "~a"),
+        (committed_saga_after_undone_saga, "~b"),
+        (undone_saga_around_committed_child, "-child"),
+    ],
+)
+async def test_report_of_committed_and_undone_sagas_is_incomplete(
+    app: App, bank: Bank, body: Body, committed: str
+) -> None:
+    async with app.serve(*bank.activities, tools=[CREATE], cache=10):
+        await get_outcome(handle := await app.start(body))
+    report = await get_saga_report(handle)
+    assert (report.outcome, len(report.left), len(bank.payments)) == (Outcome.INCOMPLETE, 1, 1)
+    assert report.error.startswith(f"{handle.id}{committed} committed, but {handle.id}")
+
+
+async def test_report_by_key_is_of_that_saga_alone(app: App, bank: Bank) -> None:
+    async with app.serve(*bank.activities, cache=10):
+        await get_outcome(handle := await app.start(undone_saga_after_committed_saga))
+    reports = [await get_saga_report(handle, key=key) for key in "abc"]
+    assert [report and report.outcome for report in reports] == [Outcome.COMPLETED, Outcome.UNDONE, None]
+
+
+async def test_report_by_key_needs_no_run_before_that_saga(app: App) -> None:
+    async def one_saga_per_run() -> None:
+        runs.append(workflow.info().run_id)
+        async with Saga(key=f"order {len(runs)}") as saga:
+            await saga.step(CREATE, Item())
+            await saga.commit()
+        if len(runs) < 3:
+            workflow.continue_as_new()
+
+    runs: list[str] = []
+    async with app.serve(tools=[CREATE], cache=10):
+        await get_outcome(started := await app.start(one_saga_per_run))
+    handle = app.client.get_workflow_handle(started.id)
+    # The server deletes a run only after a delay, so the client pretends that the first one has expired.
+    service = app.client.workflow_service
+    fetch = service.get_workflow_execution_history
+
+    async def fetch_unless_expired(request: Any, **options: Any) -> Any:
+        if request.execution.run_id == runs[0]:
+            request.execution.run_id = str(uuid.uuid4())
+        return await fetch(request, **options)
+
+    service.get_workflow_execution_history = fetch_unless_expired
+    reports = [await get_saga_report(handle, key=key) for key in ("order 3", "order 2", "order 1", None)]
+    assert [report.outcome for report in reports] == [Outcome.COMPLETED] * 2 + [Outcome.INCOMPLETE] * 2
+
+
+@pytest.mark.parametrize("has_other_saga", [False, True])
+async def test_report_after_reset_to_before_the_saga_is_incomplete(
+    app: App, bank: Bank, ledger: Ledger, has_other_saga: bool
+) -> None:
+    async def body() -> None:
+        await workflow.sleep(SECOND / 100)
+        if not bank.payments:
+            await in_saga(charge_and_pause)()
+        if has_other_saga:
+            async with Saga(key="other") as saga:
+                await saga.step(CREATE, Item())
+                fail()
+        fail()
+
+    async with app.serve(*bank.activities, tools=[CREATE], cache=10):
+        first = await app.start(body)
+        sagas = Sagas(app.client, ledger, app.queue)
+        await sagas.until(first, "activity_task_completed")
+        await get_outcome(second := await sagas.reset_to(first, 4))
+    report = await get_saga_report(second)
+    assert (report.outcome, [step.step for step in report.left]) == (Outcome.INCOMPLETE, ["charge#1"])
+    assert await get_saga_report(first) == report
 
 
 async def test_report_without_a_saga_is_none(app: App) -> None:
